@@ -18,6 +18,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.observability.application_metrics import make_application_group
 from paxos_twisted.observability.buckets import COMMIT_BOUNDS, GAP_BOUNDS
 from paxos_twisted.observability.engine_metrics import EPaxosMetrics, PrimaryBackupMetrics
+from paxos_twisted.observability.etcd_metrics import EtcdPortMetrics
 from paxos_twisted.observability.metric_types import (
     APP,
     ENGINE,
@@ -278,6 +279,7 @@ GROUPS: tuple[type[MetricGroup], ...] = (
     ProcessMetrics,
     PrimaryBackupMetrics,
     EPaxosMetrics,
+    EtcdPortMetrics,
     *(make_application_group(application) for application in _applications if application.metrics),
 )
 """All groups in the metrics reference, including those of engines and applications."""

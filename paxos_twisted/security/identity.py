@@ -93,7 +93,7 @@ class Certificate(NamedTuple):
 
     @classmethod
     def from_ssl(cls, connection: ssl.SSLSocket | ssl.SSLObject) -> "Certificate":
-        """Read the server's certificate from a standard library connection that has completed its handshake."""
+        """Read the peer's certificate from a standard library connection that has completed its handshake."""
         fields: Any = connection.getpeercert()
         uris = tuple(value for kind, value in fields.get("subjectAltName", ()) if kind == "URI")
         return cls(uris, int(fields["serialNumber"], 16), ssl.cert_time_to_seconds(fields["notAfter"]))
@@ -133,6 +133,8 @@ class Credentials:
     """The `Principal.name` of each node whose certificate is revoked."""
     token: str = ""
     """The contents of `file`, if it is a token file."""
+    server_context: ssl.SSLContext | None = None
+    """Context for a standard library server whose clients need not have a certificate. A token user has none."""
 
     @property
     def expiry_warning(self) -> str:
@@ -521,7 +523,11 @@ def load_credentials(file: Path) -> Credentials:
         raise IdentityError(f"{file} identifies neither a node nor a user of a cluster")
     _check_unchanged(file, file_stats)
     pem = PemBundle(ca_pem, contents[file], contents[key])
-    return Credentials(file, principal, certificate.expires_s, pem, client_context, anchors, revoked)
+    server_context.verify_mode = ssl.CERT_OPTIONAL
+    server_context.num_tickets = 0  # A resumed session could outlive a change of certificates.
+    return Credentials(
+        file, principal, certificate.expires_s, pem, client_context, anchors, revoked, server_context=server_context
+    )
 
 
 def _check_unchanged(file: Path, file_stats: list[tuple[int, ...] | None]) -> None:

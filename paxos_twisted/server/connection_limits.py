@@ -117,6 +117,11 @@ class ConnectionLimiter:
         pool.counts_by_user[user_id] += 1
         connection.pool, connection.user_id = pool, user_id
 
+    def admit_client(self, connection: Connection, user_id: int, *, is_verified: bool) -> None:
+        """Move a client's connection into its pool. Without TLS, nothing is verified and there are no operators."""
+        use_operator_pool = is_verified and not user_id and len(self.operators) < self.operators.capacity
+        self.admit(connection, self.operators if use_operator_pool else self.clients, user_id)
+
     def release(self, connection: Connection) -> None:
         """Remove a connection from its pool, if it is in one."""
         if connection.pool is not None:

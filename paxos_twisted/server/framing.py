@@ -188,7 +188,7 @@ class FrameConnection(protocol.Protocol):
         self._tcp_transport.setTcpNoDelay(True)
         self._tcp_transport.setTcpKeepAlive(True)
         self._tcp_transport.registerProducer(self, True)
-        self.address = _format_peer_address(self._tcp_transport)
+        self.address = format_peer_address(self._tcp_transport)
         self.is_open = True
         self._connections.add(self)
         self.handler.on_connection_made()
@@ -246,7 +246,7 @@ class FrameConnection(protocol.Protocol):
         self.reader.clear()
 
 
-def set_dead_peer_timeout(connection: FrameConnection, seconds: int) -> None:
+def set_dead_peer_timeout(connection: protocol.Protocol, seconds: int) -> None:
     """Make the kernel drop the connection if the remote host is unresponsive for `seconds` (at least 3).
 
     Power loss or a network failure does not close a connection. Without keepalives and a user timeout, recovery would
@@ -266,6 +266,6 @@ def round_trip_ms(connection: FrameConnection) -> float | None:
     return read_tcp_rtt_ms(get_handle())
 
 
-def _format_peer_address(transport: IStreamTransport) -> str:
+def format_peer_address(transport: IStreamTransport) -> str:
     peer = transport.getPeer()
     return f"{getattr(peer, 'host', '?')}:{getattr(peer, 'port', '?')}"

@@ -4,6 +4,7 @@
     ├── WebService, LagProbe, Watchdog, ServiceAddress   run from the start, so that recovery can be observed
     ├── StorageService                                   the store and its writer thread
     ├── ListenerService, PeerService                     inbound and outbound connections
+    ├── EtcdService                                      the etcd API, if it is configured
     ├── MonitorService                                   metrics, events and the flight recorder
     └── ReplicaService                                   the driver, its tick and the end-of-turn flush
 
@@ -92,7 +93,7 @@ def make_node(
     if init:
         create(node.data_dir, config.shared.cluster, node.id)
     resolved_hosts = _resolve_listen_hosts(
-        [node.listen, node.http_listen or node.http, runtime_options.service_address]
+        [node.listen, node.http_listen or node.http, node.etcd_listen or node.etcd, runtime_options.service_address]
     )
     lifecycle = Lifecycle(node.id)
     inputs = FailStopDriver(lambda activity: lifecycle.fail(f"internal error: {activity}", Failure()))
@@ -111,7 +112,15 @@ def make_node(
     factory = ComponentFactory(
         file_config, node.id, application, inputs, network, monitor.metrics, monitor.events, runtime_options
     )
-    replica = ReplicaService(factory, reactor, lifecycle, storage, (monitor, listener, peers), tune_gc=tune_gc)
+    front_ends = []
+    if (etcd_address := node.etcd_listen or node.etcd) is not None:
+        from paxos_twisted.server.etcd.api import EtcdApi  # noqa: PLC0415  # These need the etcd extra.
+        from paxos_twisted.server.etcd.port import EtcdService  # noqa: PLC0415
+
+        front_ends.append(EtcdService(etcd_address, EtcdApi, network, listener.handshakes, lifecycle, monitor.registry))
+    replica = ReplicaService(
+        factory, reactor, lifecycle, storage, (monitor, listener, peers, *front_ends), tune_gc=tune_gc
+    )
     status = NodeStatusProvider(config.shared.cluster, reactor, lifecycle, replica, storage, monitor.events)
 
     auxiliaries: list[Service] = []
@@ -144,7 +153,7 @@ def make_node(
                 on_demote=runtime_options.on_demote,
             )
         )
-    service = NodeService(lifecycle, status, storage, replica, peers, listener, monitor, auxiliaries)
+    service = NodeService(lifecycle, status, storage, replica, peers, listener, monitor, auxiliaries, front_ends)
     lifecycle.add_failure_observer(on_failure or (lambda reason: exit_with_failure(reactor)))
     return service
 
@@ -155,7 +164,7 @@ class NodeService(MultiService):
     `MultiService` does not wait for one child before it starts or stops the next, so both sequences are coroutines.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one parameter per child
         self,
         lifecycle: Lifecycle,
         status: NodeStatusProvider,
@@ -165,6 +174,7 @@ class NodeService(MultiService):
         listener: ListenerService,
         monitor: MonitorService,
         auxiliaries: Sequence[Service],
+        front_ends: Sequence[Service],
     ) -> None:
         super().__init__()
         self.lifecycle = lifecycle
@@ -174,8 +184,9 @@ class NodeService(MultiService):
         self.peers = peers
         self.listener = listener
         self.monitor = monitor
+        self._listeners = (listener, *front_ends)
         self._auxiliaries = auxiliaries
-        for child in (*auxiliaries, storage, listener, peers, monitor, replica):
+        for child in (*auxiliaries, storage, *self._listeners, peers, monitor, replica):
             child.setServiceParent(self)
         lifecycle.add_failure_observer(lambda reason: self._abort())
 
@@ -190,7 +201,7 @@ class NodeService(MultiService):
         if (recovered := await self.storage.recover()) is None:
             return
         self.replica.load(recovered)
-        if self._start_children(self.listener, self.peers, self.monitor, self.replica):
+        if self._start_children(*self._listeners, self.peers, self.monitor, self.replica):
             log.info(
                 "node {node} listening on {listen}; last log record {seq}, snapshot slot {slot}",
                 node=self.replica.node,
@@ -216,7 +227,8 @@ class NodeService(MultiService):
         """Stop participating after a fatal error, without sending any further output."""
         self.replica.stopService()
         self.listener.connections.abort_all()
-        self.listener.stopService()
+        for listener in self._listeners:
+            listener.stopService()
         self.peers.stopService()
 
     def stopService(self) -> "Deferred[None]":
@@ -230,7 +242,8 @@ class NodeService(MultiService):
 
     async def _stop(self) -> None:
         self.lifecycle.advance(NodeState.DRAINING)
-        self.listener.stopService()
+        for listener in self._listeners:
+            listener.stopService()
         await self.replica.drain()
         self.peers.stopService()
         await self.listener.connections.finish_all()

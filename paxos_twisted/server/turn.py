@@ -35,10 +35,10 @@ class TurnScheduler:
         "_flushing",
         "_pending_writers",
         "_scheduled",
-        "_stopped",
         "after_flush",
         "before_flush",
         "flush",
+        "is_stopped",
         "now",
         "turn_count",
     )
@@ -48,7 +48,7 @@ class TurnScheduler:
         self._pending_writers: list[BufferedWriter] = []
         self._scheduled = False
         self._flushing = False
-        self._stopped = False
+        self.is_stopped = False
         self.before_flush: Callable[[], None] = _noop
         """Hook that submits the turn's requests to the driver. It must not raise."""
         self.flush: Callable[[], None] = _noop
@@ -84,11 +84,11 @@ class TurnScheduler:
 
     def stop(self) -> None:
         """Discard pending writes and disable further flushes."""
-        self._stopped = True
+        self.is_stopped = True
         self._pending_writers.clear()
 
     def _end_turn(self) -> None:
-        if self._stopped:
+        if self.is_stopped:
             return
         self.turn_count += 1
         self.now = self._clock.seconds()
@@ -99,7 +99,7 @@ class TurnScheduler:
         self._flushing = True
         self.flush()
         self._flushing = False
-        if self._stopped:  # The flush hit a fatal error.
+        if self.is_stopped:  # The flush hit a fatal error.
             return
         self.write_pending()
         self.after_flush()

@@ -4,13 +4,16 @@ Twisted and OpenSSL perform the handshake and the encryption, and check the CA's
 of the peer's name, expiry and revocation (see `paxos_twisted.security.identity`), and limits the rate of handshakes.
 
 The contexts have no Python callbacks, unlike those of `CertificateOptions` and `optionsForClientTLS`. A cffi callback
-needs writable, executable memory, which the systemd unit's `MemoryDenyWriteExecute` setting forbids.
+needs writable, executable memory, which the systemd unit's `MemoryDenyWriteExecute` setting forbids. pyOpenSSL
+cannot select an ALPN protocol without a callback, so the port that needs ALPN uses the standard library's `ssl`.
 """
 # mypy: disallow-untyped-calls=False
 # twisted.protocols and Failure are mostly unannotated.
 
+import ssl
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -135,6 +138,90 @@ def _read_peer_certificate(connection: SSL.Connection) -> Certificate | None:
     return Certificate(uris, certificate.serial_number, certificate.not_valid_after_utc.timestamp())
 
 
+class _TwistedLayer(TLSMemoryBIOProtocol):
+    """Twisted's TLS layer. Output is already coalesced, so its buffering subclass would only add a timer per write."""
+
+    def is_write_stalled(self) -> bool:
+        return bool(self.getHandle().want_read())
+
+    def read_peer_certificate(self) -> Certificate | None:
+        return _read_peer_certificate(self.getHandle())
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        # Otherwise Twisted builds a Failure for the missing close_notify, whose traceback keeps the OpenSSL state
+        # alive until the cyclic GC runs. Both frames and HTTP detect truncation by themselves.
+        self.getHandle().set_shutdown(SSL.SENT_SHUTDOWN | SSL.RECEIVED_SHUTDOWN)
+        super().connectionLost(reason)
+
+
+class _StandardLibraryLayer(Protocol):
+    """A server-side replacement for `_TwistedLayer` that is based on `ssl`."""
+
+    transport: Any
+
+    def __init__(self, context: ssl.SSLContext, plaintext: _PlaintextBuffer) -> None:
+        self._context = context
+        self._plaintext = plaintext
+        self._is_closed = self._has_write_failed = False
+
+    def connectionMade(self) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._session = self._context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+
+    def is_write_stalled(self) -> bool:
+        return self._has_write_failed
+
+    def read_peer_certificate(self) -> Certificate | None:
+        return Certificate.from_ssl(self._session) if self._session.getpeercert(binary_form=True) else None
+
+    def dataReceived(self, data: bytes) -> None:
+        if self._is_closed:
+            return
+        self._incoming.write(data)
+        try:
+            if not self._plaintext.is_handshake_complete:
+                self._session.do_handshake()
+                self._plaintext.handshakeCompleted()
+            while self._incoming.pending and not self._is_closed:
+                if record := self._session.read(INPUT_CHUNK_BYTES):  # No record is larger.
+                    self._plaintext.dataReceived(record)
+                else:
+                    self.loseConnection()
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            self._is_closed, self._plaintext.error = True, describe_tls_error(error.reason or "unknown error")
+        if self._outgoing.pending:
+            self.transport.write(self._outgoing.read())
+        if self._is_closed:
+            self.transport.loseConnection()
+
+    def write(self, data: bytes) -> None:
+        if self._is_closed:
+            return
+        records = []
+        try:
+            for offset in range(0, len(data), INPUT_CHUNK_BYTES):  # The output buffer never shrinks either.
+                self._session.write(data[offset : offset + INPUT_CHUNK_BYTES])
+                records.append(self._outgoing.read())
+        except ssl.SSLError:
+            self._has_write_failed = True
+        self.transport.write(b"".join(records))
+
+    def writeSequence(self, data: Iterable[bytes]) -> None:
+        self.write(b"".join(data))
+
+    def loseConnection(self) -> None:
+        """Send close_notify."""
+        self._is_closed = True
+        with suppress(ssl.SSLError):
+            self._session.unwrap()
+        self.transport.write(self._outgoing.read())
+
+
+_TlsLayer = _TwistedLayer | _StandardLibraryLayer
+
+
 class TlsProtocol(ProtocolWrapper):
     """A TLS connection that exchanges data only with a verified peer.
 
@@ -151,8 +238,7 @@ class TlsProtocol(ProtocolWrapper):
         self.principal: Principal | None = None
         """The verified peer, `ANONYMOUS` if it sent no certificate, or None without a completed handshake."""
         self._plaintext = _PlaintextBuffer()
-        # Output is already coalesced, so Twisted's buffering subclass would only add a timer per write.
-        self._tls = TLSMemoryBIOProtocol(factory.tls_factory, self._plaintext)
+        self._tls: _TlsLayer = factory.make_layer(self._plaintext)
         self._pending_writes: list[bytes] = []
         self._is_closing = False
         self._error = ""
@@ -166,7 +252,7 @@ class TlsProtocol(ProtocolWrapper):
         else:
             self._tls.write(data)
             # Twisted would buffer all further output without backpressure until the peer completes its message.
-            if data and not self._is_closing and self._tls.getHandle().want_read():
+            if data and not self._is_closing and self._tls.is_write_stalled():
                 self._abort("the peer sent an incomplete TLS handshake message")
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
@@ -214,9 +300,6 @@ class TlsProtocol(ProtocolWrapper):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_closing = True
         if self._tls.connected:
-            # Otherwise Twisted builds a Failure for the missing close_notify, whose traceback keeps the OpenSSL state
-            # alive until the cyclic GC runs. Both frames and HTTP detect truncation by themselves.
-            self._tls.getHandle().set_shutdown(SSL.SENT_SHUTDOWN | SSL.RECEIVED_SHUTDOWN)
             self._tls.connectionLost(reason)
         error = self._error or self._plaintext.error
         super().connectionLost(Failure(TlsError(error)) if error else reason)
@@ -227,7 +310,7 @@ class TlsProtocol(ProtocolWrapper):
 
     def _verify_peer(self) -> None:
         try:
-            self.principal = self.factory.verify(_read_peer_certificate(self._tls.getHandle()))
+            self.principal = self.factory.verify(self._tls.read_peer_certificate())
         except AuthenticationError as error:
             self._error = str(error)
             self._reject_peer()
@@ -246,8 +329,12 @@ class _ServerProtocol(TlsProtocol):
         super().__init__(factory, protocol)
         self._on_close = on_close
         self._is_plaintext = False
-        self._has_replied = False
+        self._is_authenticated = False
         self._overhead_bytes_left = UNAUTHENTICATED_OVERHEAD_BYTES_MAX
+
+    def set_authenticated(self) -> None:
+        """Lift the overhead limit, because the client has presented a valid token."""
+        self._is_authenticated = True
 
     def connectionMade(self) -> None:
         """Wait for the first byte, so that an idle connection allocates no TLS state."""
@@ -266,7 +353,7 @@ class _ServerProtocol(TlsProtocol):
 
     def _decrypt(self, data: bytes) -> None:
         """Decrypt input, and abort the connection if an unauthenticated client exceeds its overhead limit."""
-        if self.principal is not ANONYMOUS or (self._has_replied and self.factory.authenticates_before_reply):
+        if self.principal is not ANONYMOUS or self._is_authenticated:
             super()._decrypt(data)
             return
         chunks = self._plaintext.chunks
@@ -292,7 +379,7 @@ class _ServerProtocol(TlsProtocol):
         if self._is_plaintext:
             self.transport.write(data)
         else:
-            self._has_replied = True
+            self._is_authenticated |= self.factory.authenticates_before_reply
             super().write(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -377,6 +464,9 @@ class TlsServerFactory(WrappingFactory[Any]):
             return None
         return _ServerProtocol(self, protocol, partial(limiter.record_close, host, self.scheduler.clock.seconds()))
 
+    def make_layer(self, plaintext: _PlaintextBuffer) -> _TlsLayer:
+        return _TwistedLayer(self.tls_factory, plaintext)
+
     def verify(self, certificate: Certificate | None) -> Principal:
         """Return the client's principal, or raise `AuthenticationError`."""
         return ANONYMOUS if certificate is None else self._identity.verify(certificate)
@@ -396,8 +486,34 @@ class OptionalTlsServerFactory(TlsServerFactory):
     authenticates_before_reply = False
 
     def encode_rejection(self, reason: str) -> bytes:
-        body = f"{reason}\n".encode()
-        return b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
+        return _encode_http_rejection(reason)
+
+
+class AlpnServerFactory(TlsServerFactory):
+    """Server factory for HTTP that requires TLS, and selects the first of `protocols` that the client offers.
+
+    The wrapped protocol must call `set_authenticated` on its transport when a client has presented a valid token.
+    """
+
+    authenticates_before_reply = False
+
+    def __init__(self, factory: Any, identity: Identity, scheduler: TlsScheduler, protocols: Sequence[str]) -> None:
+        super().__init__(factory, identity, scheduler, _encode_http_rejection("this port requires TLS; use https://"))
+        self._alpn_protocols = protocols
+
+    def make_layer(self, plaintext: _PlaintextBuffer) -> _TlsLayer:
+        context = self._identity.credentials.server_context
+        assert context is not None
+        context.set_alpn_protocols(self._alpn_protocols)
+        return _StandardLibraryLayer(context, plaintext)
+
+    def encode_rejection(self, reason: str) -> bytes:
+        return _encode_http_rejection(reason)
+
+
+def _encode_http_rejection(reason: str) -> bytes:
+    body = f"{reason}\n".encode()
+    return b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
 
 
 class TlsClientFactory(WrappingFactory[Any]):
@@ -418,6 +534,9 @@ class TlsClientFactory(WrappingFactory[Any]):
         self.tls_factory = TLSMemoryBIOFactory(_ConnectionCreator(identity), True, factory, clock)
         self._identity = identity
         self._node = node
+
+    def make_layer(self, plaintext: _PlaintextBuffer) -> _TlsLayer:
+        return _TwistedLayer(self.tls_factory, plaintext)
 
     def verify(self, certificate: Certificate | None) -> Principal:
         """Return the server's principal, or raise `AuthenticationError`."""

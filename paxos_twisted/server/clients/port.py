@@ -135,11 +135,7 @@ class ClientPort:
             self.connections.record_rejection("client", rejection.reason, f"{connection.address}: {rejection.text}")
             connection.finish(self.codec.encode(rejection))
             return None
-        limiter = self.connections.limiter
-        use_operator_pool = (
-            connection.principal is not None and not user_id and len(limiter.operators) < limiter.operators.capacity
-        )
-        limiter.admit(connection, limiter.operators if use_operator_pool else limiter.clients, user_id)
+        self.connections.limiter.admit_client(connection, user_id, is_verified=connection.principal is not None)
         connection.reader.bytes_max = CLIENT_FRAME_BYTES_MAX
         if isinstance(connection.reader, JsonLineReader):
             connection.reader.decode = msgspec.json.Decoder(self.codec.frame_type).decode

@@ -1,0 +1,299 @@
+"""gRPC over HTTP/2. This is the only module that uses ngh2, the binding of libnghttp2.
+
+libnghttp2 limits header sizes, CONTINUATION frames, stream resets and unsent acknowledgments. Floods of legal frames
+are bounded by the port's scheduler, and buffers by the node's memory limit.
+
+See https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md.
+"""
+
+import string
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+from urllib.parse import quote
+
+import ngh2
+from google.protobuf.message import DecodeError
+
+from paxos_twisted.server.etcd.calls import Code, RpcError
+from paxos_twisted.server.etcd.connection import EtcdConnection
+from paxos_twisted.server.etcd.schema import METHODS, Message, Method
+from paxos_twisted.server.etcd.server_call import (
+    CALL_BYTES,
+    ERROR_CHARACTERS_MAX,
+    HEADER_BYTES_MAX,
+    HEADERS_MAX,
+    MESSAGE_BYTES_MAX,
+    STOPPED_MESSAGE,
+    STREAM_BUFFER_BYTES,
+    STREAM_MESSAGE_BYTES_MAX,
+    CallContext,
+    ServerCall,
+    make_size_error,
+)
+from paxos_twisted.server.framing import WRITE_CHUNK_BYTES
+
+STREAMS_MAX: Final = 2048
+"""Maximum number of concurrent calls on a connection. Clients queue further calls."""
+
+UNAUTHENTICATED_MEMORY_BYTES_MAX: Final = 128 * 1024
+"""Maximum memory for the calls of an unauthenticated connection. Compressed headers can expand a thousandfold."""
+
+STREAM_WINDOW_BYTES: Final = 256 * 1024
+
+CONNECTION_WINDOW_BYTES: Final = 2 * STREAMS_MAX * STREAM_WINDOW_BYTES
+"""A receive window that paused streams cannot exhaust. libnghttp2 renews it when half has been consumed."""
+
+PREFIX_BYTES: Final = 5
+"""Size of the compression flag and the length that precede each message."""
+
+_CONFIGURATION: Final = ngh2.Configuration(
+    auto_window_update=False,
+    stream_reset_rate_limit=(2 * STREAMS_MAX, 1000),  # A client may cancel all of its calls at once.
+    max_inbound_header_list_size=HEADER_BYTES_MAX,
+    max_inbound_header_count=HEADERS_MAX,
+)
+_SETTINGS: Final = {
+    ngh2.Setting.MAX_CONCURRENT_STREAMS: STREAMS_MAX,
+    ngh2.Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
+    ngh2.Setting.MAX_HEADER_LIST_SIZE: HEADER_BYTES_MAX,
+}
+_METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
+_CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
+_HEADERS: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
+_OK_TRAILERS: Final = ((b"grpc-status", b"0"),)
+_UNESCAPED: Final = string.punctuation.replace("%", " ")
+
+
+def _make_trailers(code: Code, message: str) -> tuple[tuple[bytes, bytes], ...]:
+    text = quote(message.strip(), _UNESCAPED, errors="replace")
+    return (b"grpc-status", b"%d" % code), (b"grpc-message", text.encode())
+
+
+class _GrpcCall(ServerCall):
+    """A call on one HTTP/2 stream.
+
+    libnghttp2 parses a whole step of input before any event is handled. A stream may therefore be gone before its call
+    learns of that, in which case sending raises an error that can be ignored.
+    """
+
+    unacknowledged_bytes = 0
+    """Input of a streaming call for which the client's window has not been renewed."""
+    _has_sent_headers = False
+
+    def __init__(
+        self,
+        context: CallContext,
+        connection: EtcdConnection,
+        method: Method,
+        metadata: Mapping[bytes, bytes],
+        http: ngh2.Connection,
+        stream_id: int,
+        blocked_calls: dict[int, "_GrpcCall"],
+    ) -> None:
+        super().__init__(context, connection, method, metadata)
+        self._http = http
+        self._stream_id = stream_id
+        self._blocked_calls = blocked_calls
+
+    def discard(self) -> None:
+        super().discard()
+        self._http = _CLOSED_HTTP
+
+    def _find_message_end(self, limit: int) -> int:
+        """Validate the first message's prefix, and return a lower bound on where the message ends."""
+        data = self._input
+        if len(data) < PREFIX_BYTES:
+            return PREFIX_BYTES
+        if data[0]:
+            raise RpcError(Code.UNIMPLEMENTED, "grpc: compressed requests are not supported")
+        if (size := int.from_bytes(data[1:PREFIX_BYTES])) > limit:
+            raise make_size_error(size, limit)
+        return PREFIX_BYTES + size
+
+    def _decode(self, end: int) -> Message:
+        self._context.metrics.received_bytes += end - PREFIX_BYTES
+        try:
+            return self.method.request.FromString(bytes(self._input[PREFIX_BYTES:end]))
+        except (DecodeError, UnicodeDecodeError) as error:
+            raise RpcError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from None
+
+    def _parse_unary(self) -> Message | None:
+        end, size = self._find_message_end(MESSAGE_BYTES_MAX), len(self._input)
+        if size <= end and not self._is_input_complete:
+            return None
+        if size != end:
+            raise RpcError(Code.INTERNAL, "grpc: a unary call requires exactly one complete request")
+        return self._decode(end)
+
+    def _parse_next(self) -> Message | None:
+        end = self._find_message_end(STREAM_MESSAGE_BYTES_MAX)
+        if len(self._input) < end:
+            if self._is_input_complete and self._input:
+                raise RpcError(Code.INTERNAL, "grpc: the stream ended within a request")
+            return None
+        request = self._decode(end)
+        del self._input[:end]
+        return request
+
+    def _request_input(self) -> None:
+        size, self.unacknowledged_bytes = self.unacknowledged_bytes, 0
+        if size:
+            self._http.acknowledge_received_data(size, self._stream_id)
+            self._connection.schedule_write()
+
+    def _write_message(self, data: bytes) -> None:
+        http, stream_id = self._http, self._stream_id
+        try:
+            if not self._has_sent_headers:
+                self._has_sent_headers = True
+                http.send_response(stream_id, _HEADERS)
+            http.send_data(stream_id, len(data).to_bytes(PREFIX_BYTES) + data)
+        except ngh2.NGH2Error:
+            return
+        if self.method.streaming and not self.is_blocked and http.queued_body_size(stream_id) >= STREAM_BUFFER_BYTES:
+            self.is_blocked = True
+            self._blocked_calls[stream_id] = self
+        self._connection.schedule_write()
+
+    def _write_status(self, code: Code, message: str) -> None:
+        trailers = _make_trailers(code, message) if code else _OK_TRAILERS
+        try:
+            if self._has_sent_headers:
+                self._http.send_trailers(self._stream_id, trailers)
+            else:
+                self._http.send_response(self._stream_id, _HEADERS + trailers, end_stream=True)
+        except ngh2.NGH2Error:
+            return
+        self._connection.schedule_write()
+
+
+_CLOSED_HTTP: Final = ngh2.Connection(ngh2.Role.SERVER)
+"""An inactive replacement for the state of a closed connection, which pending calls would otherwise keep in memory."""
+
+
+class Http2Session:
+    """The calls of an HTTP/2 connection. Implements `HttpSession`."""
+
+    def __init__(self, context: CallContext, connection: EtcdConnection) -> None:
+        self._context = context
+        self._connection = connection
+        self._calls: dict[int, _GrpcCall] = {}
+        self._blocked_calls: dict[int, _GrpcCall] = {}
+        self._rejected_streams: set[int] = set()
+        self._http = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
+        self._http.initiate_connection(_SETTINGS)
+        self._http.set_local_window_size(CONNECTION_WINDOW_BYTES)
+
+    @property
+    def buffered_bytes(self) -> int:
+        call_bytes = sum(call.buffered_bytes for call in self._calls.values())
+        return call_bytes + CALL_BYTES * len(self._rejected_streams) + self._http.queued_body_size()
+
+    @property
+    def has_calls(self) -> bool:
+        return bool(self._calls)
+
+    def process_input(self) -> bool:
+        connection = self._connection
+        try:
+            self._http.receive_data(connection.read_input())
+            self._handle_events()
+        except ngh2.NGH2Error as error:
+            connection.reject("frame", f"HTTP/2 error: {error}")
+        connection.schedule_write()
+        return bool(connection.backlog)
+
+    def _handle_events(self) -> None:
+        http, calls, connection = self._http, self._calls, self._connection
+        for event in http.events():
+            if not connection.is_open:
+                return
+            if type(event) is ngh2.DataReceived:
+                call, data = calls.get(event.stream_id), event.data
+                if call is not None and call.method.streaming:
+                    call.unacknowledged_bytes += len(data)
+                elif data:
+                    http.acknowledge_received_data(len(data), event.stream_id)
+                if call is not None:
+                    call.receive(data, event.end_stream)
+            elif type(event) is ngh2.RequestReceived:
+                self._start_call(event)
+                if not connection.is_authenticated and self.buffered_bytes > UNAUTHENTICATED_MEMORY_BYTES_MAX:
+                    connection.reject("memory", "too many concurrent calls before authentication")
+            elif type(event) is ngh2.StreamClosed:
+                if (call := calls.pop(event.stream_id, None)) is None:
+                    self._rejected_streams.discard(event.stream_id)
+                    continue
+                call.release()
+                if call.unacknowledged_bytes:
+                    with suppress(ngh2.ConnectionStateError):
+                        http.acknowledge_received_data(call.unacknowledged_bytes, event.stream_id)
+            elif type(event) is ngh2.TrailersReceived and (call := calls.get(event.stream_id)):
+                call.receive(b"", True)
+            elif type(event) is ngh2.ConnectionClosed:
+                if event.error_code:
+                    connection.reject("frame", f"HTTP/2 error {event.error_code}: {event.debug_data[:100]!r}")
+                connection.finish()
+
+    def _start_call(self, event: ngh2.RequestReceived) -> None:
+        stream_id, headers = event.stream_id, dict(event.headers)
+        method = _METHODS.get(headers.get(b":path", b""))
+        is_grpc = headers.get(b"content-type") in _CONTENT_TYPES and headers.get(b":method") == b"POST"
+        if method is None or not is_grpc:
+            self._reject_stream(stream_id, headers.get(b":path", b""), is_grpc=is_grpc)
+            return
+        call = self._calls[stream_id] = _GrpcCall(
+            self._context, self._connection, method, headers, self._http, stream_id, self._blocked_calls
+        )
+        call.start()
+        if event.end_stream:
+            call.receive(b"", True)
+
+    def _reject_stream(self, stream_id: int, path: bytes, *, is_grpc: bool) -> None:
+        self._rejected_streams.add(stream_id)
+        with suppress(ngh2.StreamProtocolError):
+            if is_grpc:
+                message = self._context.handlers.describe_unimplemented(path.decode("ascii", "replace"))
+                trailers = _make_trailers(Code.UNIMPLEMENTED, message[:ERROR_CHARACTERS_MAX])
+                self._http.send_response(stream_id, _HEADERS + trailers, end_stream=True)
+            else:
+                self._http.send_response(stream_id, ((b":status", b"415"), (b"content-type", b"text/plain")))
+                self._http.send_data(stream_id, b"HTTP/2 is only for gRPC; use HTTP/1.1 for JSON\n", end_stream=True)
+        self._connection.count_allocation(CALL_BYTES)
+
+    def write_pending(self) -> None:
+        http, connection = self._http, self._connection
+        if connection.is_blocked:
+            return
+        if data := http.data_to_send(WRITE_CHUNK_BYTES):
+            connection.transport.write(data)
+            if len(data) == WRITE_CHUNK_BYTES:
+                self._context.scheduler.run_later(connection.write_pending)
+        self._handle_events()
+        if self._blocked_calls:
+            for stream_id in list(self._blocked_calls):
+                if http.queued_body_size(stream_id) <= STREAM_BUFFER_BYTES // 2:
+                    self._context.scheduler.run_later(self._blocked_calls.pop(stream_id).unblock)
+
+    def drain(self) -> None:
+        with suppress(ngh2.NGH2Error):
+            self._http.send_goaway()
+        self._connection.schedule_write()
+
+    def finish(self) -> None:
+        for call in list(self._calls.values()):
+            call.finish(Code.UNAVAILABLE, STOPPED_MESSAGE)
+        with suppress(ngh2.NGH2Error):
+            self._http.send_goaway()
+            self._connection.transport.write(self._http.data_to_send(WRITE_CHUNK_BYTES))
+
+    def discard(self) -> None:
+        self._http = _CLOSED_HTTP
+        self._blocked_calls.clear()
+        for call in self._calls.values():
+            call.discard()
+
+    def on_connection_lost(self) -> None:
+        while self._calls:
+            self._calls.popitem()[1].release()

@@ -1,0 +1,101 @@
+"""The JSON form of protobuf messages in etcd's gateway, with a bound on the work per step.
+
+Fields keep their original names, bytes are base64, 64-bit integers are strings, and default values are omitted.
+"""
+
+import json
+import re
+from base64 import b64encode
+from collections.abc import Iterator
+from typing import Any, Final
+
+from google.protobuf import json_format
+from google.protobuf.descriptor import FieldDescriptor
+
+from paxos_twisted.server.etcd.calls import Code, RpcError
+from paxos_twisted.server.etcd.schema import Message
+
+VALUES_MAX: Final = 4096
+"""Maximum number of JSON values in a request. A transaction with 128 entries in each list has about 2,500."""
+
+_BASE64: Final = re.compile(r"[A-Za-z0-9+/_\r\n-]*+[=\r\n]*+")
+_DECODER: Final = json.JSONDecoder()
+
+
+def decode_request(message_type: Any, data: bytes | bytearray) -> Message:
+    """Decode a JSON object. Empty input is an empty message, and unknown fields are ignored.
+
+    Raises:
+        RpcError: The input is malformed or too complex.
+    """
+    if sum(map(data.count, b",[{")) > VALUES_MAX:  # Base64 contains none of these characters.
+        raise RpcError(Code.INVALID_ARGUMENT, f"the request has more than {VALUES_MAX} JSON values")
+    try:
+        fields = json.loads(data.strip() or b"{}", parse_int=_parse_int)
+        _check_fields(message_type.DESCRIPTOR, fields)
+        return json_format.ParseDict(fields, message_type(), ignore_unknown_fields=True)
+    except (ValueError, TypeError, OverflowError, RecursionError, json_format.ParseError) as error:
+        raise RpcError(Code.INVALID_ARGUMENT, f"invalid JSON request: {error}") from None
+
+
+def find_value_end(data: bytearray) -> int | None:
+    """Return the length of the JSON value at the start of `data`, or None if it is incomplete or malformed."""
+    try:
+        return _DECODER.raw_decode(data.decode("latin-1"))[1]
+    except (ValueError, RecursionError):
+        return None
+
+
+def _parse_int(text: str) -> int:
+    if len(text) > 20:  # Conversion takes quadratic time.
+        raise ValueError("an integer is out of range")
+    return int(text)
+
+
+def _check_fields(descriptor: Any, fields: object) -> None:
+    """Reject input that `json_format` would misread: it skips invalid base64, and iterates over any value."""
+    if not isinstance(fields, dict):
+        raise ValueError(f"{descriptor.name} must be an object")
+    for name, value in fields.items():
+        if not name.isascii() or name.startswith("["):
+            raise ValueError(f"{descriptor.name} has an invalid field name")
+        field = descriptor.fields_by_name.get(name) or descriptor.fields_by_camelcase_name.get(name)
+        if field is None or value is None:
+            continue
+        for item in value if isinstance(value, list) else (value,):
+            if field.message_type is not None:
+                _check_fields(field.message_type, item)
+            elif field.type == FieldDescriptor.TYPE_BYTES and not (isinstance(item, str) and _BASE64.fullmatch(item)):
+                raise ValueError(f"{name} must be a base64 string")
+
+
+def encode_response(message: Message, output: bytearray) -> Iterator[None]:
+    """Append a message's JSON to `output`, yielding after each element of a list.
+
+    `json_format` cannot be interrupted, and needs about a second for the largest responses.
+    """
+    output += b"{"
+    for position, (field, value) in enumerate(message.ListFields()):
+        output += (b',"%s":' if position else b'"%s":') % field.name.encode()
+        if field.is_repeated:
+            for index, item in enumerate(value):
+                output += b"," if index else b"["
+                if field.message_type is None:
+                    output += _encode_scalar(field, item)
+                else:
+                    yield from encode_response(item, output)
+                yield
+            output += b"]"
+        elif field.message_type is None:
+            output += _encode_scalar(field, value)
+        else:
+            yield from encode_response(value, output)
+    output += b"}"
+
+
+def _encode_scalar(field: Any, value: Any) -> bytes:
+    if type(value) is bytes:
+        return b'"%s"' % b64encode(value)
+    if field.enum_type is not None:
+        value = field.enum_type.values_by_number[value].name
+    return b'"%d"' % value if type(value) is int else json.dumps(value).encode()
