@@ -34,7 +34,7 @@ from paxos_twisted.admin.consistency_check import is_available
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import load, make_config
-from paxos_twisted.config.render import ServiceKeys
+from paxos_twisted.config.render import ETCD_PORT_OFFSET, HTTP_PORT_OFFSET, ServiceKeys
 from paxos_twisted.security.identity import CERT_DIR_NAME as CERTS
 from paxos_twisted.storage.directory import bootstrap
 from paxos_twisted.storage.directory import create as create_data_directory
@@ -133,7 +133,7 @@ class LocalCluster:
         text = make_config(
             f,
             cluster=name,
-            ports=_choose_ports(2 * f + 1 if nodes is None else nodes, base_port),
+            ports=_choose_ports(2 * f + 1 if nodes is None else nodes, base_port, keys.get("application")),
             nodes=nodes,
             extra_config=extra_config
             if "http_anonymous_read:" in extra_config
@@ -467,14 +467,15 @@ def _write_config(root: Path, config: str, undo: ExitStack) -> None:
     (root / CONFIG_FILE).write_text(config, encoding="utf-8")
 
 
-def _choose_ports(count: int, base_port: int | None) -> list[tuple[int, int]]:
-    """Return a `(port, HTTP port)` pair for each node."""
+def _choose_ports(count: int, base_port: int | None, application: str | None) -> list[tuple[int, ...]]:
+    """Return each node's port, HTTP port and, for the etcd application, etcd port."""
+    offsets = (0, HTTP_PORT_OFFSET, ETCD_PORT_OFFSET) if application == "etcd" else (0, HTTP_PORT_OFFSET)
     if base_port is not None:
-        pairs = [(base_port + i, base_port + 100 + i) for i in range(1, count + 1)]
-        if are_free([port for pair in pairs for port in pair]):
-            return pairs
-    ports = allocate_ports(2 * count)
-    return list(zip(ports[:count], ports[count:], strict=True))
+        groups = [tuple(base_port + offset + i for offset in offsets) for i in range(1, count + 1)]
+        if are_free([port for group in groups for port in group]):
+            return groups
+    ports = allocate_ports(len(offsets) * count)
+    return [tuple(ports[i::count]) for i in range(count)]
 
 
 __all__ = ["EXITED", "PAUSED", "RUNNING", "ClusterError", "LocalCluster"]
