@@ -60,3 +60,17 @@ def test_release_id_depends_on_the_contents_of_extra_wheels(tmp_path: Path) -> N
     first, same, edited = (json.loads((tmp_path / name).read_text()) for name in contents)
     assert first["release"] == same["release"] != edited["release"]
     assert {"bankclient", "paxosnode"} < set(first["commands"])
+
+
+def test_failover_test_loads_a_custom_application_on_the_controller(tmp_path: Path) -> None:
+    source = Path(__file__).parents[2] / "examples" / "counter.py"
+    preflight = {"include_role": {"name": "crash_test", "tasks_from": "preflight"}}
+    tasks = [
+        {"group_by": {"key": "paxosnodes"}},
+        {**preflight, "vars": {"cluster_application_source": str(source)}},
+        save("true", tmp_path / "passed"),
+        preflight,
+    ]
+    output = run_tasks(tmp_path, tasks, code=2, cluster_application="counter", inventory_dir=str(tmp_path))
+    assert (tmp_path / "passed").exists(), output
+    assert "stderr: The test needs the application" in " ".join(output.split())
