@@ -1,0 +1,205 @@
+"""Watch streams on a real state machine, with a manual clock and calls that record their responses."""
+
+import random
+from typing import Any
+
+import pytest
+from twisted.internet.task import Clock
+
+from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted.apps.etcd.state_machine import Etcd
+from paxos_twisted.server.etcd import watches
+from paxos_twisted.server.etcd.conversion import ResponseFactory
+from paxos_twisted.server.etcd.schema import Message, pb
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+
+
+class Node:
+    def __init__(self) -> None:
+        self.application = Etcd()
+        self.state = ReplicatedState(self.application, 100_000)
+        self.store = self.application.store
+        self.clock: Any = Clock()
+        self.hub = watches.WatchHub(self.store, self.state.users, ResponseFactory("test", 1), self.clock)
+
+    def apply(self, *operations: ops.EtcdOp) -> None:
+        for op in operations:
+            assert not isinstance(self.application.apply(op, 1), ops.Failure)
+        self.hub.push()
+
+    def run_turn(self) -> bool:
+        if not self.clock.calls:
+            return False
+        call = self.clock.calls.pop(0)
+        call.func(*call.args)
+        return True
+
+    def settle(self) -> int:
+        return sum(iter(self.run_turn, False))
+
+
+class Client:
+    """A `Call` that is also its own connection."""
+
+    def __init__(self, node: Node) -> None:
+        self.caller: Any = self
+        self.handler_bytes = 0
+        self.is_blocked = False
+        self.responses: list[Message] = []
+        self.send = self.responses.append
+        self.stream = node.hub.open_stream(self.caller, 0)
+
+    def watch(self, key: bytes, **fields: Any) -> None:
+        self.stream.on_request(pb.WatchRequest(create_request={"key": key, **fields}))
+
+    def request_progress(self) -> None:
+        self.stream.on_request(pb.WatchRequest(progress_request={}))
+
+    def unblock(self) -> None:
+        self.is_blocked = False
+        self.stream.on_writable()
+
+    def list_events(self, watch_id: int = 0) -> list[tuple[int, bytes]]:
+        responses = [response for response in self.responses if response.watch_id == watch_id]
+        return [(event.kv.mod_revision, event.kv.key) for response in responses for event in response.events]
+
+
+@pytest.fixture
+def node() -> Node:
+    return Node()
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_events_are_complete_and_ordered_under_any_schedule(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = random.Random(seed)
+    for name, values in {"TURN_COST": (3, 60, 900), "STREAM_COST": (5, 99), "MATCHES_MAX": (1, 8)}.items():
+        monkeypatch.setattr(watches, name, rng.choice(values))
+    node = Node()
+    keys = [b"a", b"a/", b"a/1", b"a/2", b"a0", b"a\xff", b"b", b"b/1", b"c"]
+    clients = [Client(node), Client(node)]
+    log: list[tuple[int, bytes]] = []
+    watchers, revision = [], 1
+    for step in range(1, 250):
+        client, action = rng.choice(clients), rng.random()
+        if action < 0.35:
+            revision += 1
+            written = rng.sample(keys, rng.randint(1, 3))
+            log += [(revision, key) for key in written]
+            node.apply(ops.Txn(success=tuple(map(ops.Put, written))))
+        elif action < 0.41:
+            low, high = sorted(rng.sample(range(len(keys)), 2))
+            end, covered = rng.choice([(b"", [keys[low]]), (b"\0", keys[low:]), (keys[high], keys[low:high])])
+            start = rng.choice([0, rng.randint(1, revision + 5)])
+            watchers.append((client, len(client.responses), step, covered, start or revision + 1))
+            client.watch(keys[low], range_end=end, start_revision=start, watch_id=step, progress_notify=True)
+        elif action < 0.45:
+            client.is_blocked = True
+        elif action < 0.6:
+            rng.choice([client.unblock, client.request_progress, node.hub.notify_progress])()
+        else:
+            node.run_turn()
+    for client in clients:
+        client.unblock()
+    node.settle()
+    for client, created_at, watch_id, covered, start in watchers:
+        assert client.list_events(watch_id) == [(at, key) for at, key in log if at >= start and key in covered]
+        resume_after = start - 1
+        for response in client.responses[created_at + 1 :]:
+            if response.watch_id == watch_id and response.events:
+                assert response.events[0].kv.mod_revision > resume_after, "split revision, or premature progress"
+                resume_after = response.events[-1].kv.mod_revision
+            elif response.watch_id in (watch_id, -1):
+                assert response.header.revision >= resume_after
+                resume_after = response.header.revision
+
+
+def test_idle_watchers_add_no_work(node: Node) -> None:
+    client = Client(node)
+    for index in range(500):
+        client.watch(b"k/%d" % index)
+        client.watch(b"k/%d/" % index, range_end=b"k/%d0" % index)
+    node.settle()
+    node.apply(*[ops.Put(b"k/other")] * 500)
+    assert node.settle() <= 1
+
+
+def test_large_revision_takes_many_turns_but_one_response(node: Node) -> None:
+    node.apply(*(ops.Put(b"k%d" % index) for index in range(4000)))
+    client = Client(node)
+    client.watch(b"k", range_end=b"l")
+    node.apply(ops.DeleteRange(b"k", b"l"))
+    assert node.settle() >= 4
+    assert [len(response.events) for response in client.responses] == [0, 4000]
+
+
+def test_oversized_revision_cancels_the_watcher(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watches, "RESPONSE_BYTES_MAX", 1500)
+    node.apply(ops.Put(b"k1", bytes(1000)), ops.Put(b"k2", bytes(1000)))
+    client = Client(node)
+    client.watch(b"k", range_end=b"l", prev_kv=True)
+    node.apply(ops.DeleteRange(b"k", b"l"))
+    assert (client.list_events(), client.responses[-1].canceled, client.responses[-1].compact_revision) == ([], True, 5)
+
+
+def test_progress_waits_for_a_blocked_stream(node: Node) -> None:
+    client = Client(node)
+    client.watch(b"k")
+    client.is_blocked = True
+    node.apply(ops.Put(b"k"), ops.Put(b"other"))
+    client.request_progress()
+    assert len(client.responses) == 1
+    client.unblock()
+    _, events, progress = client.responses
+    assert (len(events.events), progress.watch_id, progress.header.revision) == (1, -1, 3)
+
+
+def test_only_quiet_watchers_that_asked_are_notified(node: Node) -> None:
+    client = Client(node)
+    client.watch(b"busy", progress_notify=True)
+    client.watch(b"quiet", progress_notify=True)
+    client.watch(b"quiet")
+    client.watch(b"ahead", progress_notify=True, start_revision=9)
+    node.apply(ops.Put(b"busy"))
+    client.responses.clear()
+    node.hub.notify_progress()
+    assert [(response.watch_id, response.header.revision) for response in client.responses] == [(1, 2)]
+
+
+def test_compaction_cancels_only_watchers_that_missed_events(node: Node) -> None:
+    client = Client(node)
+    client.watch(b"k")
+    client.watch(b"quiet")
+    client.is_blocked = True
+    node.apply(ops.Put(b"k"), ops.Put(b"k"))
+    node.apply(ops.Compact(3), ops.Sweep(0), ops.Put(b"quiet"))
+    client.unblock()
+    assert [(reply.watch_id, reply.compact_revision) for reply in client.responses if reply.canceled] == [(0, 3)]
+    assert (client.list_events(0), client.list_events(1)) == ([], [(4, b"quiet")])
+
+
+def test_snapshot_that_skips_events_cancels_watchers_and_wakes_listeners(node: Node) -> None:
+    client, wakeups = Client(node), []
+    client.watch(b"k")
+    client.watch(b"k", start_revision=4)
+    node.hub.dispatcher.add_listener(b"lock", lambda: wakeups.append(True))
+    leader = Node()
+    leader.apply(ops.Put(b"k"), ops.Put(b"lock"), ops.Put(b"k"), ops.Compact(4), ops.Sweep(0))
+    snapshot = leader.state.begin_snapshot()
+    node.state.install(snapshot.slot, list(iter(snapshot.next_chunk, None)), snapshot.digest())
+    node.hub.push()
+    assert [(reply.watch_id, reply.compact_revision) for reply in client.responses if reply.canceled] == [(0, 4)]
+    assert (client.list_events(0), client.list_events(1), wakeups) == ([], [(4, b"k")], [True])
+
+
+def test_one_connection_cannot_take_all_watchers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watches, "WATCH_MEMORY_BYTES_MAX", 100 * watches.WATCHER_BYTES)
+    node = Node()
+    greedy, modest = Client(node), Client(node)
+    for _ in range(100):
+        greedy.watch(b"k", range_end=b"l")
+    modest.watch(b"k")
+    assert "too many watchers" in greedy.responses[-1].cancel_reason
+    assert not modest.responses[-1].canceled
+    node.hub.close_stream(greedy.stream)
+    node.hub.close_stream(modest.stream)
+    assert (greedy.handler_bytes, node.hub.dispatcher.is_needed) == (0, False)
