@@ -303,4 +303,6 @@ class UserTable:
 
 def implies(granted: str, required: str) -> bool:
     """Return whether the `granted` permission implies the `required` one."""
-    return granted in (ALL_PERMISSIONS, required) or (granted.endswith("*") and required.startswith(granted[:-1]))
+    return granted in (ALL_PERMISSIONS, required) or (
+        granted.endswith("*") and required.removesuffix("*").startswith(granted[:-1])
+    )

@@ -48,6 +48,9 @@ _RELATIONS: Final[dict[int, Callable[[Any, Any], bool]]] = dict(enumerate((eq, g
 
 _ABSENT: Final = KeyValue(b"")
 
+_HISTORICAL_KEY_WEIGHT: Final = 4
+"""Number of scanned keys that take as long as finding an earlier version of one key."""
+
 _COMPARED_BYTES_PER_KEY: Final = 1024
 """Bytes of compared or sorted data that count as one more scanned key."""
 
@@ -171,12 +174,14 @@ class RequestExecutor:
         changed_count, histories = store.scan_history(key, range_end)
         first_position = store.find_position(revision + 1) if range_end else store.start_position
         positions = range(first_position, store.end_position)
-        self._charge_scan(min(changed_count, len(positions)))
-        if len(positions) < changed_count:  # This is typical for the later pages of a listing.
+        log_scan_cost = _HISTORICAL_KEY_WEIGHT * len(positions)
+        self._charge_scan(min(changed_count, log_scan_cost))
+        if log_scan_cost < changed_count:  # This is typical for the later pages of a listing.
             recent_keys = {store.get_change(position).key for position in positions}
             changed = sorted(recent for recent in recent_keys if is_in_range(recent, key, range_end))
         else:
             changed = [changes[-1].key for changes in histories if changes[-1].revision > revision]
+        self._charge_scan(_HISTORICAL_KEY_WEIGHT * len(changed))
         replaced = [kv for changed_key in changed if (kv := store.get(changed_key, revision)) is not None]
         count += len(replaced) - sum(store.get(changed_key) is not None for changed_key in changed)
         unchanged = (kv for kv in rows if kv.mod_revision <= revision)

@@ -14,7 +14,7 @@ TXN_PARTS_MAX: Final = 1024
 SCANNED_KEYS_MAX: Final = 200_000
 """Maximum number of keys that one request may examine."""
 
-DELETED_KEYS_MAX: Final = 20_000
+DELETED_KEYS_MAX: Final = 10_000
 """Maximum number of keys that one request may delete, and therefore of keys attached to one lease."""
 
 RESULT_BYTES_MAX: Final = 4 * 1024 * 1024 - 64 * 1024
@@ -26,7 +26,7 @@ RESULT_KEY_OVERHEAD_BYTES: Final = 56
 CACHED_RESULT_BYTES_MAX: Final = 512
 """Maximum size of a write result that is retained for retries. A session's results must fit in a snapshot chunk."""
 
-ENTRY_OVERHEAD_BYTES: Final = 320
+ENTRY_OVERHEAD_BYTES: Final = 400
 """Accounted memory of a key, a change or a lease, including its index entries."""
 
 HISTORY_CHANGES_MAX: Final = 100_000

@@ -1,0 +1,141 @@
+"""Tests of work budgets, result sizes and quotas."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.msgpack import encode
+
+from paxos_twisted.apps.etcd import errors, limits
+from paxos_twisted.apps.etcd.operations import (
+    Compact,
+    DeleteRange,
+    LeaseGrant,
+    LeaseKeepAlive,
+    LeaseRevoke,
+    Put,
+    Range,
+    SortOrder,
+    Txn,
+)
+from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.common.types import ClientId, NodeId
+from paxos_twisted.consensus.engine import DecidedRun
+from paxos_twisted.consensus.exported_state import make_initial_state
+from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest
+from paxos_twisted.protocol.command import Command, UserChange
+from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.reads import ReadCoordinator
+from paxos_twisted.server.clients.interfaces import ReadRun
+from paxos_twisted.server.clients.pending import ClientReadBatch
+from tests.apps.etcd.helpers import ALL_KEYS, Replica
+
+CLIENT = ClientId(7)
+MEGABYTE = bytes(10**6)
+
+
+def test_budget_covers_all_steps_of_a_transaction() -> None:
+    replica = Replica()
+    replica.fill(2000)
+    first, last = Range(b"k", b"l", 1), Range(b"k", b"l", 1, sort_order=SortOrder.DESCEND)
+    assert replica.execute(Txn((), (first,) * 128)).responses[-1].count == 2000
+    assert replica.execute(Txn((), (Put(b"a"), *(last,) * 127))) == errors.TOO_MANY_SCANNED
+    assert not replica.execute(Range(b"a")).kvs
+
+
+def test_deletes_are_bounded_and_a_lease_can_always_be_revoked(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.apps.etcd.executor.DELETED_KEYS_MAX", 5)
+    replica = Replica()
+    replica.execute(LeaseGrant(1, 5))
+    replica.fill(6)
+    replica.fill(5, lease=1)
+    assert replica.execute(Put(b"a", lease=1)) == errors.LEASE_FULL
+    assert replica.execute(Put(b"k000000", lease=1)).revision
+    assert replica.execute(DeleteRange(b"k", b"l")) == errors.TOO_MANY_DELETED
+    replica.execute(LeaseRevoke(1))
+    assert replica.execute(ALL_KEYS).count == 1
+
+
+def test_large_result_is_rejected_or_paginated() -> None:
+    replica = Replica()
+    replica.fill(5, MEGABYTE)
+    assert replica.execute(ALL_KEYS) == replica.execute(DeleteRange(b"k", b"l", True)) == errors.RESULT_TOO_LARGE
+    page = replica.execute(Range(b"k", b"l", limit=500))
+    assert (len(page.kvs), page.more, page.count) == (4, True, 5)
+
+
+def test_large_write_result_is_returned_but_not_retained() -> None:
+    replica = Replica()
+    replica.fill(2, MEGABYTE)
+    for seq in 1, 2:  # The first command of a session and the later ones take different paths.
+        command = Command(CLIENT, -1, seq, 1, Put(b"k%06d" % (seq - 1), prev_kv=True))
+        assert replica.apply(command).prev_kv.value == MEGABYTE
+        assert replica.apply(command) == errors.RESULT_DISCARDED
+    assert replica.execute(Put(b"a")).revision == 6
+    replica.execute(Compact(6))
+    replica.run_due()
+    assert sum(map(len, make_initial_state(replica.state).chunks)) < 10_000
+
+
+def test_history_is_bounded_by_size() -> None:
+    replica = Replica()
+    for _ in range(100):
+        replica.execute(Put(b"a", MEGABYTE))
+    assert len(replica.store.history) == limits.HISTORY_BYTES_MAX // len(MEGABYTE)
+
+
+@pytest.mark.parametrize("user_id", [0, 1])
+def test_full_quota_rejects_only_growth(user_id: int) -> None:
+    replica = Replica(quota_mib=None if user_id else 0.5)
+    replica.add_users("ann")
+    replica.apply(UserChange("", 0, "quota", "ann", quota_bytes=500_000))
+
+    def execute(op: Any) -> Any:
+        replica.state.apply(replica.state.applied + 1, [None] * LIMITS.shards)  # Reach the next quota check.
+        return replica.execute(op, user_id)
+
+    execute(LeaseGrant(1, 5))
+    execute(Put(b"a", MEGABYTE))
+    for growing in Put(b"b"), Txn((), (Put(b"b"),)), LeaseGrant(2, 5):
+        assert execute(growing).reason == "quota"
+    assert replica.execute(Compact(2)).revision
+    for op in LeaseKeepAlive(1), Put(b"a", MEGABYTE), LeaseRevoke(1), Txn((), (DeleteRange(b"a"),)), Put(b"b"):
+        assert execute(op).revision
+
+
+def test_expensive_writes_take_a_turn_each() -> None:
+    replica = Replica()
+    replica.fill(1, MEGABYTE)
+    queue = ApplyQueue(replica.state, LIMITS, lambda: 0.0)
+    commands = [Command(CLIENT, -1, seq, seq, Txn((), (ALL_KEYS,))) for seq in (1, 2, 3)]
+    queue.add(DecidedRun(1, 3, b"".join(map(encode, commands))), None)
+    for remaining in 2, 1, 0:
+        queue.begin_turn()
+        list(queue.apply())
+        assert queue.command_count == remaining
+
+
+def test_expensive_reads_take_a_turn_each_and_let_others_pass() -> None:
+    replica = Replica()
+    replica.fill(1, MEGABYTE)
+    answered: list[int] = []
+    unused: Any = None
+    pending: Any = SimpleNamespace(send_read_results=lambda batch, _: answered.extend(read.seq for read in batch.reads))
+    reads = ReadCoordinator(
+        node=NodeId(1),
+        engine=unused,
+        state=replica.state,
+        network=unused,
+        clock=unused,
+        wall_time_ms=unused,
+        read_status=unused,
+        last_request_id=0,
+    )
+    for seqs in (1, 2, 3), (4,):
+        batch = ClientReadBatch(pending, ANY_STALENESS)
+        batch.add(unused, ReadRun([ReadRequest(CLIENT, seq, ALL_KEYS) for seq in seqs], ANY_STALENESS, len(seqs)), 0)
+        reads.submit(batch)
+    for count in range(1, 5):
+        reads.flush(LIMITS.apply_cost_per_turn)
+        assert answered == [1, 4, 2, 3][:count]
+    assert (reads.pending_cost, reads.has_ready_reads) == (0, False)

@@ -1,0 +1,43 @@
+"""Tests of etcd revisions across restores and forced recovery, with a real node."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from paxos_twisted.apps.etcd import errors
+from paxos_twisted.apps.etcd.operations import Put, Range
+from paxos_twisted_client import connect
+from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local.maintenance import back_up, paxosctl
+
+pytestmark = pytest.mark.integration
+
+
+def test_revisions_never_repeat_unless_the_restore_is_exact(tmp_path: Path) -> None:
+    backup = tmp_path / "state.backup"
+    with LocalCluster.create(tmp_path / "cluster", nodes=1, application="etcd") as cluster:
+
+        def recover(*args: str | Path) -> None:
+            cluster.kill_all()
+            if args[0] == "restore":
+                shutil.rmtree(tmp_path / "cluster/data")
+            paxosctl(cluster.config_path, *args)
+            cluster.start()
+            cluster.wait_ready()
+
+        cluster.start()
+        cluster.wait_ready()
+        with connect(cluster.config_path, "etcd", timeout=60) as client:
+            revision = client.execute(Put(b"a", b"saved")).revision
+        digest = back_up(cluster.config_path, backup)
+
+        recover("restore", "--exact", backup, "1")
+        assert back_up(cluster.config_path, tmp_path / "second.backup") == digest
+        for args in ("restore", backup, "1"), ("restore", backup, "1"), ("force-new-cluster", "1", "--yes"):
+            recover(*args)
+            with connect(cluster.config_path, "etcd", timeout=60) as client:
+                assert client.execute(Range(b"a", revision=revision + 1)) == errors.COMPACTED
+                assert client.execute(Range(b"a")).kvs[0].value == b"saved"
+                previous, revision = revision, client.execute(Put(b"b")).revision
+            assert previous < revision < 2**53
