@@ -1,4 +1,4 @@
-"""Tests of etcd revisions across restores and forced recovery, with a real node."""
+"""Tests of etcd revisions across restores and forced recovery, with real nodes."""
 
 import shutil
 from pathlib import Path
@@ -16,15 +16,16 @@ pytestmark = pytest.mark.integration
 
 def test_revisions_never_repeat_unless_the_restore_is_exact(tmp_path: Path) -> None:
     backup = tmp_path / "state.backup"
-    with LocalCluster.create(tmp_path / "cluster", nodes=1, application="etcd") as cluster:
+    with LocalCluster.create(tmp_path / "cluster", nodes=2, application="etcd") as cluster:
 
         def recover(*args: str | Path) -> None:
             cluster.kill_all()
             if args[0] == "restore":
                 shutil.rmtree(tmp_path / "cluster/data")
             paxosctl(cluster.config_path, *args)
-            cluster.start()
-            cluster.wait_ready()
+            nodes = cluster.members if args[0] == "restore" else cluster.members[:1]
+            cluster.start(*nodes)
+            cluster.wait_ready(*nodes)
 
         cluster.start()
         cluster.wait_ready()
@@ -32,9 +33,9 @@ def test_revisions_never_repeat_unless_the_restore_is_exact(tmp_path: Path) -> N
             revision = client.execute(Put(b"a", b"saved")).revision
         digest = back_up(cluster.config_path, backup)
 
-        recover("restore", "--exact", backup, "1")
+        recover("restore", "--exact", backup, "all")
         assert back_up(cluster.config_path, tmp_path / "second.backup") == digest
-        for args in ("restore", backup, "1"), ("restore", backup, "1"), ("force-new-cluster", "1", "--yes"):
+        for args in ("restore", backup, "all"), ("restore", backup, "all"), ("force-new-cluster", "1", "--yes"):
             recover(*args)
             with connect(cluster.config_path, "etcd", timeout=60) as client:
                 assert client.execute(Range(b"a", revision=revision + 1)) == errors.COMPACTED
