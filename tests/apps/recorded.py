@@ -2,7 +2,7 @@
 
 Usage::
 
-    python tests/apps/recorded.py           Print the state and result digests as JSON. Requires only msgspec.
+    python tests/apps/recorded.py           Print the state and result digests as JSON.
     python tests/apps/recorded.py record    Regenerate the logs after an operation type has changed.
 
 The logs contain characters from every Unicode category, boundary values and reused sequence numbers. During replay,
@@ -27,12 +27,15 @@ import msgspec  # noqa: E402 - see above
 from paxos_twisted.apps.auction import state_machine as auction  # noqa: E402
 from paxos_twisted.apps.bank import state_machine as bank  # noqa: E402
 from paxos_twisted.apps.chat import state_machine as chat  # noqa: E402
+from paxos_twisted.apps.etcd.generator import EtcdOpGenerator  # noqa: E402
+from paxos_twisted.apps.generator import WorkloadProfile  # noqa: E402
 from paxos_twisted.apps.kv import state_machine as kv  # noqa: E402
 from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS  # noqa: E402
 from paxos_twisted.common.types import ClientId, Slot  # noqa: E402
 from paxos_twisted.protocol.command import Command, OpBatch  # noqa: E402
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks  # noqa: E402
 
+RECORDED_APPS: Final = (*BUILTIN_APPS, "etcd")
 LOG_DIR: Final = Path(__file__).parent / "recorded"
 COMMAND_COUNT: Final = 1000
 NOW_MS: Final = 1_700_000_000_000
@@ -135,6 +138,13 @@ class EdgeCaseGenerator:
             )
         )
 
+    def etcd(self) -> Any:
+        op = EtcdOpGenerator().generate(self.rng.random, WorkloadProfile(transfer_share=0.4), 0)
+        numbers = [name for name, value in msgspec.structs.asdict(op).items() if type(value) is int]
+        return msgspec.structs.replace(
+            op, **{name: self.random_number() for name in numbers if self.rng.random() < 0.1}
+        )
+
     def chat(self) -> Any:
         room, number = self.random_name(64), self.rng.randrange(300)
         return self.rng.choice(
@@ -188,7 +198,7 @@ def generate_commands(make_op: Callable[[], Any], rng: random.Random) -> Iterato
 def record() -> None:
     """Regenerate the log of every built-in application."""
     LOG_DIR.mkdir(exist_ok=True)
-    for name in BUILTIN_APPS:
+    for name in RECORDED_APPS:
         rng = random.Random(name)
         make_op = getattr(EdgeCaseGenerator(rng), name)
         log: list[Command[Any] | OpBatch[Any] | None] = list(generate_commands(make_op, rng))
@@ -203,4 +213,4 @@ def record() -> None:
 if __name__ == "__main__":
     if sys.argv[1:] == ["record"]:
         record()
-    print(json.dumps({name: replay(name) for name in BUILTIN_APPS}))
+    print(json.dumps({name: replay(name) for name in RECORDED_APPS}))

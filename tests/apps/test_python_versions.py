@@ -5,9 +5,9 @@ import os
 import shutil
 import subprocess
 import sys
+from importlib import metadata
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from paxos_twisted.apps.registry import BUILTIN_APPS
@@ -16,7 +16,8 @@ from tests.apps import recorded
 SUPPORTED_VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 CURRENT_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 PACKAGES_DIR = Path(sys.prefix) / "other-pythons"
-"""The directory in which msgspec, the state machines' only dependency, is installed for other interpreters."""
+"""The directory in which the state machines' dependencies are installed for other interpreters."""
+REQUIREMENTS = [f"{name}=={metadata.version(name)}" for name in ("msgspec", "sortedcontainers")]
 
 
 def find_interpreter(version: str) -> str | None:
@@ -26,10 +27,10 @@ def find_interpreter(version: str) -> str | None:
 
 
 def replay_with(interpreter: str, packages: Path) -> dict[str, dict[str, str]] | None:
-    """Return the replay digests computed by `interpreter`, or None if it cannot import msgspec."""
+    """Return the replay digests computed by `interpreter`, or None if a dependency is missing."""
     environment = os.environ | {"PYTHONPATH": str(packages), "PYTHONDONTWRITEBYTECODE": "1"}
     if subprocess.run(
-        [interpreter, "-c", "import msgspec"], env=environment, capture_output=True, check=False
+        [interpreter, "-c", "import msgspec, sortedcontainers"], env=environment, capture_output=True, check=False
     ).returncode:
         return None
     process = subprocess.run(
@@ -41,7 +42,7 @@ def replay_with(interpreter: str, packages: Path) -> dict[str, dict[str, str]] |
 
 @pytest.fixture(scope="module")
 def expected() -> dict[str, dict[str, str]]:
-    return {name: recorded.replay(name) for name in BUILTIN_APPS}
+    return {name: recorded.replay(name) for name in recorded.RECORDED_APPS}
 
 
 @pytest.mark.integration
@@ -56,10 +57,10 @@ def test_replay_is_identical_across_python_versions(version: str, expected: dict
         command = [sys.executable, "-m", "pip", "install", "--quiet", "--only-binary", ":all:", "--no-deps"]
         target_options = ["--python-version", version, "--target", str(packages)]
         installed = subprocess.run(
-            [*command, *target_options, f"msgspec=={msgspec.__version__}"], capture_output=True, text=True, check=False
+            [*command, *target_options, *REQUIREMENTS], capture_output=True, text=True, check=False
         )
         if installed.returncode:
-            pytest.skip(f"cannot install msgspec for Python {version}: {installed.stderr.strip()[-200:]}")
+            pytest.skip(f"cannot install packages for Python {version}: {installed.stderr.strip()[-200:]}")
         actual = replay_with(interpreter, packages)
     assert actual == expected
 

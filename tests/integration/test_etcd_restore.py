@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 
 def test_revisions_never_repeat_unless_the_restore_is_exact(tmp_path: Path) -> None:
     backup = tmp_path / "state.backup"
-    with LocalCluster.create(tmp_path / "cluster", nodes=2, application="etcd") as cluster:
+    with LocalCluster.create(tmp_path / "cluster", application="etcd") as cluster:
 
         def recover(*args: str | Path) -> None:
             cluster.kill_all()

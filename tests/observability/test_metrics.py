@@ -83,7 +83,7 @@ def test_catalog_contains_stable_names() -> None:
 
 @pytest.mark.parametrize("family", list_families(), ids=lambda family: family.name)
 def test_family_follows_naming_conventions(family: MetricFamily) -> None:
-    assert re.fullmatch(r"(paxos|chat|auction)_[a-z0-9]+(_[a-z0-9]+)*", family.name)
+    assert re.fullmatch(r"(paxos|chat|auction|etcd|grpc)_[a-z0-9]+(_[a-z0-9]+)*", family.name)
     assert family.name.endswith("_total") == (family.type == "counter")
     assert family.name.endswith("_info") == (family.type == "info")
     assert not re.search(r"(milliseconds|_ms|minutes|kilobytes)", family.name)
