@@ -4,8 +4,9 @@ from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
 from operator import attrgetter, eq, gt, lt, ne
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from paxos_twisted.apps.etcd import errors
@@ -60,7 +61,7 @@ def measure_result(kv: KeyValue) -> int:
     return RESULT_KEY_OVERHEAD_BYTES + len(kv.key) + len(kv.value)
 
 
-class _Plan(NamedTuple):
+class _Plan(msgspec.Struct, gc=False):
     """The chosen branch of a transaction."""
 
     succeeded: bool
@@ -235,7 +236,9 @@ class RequestExecutor:
         if relation is None or get_field is None:  # In etcd, an unknown relation is true and an unknown field is equal.
             return relation in (None, eq)
         operand = compare.value if is_value else compare.number
-        return all(relation(get_field(kv), operand) for kv in (rows if count else (_ABSENT,)))
+        if count <= 1:
+            return relation(get_field(next(rows, _ABSENT)), operand)
+        return all(relation(get_field(kv), operand) for kv in rows)
 
     def _check_put(self, op: Put) -> KeyValue | None:
         """Check a put against the state, and return the key's current version."""

@@ -7,7 +7,7 @@ Operation types may not be recursive, so a transaction lists its nested transact
 order, and refers to each of them exactly once with a `Nested` step. Results are flattened in the same way.
 """
 
-from collections.abc import Iterator
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import Annotated, Final
 
@@ -148,11 +148,12 @@ class Txn(_Struct, tag=3, frozen=True):
     failure: tuple[Step, ...] = ()
     nested: tuple[NestedTxn, ...] = ()
 
-    def flatten(self) -> Iterator[Compare | Step]:
-        """Yield the comparisons and the steps of all branches, including nested ones."""
-        yield from self.compare + self.success + self.failure
+    def flatten(self) -> Sequence[Compare | Step]:
+        """Return the comparisons and the steps of all branches, including nested ones."""
+        parts: list[Compare | Step] = [*self.compare, *self.success, *self.failure]
         for txn in self.nested:
-            yield from txn.compare + txn.success + txn.failure
+            parts += txn.compare + txn.success + txn.failure
+        return parts
 
     @property
     def has_writes(self) -> bool:

@@ -129,16 +129,17 @@ class Etcd(Application):
 
     def _execute(self, op: EtcdOp, executor: RequestExecutor, user_id: int) -> EtcdResult:
         store = self.store
+        # The frequent operations come first, and avoid class patterns, which are slow.
+        if isinstance(op, Put):
+            validate_step(op)
+            return executor.put(op)
+        if isinstance(op, Txn):
+            validate_txn(op)
+            return executor.txn(op)
+        if isinstance(op, Range):
+            validate_step(op)
+            return executor.range(op)
         match op:
-            case Put():
-                validate_step(op)
-                return executor.put(op)
-            case Range():
-                validate_step(op)
-                return executor.range(op)
-            case Txn():
-                validate_txn(op)
-                return executor.txn(op)
             case DeleteRange():
                 validate_step(op)
                 return executor.delete_range(op)
@@ -206,8 +207,14 @@ class Etcd(Application):
         """Never rate a scan as cheap, so that scans cannot take the admission reserve from keep-alives."""
         if type(op) is Put:
             return 1
-        parts = min(count_parts(op), TXN_PARTS_MAX) if isinstance(op, Txn) else 0
-        return 1 + parts + (CHEAP_REQUEST_COST_MAX if parts == TXN_PARTS_MAX or _is_scan(op) else 0)
+        if not isinstance(op, Txn):
+            return 1 + CHEAP_REQUEST_COST_MAX if _is_scan(op) else 1
+        if (parts := count_parts(op)) >= TXN_PARTS_MAX:
+            return 1 + TXN_PARTS_MAX + CHEAP_REQUEST_COST_MAX
+        for part in op.flatten():
+            if getattr(part, "range_end", b""):
+                return 1 + parts + CHEAP_REQUEST_COST_MAX
+        return 1 + parts
 
     def has_variable_cost(self, op: EtcdOp) -> bool:
         return type(op) in (LeaseRevoke, Expire, Sweep) or self.cost(op) > CHEAP_REQUEST_COST_MAX
@@ -246,11 +253,9 @@ class Etcd(Application):
 
 
 def _is_scan(op: EtcdOp) -> bool:
-    """Return whether `op` examines a number of keys or leases that depends on the state."""
-    if isinstance(op, Range | DeleteRange):
+    """Return whether a single operation examines a number of keys or leases that depends on the state."""
+    if type(op) is Range or type(op) is DeleteRange:
         return bool(op.range_end)
-    if isinstance(op, Txn):
-        return any(getattr(part, "range_end", b"") for part in op.flatten())
     return type(op) is LeaseLeases or (type(op) is LeaseTimeToLive and op.keys)
 
 
@@ -262,9 +267,9 @@ def _list_puts(op: EtcdOp) -> list[Put]:
 def _estimate_size(result: EtcdResult | NestedTxnResult | Nested) -> int:
     """Approximate the encoded size of a write result, without copying its values."""
     size = 16
+    if type(result) is PutResult:
+        return size if result.prev_kv is None else size + measure_result(result.prev_kv)
     match result:
-        case PutResult():
-            size += 0 if result.prev_kv is None else measure_result(result.prev_kv)
         case TxnResult():
             size += sum(map(_estimate_size, result.responses + result.nested))
         case NestedTxnResult():

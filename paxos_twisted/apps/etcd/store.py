@@ -97,11 +97,13 @@ class HistoryIndex:
                 self.sorted_keys.remove(old.key)
         if new is not None:
             self.size += _measure(new.key, new.previous)
-            if new.key in self.by_key:
-                insort(self.by_key[new.key], new, key=_get_position)
-            else:
+            if (earlier := self.by_key.get(new.key)) is None:
                 self.by_key[new.key] = [new]
                 self.sorted_keys.add(new.key)
+            elif earlier[-1].position < position:
+                earlier.append(new)
+            else:
+                insort(earlier, new, key=_get_position)
 
 
 class Store:

@@ -1,6 +1,7 @@
 """Checks of key-value requests that do not depend on the state, in the order in which etcd makes them."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd.errors import RequestError
@@ -18,6 +19,9 @@ from paxos_twisted.apps.etcd.operations import (
     Txn,
 )
 
+_SORT_ORDERS: Final = frozenset(map(int, SortOrder))
+_SORT_TARGETS: Final = frozenset(map(int, SortTarget))
+
 
 def validate_step(step: Range | Put | DeleteRange) -> None:
     """Raise `RequestError` if a request is invalid."""
@@ -30,15 +34,15 @@ def validate_step(step: Range | Put | DeleteRange) -> None:
             raise RequestError(errors.LEASE_PROVIDED)
         if len(step.key) > KEY_BYTES_MAX:
             raise RequestError(errors.KEY_TOO_LARGE)
-    elif type(step) is Range and not (
-        0 <= step.sort_order <= SortOrder.DESCEND and 0 <= step.sort_target <= SortTarget.VALUE
-    ):
+    elif type(step) is Range and not (step.sort_order in _SORT_ORDERS and step.sort_target in _SORT_TARGETS):
         raise RequestError(errors.INVALID_SORT_OPTION)
 
 
 def count_parts(txn: Txn) -> int:
     """Return the number of comparisons and steps. If it exceeds `TXN_PARTS_MAX`, the result is a lower bound."""
     count = len(txn.compare) + len(txn.success) + len(txn.failure)
+    if not txn.nested:
+        return count
     for nested in txn.nested[:TXN_PARTS_MAX]:
         count += len(nested.compare) + len(nested.success) + len(nested.failure)
     return max(count, len(txn.nested))
@@ -51,11 +55,11 @@ def is_oversized(op: object) -> bool:
 
 def validate_txn(txn: Txn) -> None:
     """Raise `RequestError` if any branch is invalid. A valid transaction is a tree of at most `TXN_OPS_MAX` levels."""
-    if is_oversized(txn):
+    if count_parts(txn) > TXN_PARTS_MAX:
         raise RequestError(errors.TOO_MANY_OPS)
     if type(txn) is ReadTxn and txn.has_writes:
         raise RequestError(errors.MALFORMED_TXN)
-    _validate_level(txn, dict(enumerate(txn.nested)), TXN_OPS_MAX)
+    _validate_level(txn, dict(enumerate(txn.nested)) if txn.nested else {}, TXN_OPS_MAX)
     for branch in (txn.success, txn.failure):
         if len(branch) > 1 or txn.nested:
             _collect_writes(branch, txn.nested)
