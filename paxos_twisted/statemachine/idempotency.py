@@ -27,6 +27,9 @@ from paxos_twisted.statemachine.table import Table
 
 FINGERPRINT_BYTES: Final = 16
 
+SORT_DEPTH_MAX: Final = 32
+"""Nesting depth to which `_sort_collections` descends, so that a request cannot exhaust the stack."""
+
 ScopedKey = tuple[str, IdempotencyKey]
 """A user name and that user's key. Unlike a user ID, the name remains valid when keys are exported and imported."""
 
@@ -41,13 +44,27 @@ class KeyRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 def compute_fingerprint(op: Any) -> bytes:
-    """Hash an operation, ignoring the order of its sets and string-keyed dictionaries."""
+    """Hash an operation, ignoring the order of its sets and dictionaries."""
     op = _omit_defaults(op)
     try:
         encoded = msgspec.msgpack.encode(op, order="deterministic")
     except TypeError:  # The operation contains a collection that msgspec cannot sort.
-        encoded = msgspec.msgpack.encode(op)
+        encoded = msgspec.msgpack.encode(_sort_collections(op))
     return blake2b(encoded, digest_size=FINGERPRINT_BYTES).digest()
+
+
+def _sort_collections(value: Any, depth: int = 0) -> Any:
+    """Order sets and dictionaries by their encoded items. The iteration order of a set differs between replicas."""
+    if depth >= SORT_DEPTH_MAX:
+        return value
+    if isinstance(value, msgspec.Struct):
+        value = [value.__struct_config__.tag, *msgspec.structs.astuple(value)]
+    if isinstance(value, list | tuple):
+        return [_sort_collections(item, depth + 1) for item in value]
+    if isinstance(value, dict | set | frozenset):
+        kind, items = ("dict", value.items()) if isinstance(value, dict) else ("set", value)
+        return {kind: sorted(msgspec.msgpack.encode(_sort_collections(item, depth + 1)) for item in items)}
+    return value
 
 
 def _omit_defaults(value: Any) -> Any:
@@ -55,7 +72,9 @@ def _omit_defaults(value: Any) -> Any:
     if not isinstance(value, msgspec.Struct):
         return value
     fields = list(msgspec.structs.astuple(value))
-    for default in reversed(value.__struct_defaults__):
+    for declared in reversed(value.__struct_defaults__):
+        factory: Any = getattr(declared, "factory", None)  # Only the built-in factories are known to be deterministic.
+        default = factory() if factory in (list, dict, set, bytearray) else declared
         if type(fields[-1]) is not type(default) or fields[-1] != default:
             break
         fields.pop()
