@@ -238,11 +238,10 @@ class ReferenceModel:
     def find_effect(self, client: int, seq: int, result: Any) -> tuple[Slot, Any] | None:
         """Return the slot and result of a request's execution, or None if it had none.
 
-        For a read that was executed repeatedly, return the earliest execution that produced `result`.
+        For a read that was executed repeatedly, return the earliest execution that produced `result`. A read that
+        bypassed the log may be retried through it.
         """
-        if (client, seq) in self.reads:
-            return min((read for read in self.reads[client, seq] if read[1] == result), key=itemgetter(0), default=None)
-        first = self.first_executions.get((client, seq))
-        if first is None or first[1] == result:
-            return first
-        return next((reread for reread in self.rereads.get((client, seq), ()) if reread[1] == result), first)
+        key = client, seq
+        first = self.first_executions.get(key)
+        executions = [*([first] if first else []), *self.rereads.get(key, ()), *self.reads.get(key, ())]
+        return min((effect for effect in executions if effect[1] == result), key=itemgetter(0), default=first)

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.apps.bank.model import BankModel
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankOpBatch, BankResult
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankOpBatch, BankResult
 from paxos_twisted.checker.history import History
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import Command, OpBatch
@@ -177,3 +177,14 @@ def test_history_that_contradicts_log_is_rejected(
 def test_search_detects_violation_without_log() -> None:
     with pytest.raises(InvariantError, match="linearizability"):
         search_order(make_history(("call", 1), ("ok 20", 1), ("call", 2), ("ok 10", 2)), BankModel())
+
+
+def test_read_may_be_retried_through_the_log() -> None:
+    bank, model = Bank(), ReferenceModel(Bank())
+    balance, deposit = BankOp(BALANCE, 1, 0), BankOp(DEPOSIT, 1, 5)
+    before, deposited, after = (bank.apply(op, 7) for op in (balance, deposit, balance))
+    model.reads[7, 1] = [(-1, before)]
+    model.check(0, Command(8, -1, 1, 1, deposit), deposited)
+    model.check(1, Command(7, -1, 1, 1, balance), after)
+    assert model.find_effect(7, 1, before) == (-1, before)
+    assert model.find_effect(7, 1, after) == (1, after)
