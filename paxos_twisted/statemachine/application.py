@@ -108,6 +108,7 @@ class Application(ABC):
     """The type of `Command.op`: a msgspec struct or a tagged union of structs.
 
     It must not be recursive. A stack overflow would not occur at the same point on every replica, so it stops the node.
+    Like `result_type`, it must not contain sets, whose order differs between replicas.
     """
 
     result_type: Any

@@ -55,6 +55,12 @@ def make_row_decoder(table: str, key_type: Any, value_type: Any) -> Callable[[by
     return msgspec.msgpack.Decoder(tuple[key_type, value_type]).decode
 
 
+def contains_set(annotation: Any) -> bool:
+    """Return whether a type has a set or frozen set at any depth."""
+    parts = _walk(inspect.type_info(annotation), set())
+    return any(isinstance(part, inspect.SetType | inspect.FrozenSetType) for part in parts)
+
+
 def _walk(info: inspect.Type, visited: set[int]) -> Iterator[inspect.Type]:
     """Yield a type and the types nested in it."""
     if isinstance(info, inspect.Metadata):
@@ -67,11 +73,13 @@ def _walk(info: inspect.Type, visited: set[int]) -> Iterator[inspect.Type]:
     match info:
         case inspect.TupleType():
             parts = info.item_types
-        case inspect.VarTupleType():
+        case inspect.CollectionType():
             parts = (info.item_type,)
+        case inspect.DictType():
+            parts = (info.key_type, info.value_type)
         case inspect.UnionType():
             parts = info.types
-        case inspect.StructType() | inspect.NamedTupleType():
+        case inspect.StructType() | inspect.NamedTupleType() | inspect.DataclassType() | inspect.TypedDictType():
             parts = tuple(field.type for field in info.fields)
     for part in parts:
         yield from _walk(part, visited)

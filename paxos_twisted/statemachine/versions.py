@@ -13,6 +13,7 @@ from typing import Final
 from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.statemachine.application import Application, get_union_members
 from paxos_twisted.statemachine.fingerprint import compute_fingerprint
+from paxos_twisted.statemachine.table_schema import contains_set
 
 _GUIDE: Final = "See docs/application-upgrades.md"
 
@@ -96,7 +97,14 @@ def check_version_history(newest_class: type[Application]) -> None:
 
     Raises:
         ValueError: A version number is invalid, or a version removes or changes something that must be kept.
+            Also raised if an operation or result contains a set, because a retry would not match on another replica.
     """
+    for attribute in "op_type", "result_type":
+        if contains_set(getattr(newest_class, attribute, None)):
+            raise ValueError(
+                f"{newest_class.__name__}.{attribute} cannot contain a set, because its order differs between "
+                "replicas; use a tuple or a list"
+            )
     for old_class, new_class in pairwise(_find_classes(newest_class).values()):
         old, new = old_class(), new_class()
         old_tables, new_tables = ([(table.name, table.row_type) for table in app.tables()] for app in (old, new))
