@@ -86,11 +86,12 @@ def test_family_follows_naming_conventions(family: MetricFamily) -> None:
     assert re.fullmatch(r"(paxos|chat|auction|etcd|grpc)_[a-z0-9]+(_[a-z0-9]+)*", family.name)
     assert family.name.endswith("_total") == (family.type == "counter")
     assert family.name.endswith("_info") == (family.type == "info")
-    assert not re.search(r"(milliseconds|_ms|minutes|kilobytes)", family.name)
+    assert not re.search(r"(milliseconds|_ms(_|$)|minutes|kilobytes)", family.name)
     assert family.type != "histogram" or family.name.endswith(("_seconds", "_size"))  # Sizes are unitless counts.
     assert set(family.labels) <= {
         "engine", "app", "op", "outcome", "peer", "type", "phase", "cause", "kind", "reason", "direction", "when",
         "side", "version", "revision", "python", "twisted", "node", "durability", "policy", "path", "state",
+        "grpc_type", "grpc_service", "grpc_method", "grpc_code",
     }  # fmt: skip
     assert family.help.endswith(".")
     assert "|" not in family.help
