@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import grpc
 import pytest
 
 from paxos_twisted.admin.admin_client import AdminClient
@@ -52,6 +53,15 @@ def test_tls_works_without_writable_executable_memory(tmp_path: Path) -> None:
             cluster.wait_ready()
             output = check_output("bankclient", "-c", cluster.config_path, "--timeout", "60s", "deposit", 17, 100)
             assert output == "account 17: balance 100\n"
+        with LocalCluster.create(tmp_path / "etcd", 0, application="etcd", extra_config=RELAXED_CONFIG) as cluster:
+            cluster.start()
+            cluster.wait_ready()
+            files = [
+                (cluster.config.cert_dir / name).read_bytes() for name in ("ca.crt", "operator.key", "operator.crt")
+            ]
+            address = str(cluster.config.nodes[0].etcd)
+            with grpc.secure_channel(address, grpc.ssl_channel_credentials(*files)) as channel:  # This requires ALPN.
+                assert b"3.6.0" in channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=60)
 
 
 def test_leader_with_wrong_clock_accepts_certificates_and_tokens(tmp_path: Path) -> None:

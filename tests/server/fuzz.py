@@ -66,6 +66,7 @@ from paxos_twisted.transport.tls import TlsScheduler, TlsServerFactory
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.apps.recorded import NOW_MS, read_log
 from tests.consensus.test_message_encoding import GOLDEN as PEER_BYTES
+from tests.server.etcd.fuzz import LAYERS, port_target
 from tests.server.helpers import (
     NODE_1,
     FakeTransport,
@@ -426,6 +427,7 @@ TARGETS: Final[dict[str, Callable[[], FuzzTarget]]] = {
     **{f"lines {name}": partial(request_target, name, json_lines=True) for name in APPLICATIONS},
     "tokens": token_target,
     "http": http_target,
+    **{f"etcd {layer}": partial(port_target, layer) for layer in LAYERS},
     "tls handshakes": tls_handshake_target,
     "records": tls_record_target,
     "configurations": config_target,

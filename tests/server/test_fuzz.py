@@ -7,7 +7,10 @@ from tests.server.fuzz import CORPUS, TARGETS, run
 
 @pytest.mark.parametrize(
     "target",
-    [pytest.param(target, marks=pytest.mark.integration) if target == "http" else target for target in TARGETS],
+    [
+        pytest.param(target, marks=pytest.mark.integration) if target.startswith(("http", "etcd")) else target
+        for target in TARGETS
+    ],
 )
 def test_target_survives_corpus_and_mutated_input(target: str) -> None:
     _, feed, check = TARGETS[target]()

@@ -24,6 +24,7 @@ from paxos_twisted.server.etcd.server_call import (
     HEADER_BYTES_MAX,
     HEADERS_MAX,
     MESSAGE_BYTES_MAX,
+    MESSAGE_OVERHEAD_BYTES,
     STOPPED_MESSAGE,
     STREAM_BUFFER_BYTES,
     STREAM_MESSAGE_BYTES_MAX,
@@ -80,6 +81,7 @@ class _GrpcCall(ServerCall):
     unacknowledged_bytes = 0
     """Input of a streaming call for which the client's window has not been renewed."""
     _has_sent_headers = False
+    _queued_messages = 0  # An upper bound: the messages since the stream's queue was last empty.
 
     def __init__(
         self,
@@ -95,6 +97,13 @@ class _GrpcCall(ServerCall):
         self._http = http
         self._stream_id = stream_id
         self._blocked_calls = blocked_calls
+
+    @property
+    def buffered_bytes(self) -> int:
+        count = self._queued_messages and min(
+            self._queued_messages, self._http.queued_body_size(self._stream_id) // PREFIX_BYTES
+        )
+        return super().buffered_bytes + MESSAGE_OVERHEAD_BYTES * count
 
     def discard(self) -> None:
         super().discard()
@@ -151,9 +160,12 @@ class _GrpcCall(ServerCall):
             http.send_data(stream_id, len(data).to_bytes(PREFIX_BYTES) + data)
         except ngh2.NGH2Error:
             return
-        if self.method.streaming and not self.is_blocked and http.queued_body_size(stream_id) >= STREAM_BUFFER_BYTES:
-            self.is_blocked = True
-            self._blocked_calls[stream_id] = self
+        if self.method.streaming:
+            queued_bytes = http.queued_body_size(stream_id)
+            self._queued_messages = self._queued_messages + 1 if queued_bytes > PREFIX_BYTES + len(data) else 1
+            if queued_bytes >= STREAM_BUFFER_BYTES:
+                self.is_blocked = True
+                self._blocked_calls[stream_id] = self
         self._connection.schedule_write()
 
     def _write_status(self, code: Code, message: str) -> None:

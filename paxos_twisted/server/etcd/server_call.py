@@ -28,6 +28,9 @@ CALL_BYTES: Final = 1024
 HEADER_OVERHEAD_BYTES: Final = 150
 """Approximate memory usage of an open call and of each of its headers, excluding their text."""
 
+MESSAGE_OVERHEAD_BYTES: Final = 128
+"""Approximate memory usage of an unsent response, excluding its content."""
+
 STREAM_BUFFER_BYTES: Final = 256 * 1024
 """Unsent output at which a stream is blocked."""
 
@@ -207,7 +210,7 @@ class ServerCall:
             self._metrics.sent += 1
             self._context.metrics.sent_bytes += len(data)
             self._write_message(data)
-            self._connection.count_allocation(len(data))
+            self._connection.count_allocation(len(data) + MESSAGE_OVERHEAD_BYTES)
 
     def finish(self, code: Code = Code.OK, message: str = "") -> None:
         if not self.is_closed:

@@ -1,0 +1,391 @@
+"""The etcd port's framing, flow control and limits, against well-behaved and hostile clients."""
+
+import gc
+import json
+import weakref
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import hpack
+import pytest
+from google.protobuf import json_format
+from twisted.logger import capturedLogs
+
+from paxos_twisted.security.identity import ANONYMOUS
+from paxos_twisted.server import connection_limits
+from paxos_twisted.server.etcd import connection, http2, server_call
+from paxos_twisted.server.etcd.calls import Code
+from paxos_twisted.server.etcd.json_codec import encode_response
+from paxos_twisted.server.etcd.schema import Message, pb
+from tests.server.etcd import wire
+from tests.server.etcd.wire import (
+    GrpcClient,
+    InProcessNode,
+    RawClient,
+    add_prefix,
+    make_call,
+    make_data,
+    make_frame,
+    make_headers,
+    make_post,
+)
+
+pytestmark = pytest.mark.integration
+
+TURN_S_MAX = 0.25
+"""A third of the default failure detector timeout."""
+
+MIB = 1024 * 1024
+PUT = pb.PutRequest(key=b"k")
+PROGRESS = pb.WatchRequest(progress_request={})
+CHUNKED = b"POST %s HTTP/1.1\r\nHost: node\r\nTransfer-Encoding: chunked\r\n\r\n"
+VERSION = b"GET /version HTTP/1.1\r\nHost: node\r\n\r\n"
+
+
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNode]:
+    node = InProcessNode(tmp_path_factory.mktemp("port"))
+    gc.disable()  # Collecting the test runner's heap would count as a long turn.
+    yield node
+    gc.enable()
+    node.stop()
+
+
+@pytest.fixture
+def node(shared_node: InProcessNode) -> Iterator[InProcessNode]:
+    """Provide the node, and check that the test causes no long turn, internal error or leaked call."""
+    shared_node.longest_turn_s = 0
+    with capturedLogs() as events:
+        yield shared_node
+        shared_node.disconnect_all()
+    assert not [event["log_failure"].getTraceback() for event in events if "log_failure" in event]
+    assert shared_node.longest_turn_s < TURN_S_MAX
+    for metrics in shared_node.port.context.method_metrics.values():
+        assert metrics.started == sum(metrics.handled.values())
+
+
+def call(node: InProcessNode, name: str, request: Message) -> bytes:
+    client = GrpcClient(node, make_call(1, name, request))
+    assert client.wait_for_status() == (0, "")
+    return client.messages[1][0]
+
+
+def open_watch(node: InProcessNode, key: bytes) -> GrpcClient:
+    client = GrpcClient(node, make_call(1, "Watch", pb.WatchRequest(create_request={"key": key}), end=False))
+    node.run_until(lambda: client.messages[1])
+    return client
+
+
+def fetch(node: InProcessNode, request: bytes) -> tuple[int, bytes]:
+    client = RawClient(node, request)
+    node.run_until(lambda: b"}" in client.output)
+    return int(client.output.split()[1]), client.output.partition(b"\r\n\r\n")[2]
+
+
+def make_chunk(data: bytes) -> bytes:
+    return b"%x\r\n%s\r\n" % (len(data), data)
+
+
+def repeat_streams(
+    count: int, make_frames: Callable[[int], bytes], name: str = "Put", extra: wire.Headers = ()
+) -> bytes:
+    """Open streams whose headers, after the first, consist only of references to the HPACK table."""
+    encoder = hpack.Encoder()
+    first, later = (wire.encode_headers(name, extra, encoder) for _ in range(2))
+    return b"".join(
+        make_frame(wire.HEADERS, stream, first if stream == 1 else later, wire.END_HEADERS) + make_frames(stream)
+        for stream in range(1, 2 * count, 2)
+    )
+
+
+def make_reset(stream: int) -> bytes:
+    return make_frame(wire.RST_STREAM, stream, (8).to_bytes(4))
+
+
+# gRPC
+
+
+def test_call_may_arrive_one_byte_at_a_time(node: InProcessNode) -> None:
+    client = GrpcClient(node, make_call(1, "Put", PUT))
+    while client.unsent:
+        client.protocol.dataReceived(bytes((client.unsent.pop(0),)))
+    assert client.wait_for_status() == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "code", "text"),
+    [
+        ("Put", b"", Code.INTERNAL, "exactly one"),
+        ("Put", add_prefix(PUT) * 2, Code.INTERNAL, "exactly one"),
+        ("Put", add_prefix(PUT)[:-1], Code.INTERNAL, "exactly one"),
+        ("Put", add_prefix(b"\xff"), Code.INTERNAL, "unmarshalling"),
+        ("Put", b"\1" + add_prefix(PUT)[1:], Code.UNIMPLEMENTED, "compressed"),
+        ("Put", b"\0\xff\xff\xff\xff", Code.RESOURCE_EXHAUSTED, "larger than max (4294967295 vs. 2097152)"),
+        ("Watch", MIB.to_bytes(5), Code.RESOURCE_EXHAUSTED, "larger than max"),
+        ("Watch", b"\0\0", Code.INTERNAL, "ended within"),
+        ("/100%", b"", Code.UNIMPLEMENTED, "/100%25"),
+    ],
+)
+def test_bad_call_fails_alone(node: InProcessNode, name: str, body: bytes, code: Code, text: str) -> None:
+    client = GrpcClient(node, make_headers(1, name) + make_data(1, body) + make_call(3, "Put", PUT))
+    status, message = client.wait_for_status()
+    assert status == code
+    assert text in message
+    assert client.wait_for_status(3) == (0, "")
+
+
+def test_deadline_ends_only_its_call(node: InProcessNode) -> None:
+    frames = make_headers(1, "Watch", [("grpc-timeout", "200M")]) + make_headers(3, "Watch", [("grpc-timeout", "200m")])
+    client = GrpcClient(node, frames)
+    assert client.wait_for_status(3)[0] == Code.DEADLINE_EXCEEDED
+    assert not client.headers[1]
+
+
+def test_slow_bodies_time_out(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_call, "BODY_TIMEOUT_S", 0.01)
+    assert GrpcClient(node, make_headers(1, "Put")).wait_for_status()[0] == Code.DEADLINE_EXCEEDED
+    assert fetch(node, make_post("/v3/kv/put", b"{}")[:-1])[0] == 504
+
+
+def test_slow_watchers_buffer_little_and_lose_nothing(node: InProcessNode) -> None:
+    watcher = open_watch(node, b"s")
+    watcher.unsent += wire.set_stream_window(0)
+    json_watcher = RawClient(node, make_post("/v3/watch", b'{"create_request": {"key": "cw=="}}'))
+    node.run_until(lambda: b"created" in json_watcher.output)
+    json_watcher.producer.pauseProducing()
+    for _ in range(60):
+        call(node, "Put", pb.PutRequest(key=b"s", value=bytes(60_000)))
+    assert max(watcher.protocol.buffered_bytes, json_watcher.protocol.buffered_bytes) < 2 * MIB
+    assert b"events" not in json_watcher.output
+
+    def list_versions() -> list[int]:
+        return [event.kv.version for data in watcher.messages[1] for event in pb.WatchResponse.FromString(data).events]
+
+    watcher.unsent += wire.set_stream_window(wire.LARGE_WINDOW)
+    json_watcher.producer.resumeProducing()
+    node.run_until(lambda: list_versions() == list(range(1, 61)) and json_watcher.output.count(b'"kv"') == 60)
+
+
+def test_blocked_stream_gets_no_window_until_it_reads(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http2, "STREAM_BUFFER_BYTES", 100)
+    requests = add_prefix(pb.WatchRequest(create_request={"key": bytes(1000)})) * 60
+    client = GrpcClient(node, wire.set_stream_window(0) + make_headers(1, "Watch") + make_data(1, requests, end=False))
+    node.run_until(lambda: client.is_settled)
+    call(node, "Put", PUT)
+    assert wire.WINDOW_UPDATE not in client.frame_kinds[1]
+    client.unsent += wire.set_stream_window(wire.LARGE_WINDOW)
+    node.run_until(lambda: len(client.messages[1]) == 60 and wire.WINDOW_UPDATE in client.frame_kinds[1])
+
+
+def test_client_may_cancel_all_of_its_calls(node: InProcessNode) -> None:
+    client = GrpcClient(node, repeat_streams(http2.STREAMS_MAX, make_reset) + make_call(9999, "Put", PUT))
+    assert client.wait_for_status(9999) == (0, "")
+
+
+def test_calls_are_counted_under_etcd_names(node: InProcessNode) -> None:
+    GrpcClient(node, make_call(1, "LeaseRevoke", pb.LeaseRevokeRequest(ID=1))).wait_for_status()
+    labels = {"grpc_type": "unary", "grpc_service": "etcdserverpb.Lease", "grpc_method": "LeaseRevoke"}
+    get_value = node.service.monitor.registry.get_sample_value
+    assert get_value("grpc_server_handled_total", labels | {"grpc_code": "NotFound"}) == 1
+    assert (
+        get_value("grpc_server_started_total", labels) == get_value("grpc_server_handling_seconds_count", labels) == 1
+    )
+
+
+def test_shutdown_sends_goaway_and_ends_streams(tmp_path: Path) -> None:
+    node = InProcessNode(tmp_path)
+    watcher, json_watcher = open_watch(node, b"k"), RawClient(node, make_post("/v3/watch", b"{}"))
+    call(node, "Put", PUT)
+    node.stop()
+    assert wire.GOAWAY in watcher.frame_kinds[0]
+    assert watcher.wait_for_status() == (Code.UNAVAILABLE, "etcdserver: server stopped")
+    assert b"etcdserver: server stopped" in json_watcher.output
+
+
+# JSON gateway
+
+BAD_REQUESTS = {
+    "syntax": (make_post("/v3/kv/put", b"{"), 400),
+    "stream syntax": (make_post("/v3/watch", b"{"), 400),
+    "not an object": (make_post("/v3/kv/txn", b"[]"), 400),
+    "base64": (make_post("/v3/kv/txn", b'{"success": [{"requestPut": {"key": "YWJj!"}}]}'), 400),
+    "deep": (make_post("/v3/kv/txn", b"[" * 4000), 400),
+    "deep stream": (make_post("/v3/watch", b"[" * 100_000), 400),
+    "deep transaction": (make_post("/v3/kv/txn", b'{"success":[{"request_txn":' * 200 + b"{}" + b"}]}" * 200), 400),
+    "wide": (make_post("/v3/kv/txn", b'{"compare":[' + b"{}," * 500_000 + b"{}]}"), 400),
+    "long number": (make_post("/v3/lease/grant", b'{"TTL":"' + b"9" * MIB + b'"}'), 400),
+    "compressed": (make_post("/v3/kv/put", b"\x1f\x8b\x08", "Content-Encoding: gzip\r\n"), 400),
+    "huge length": (b"POST /v3/kv/put HTTP/1.1\r\nHost: node\r\nContent-Length: 9999999999\r\n\r\n", 429),
+    "huge chunk": (CHUNKED % b"/v3/kv/put" + make_chunk(bytes(3 * MIB)), 429),
+    "huge stream message": (CHUNKED % b"/v3/watch" + make_chunk(b'"' + b"a" * 200_000), 429),
+    "endless header": (b"GET / HTTP/1.1\r\nA: " + b"a" * 50_000, 431),
+    "many headers": (make_post("/v3/kv/put", b"{}", "A: a\r\n" * 100), 431),
+    "web page": (make_post("/v3/kv/put", b'{"key": "YQ=="}', "Origin: https://example.com\r\n"), 403),
+    "method": (b"GET /v3/kv/range HTTP/1.0\r\n\r\n", 405),
+    "unsupported": (make_post("/v3/auth/enable", b"{}"), 501),
+    "unknown": (b"GET /v2/keys HTTP/1.0\r\n\r\n", 404),
+}
+
+
+@pytest.mark.parametrize("name", BAD_REQUESTS)
+def test_bad_json_request_gets_a_short_error(node: InProcessNode, name: str) -> None:
+    request, expected_status = BAD_REQUESTS[name]
+    status, body = fetch(node, request)
+    assert status == expected_status
+    assert "error" in json.loads(body)
+    assert len(body) < 2000
+
+
+def test_pipelined_requests_are_answered_in_order(node: InProcessNode) -> None:
+    put = make_post("/v3/kv/put", b'{"key": "cA==", "value": "cQ=="}')
+    get = make_post("/v3beta/kv/range", b'{"key": "cA=="}')
+    client = RawClient(node, put + make_post("/unknown", b"body") + get + b"GET /health HTTP/1.0\r\n\r\n")
+    node.run_until(lambda: client.is_closed)
+    bodies = [json.loads(response.partition(b"\r\n\r\n")[2]) for response in client.output.split(b"HTTP/1.1 ")[1:]]
+    assert (bodies[1]["code"], bodies[2]["kvs"][0]["value"], bodies[3]["health"]) == (Code.NOT_FOUND, "cQ==", "true")
+
+
+def test_json_stream_is_bidirectional(node: InProcessNode) -> None:
+    client = RawClient(node, CHUNKED % b"/v3/lease/keepalive" + make_chunk(b'{"ID": 1}\n{"ID": 2}{"I'))
+    node.run_until(lambda: client.output.count(b'{"result":') == 2)
+    client.unsent += make_chunk(b'D": 3}\n') + make_chunk(b"")
+    node.run_until(lambda: client.output.endswith(b'"ID":"3"}}\n\r\n0\r\n\r\n'))
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        pb.WatchResponse(watch_id=-1, canceled=True, cancel_reason='"é\n', events=[{}, {"type": "DELETE", "kv": {}}]),
+        pb.LeaseTimeToLiveResponse(header={"cluster_id": 2**64 - 1}, keys=[b"", b"\xff\xfe"]),
+        pb.TxnResponse(responses=[{"response_txn": {"responses": [{"response_put": {}}]}}]),
+    ],
+)
+def test_json_encoding_matches_protobuf(message: Message) -> None:
+    output = bytearray()
+    list(encode_response(message, output))
+    assert json.loads(output) == json_format.MessageToDict(message, preserving_proto_field_name=True)
+
+
+def test_large_json_response_takes_many_turns(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    response = pb.RangeResponse(kvs=[{"key": b"k", "version": 1, "create_revision": 1, "mod_revision": 1}] * 50_000)
+    monkeypatch.setattr(node.port.context.handlers, "handle_unary", lambda call, _: call.reply(response))
+    first_turn = node.connections.turn.turn_count
+    assert len(json.loads(fetch(node, make_post("/v3/kv/range", b""))[1])["kvs"]) == 50_000
+    assert node.connections.turn.turn_count > first_turn + 4
+
+
+# Abuse
+
+LARGE_HEADER = [("padding", "a" * 3500)]
+FATAL_ATTACKS: dict[str, Callable[[], bytes]] = {
+    "rapid reset": lambda: repeat_streams(100_000, make_reset),
+    "continuation": lambda: make_frame(wire.HEADERS, 1, b"\x83") + make_frame(wire.CONTINUATION, 1) * 1000,
+    "hpack bomb": lambda: make_frame(
+        wire.HEADERS, 1, wire.encode_headers("Put", LARGE_HEADER) + b"\xbe" * 10_000, wire.END_HEADERS
+    ),
+    "long settings": lambda: make_frame(wire.SETTINGS, 0, b"\0\4\0\0\0\1" * 2000),
+    "oversized frame": lambda: make_frame(wire.HEADERS, 1, bytes(50_000)),
+}
+
+
+@pytest.mark.parametrize("name", FATAL_ATTACKS)
+def test_attack_closes_the_connection(node: InProcessNode, name: str) -> None:
+    rejections = node.connections.rejection_counts["client", "frame"]
+    client = GrpcClient(node, FATAL_ATTACKS[name]())
+    node.run_until(lambda: client.is_closed)
+    assert node.connections.rejection_counts["client", "frame"] == rejections + 1
+
+
+FLOODS: dict[str, Callable[[], bytes]] = {
+    "ping": lambda: make_frame(wire.PING, 0, bytes(8)) * 20_000,
+    "settings": lambda: (wire.set_stream_window(0) + wire.set_stream_window(99)) * 10_000,
+    "window updates": lambda: make_frame(wire.WINDOW_UPDATE, 0, b"\0\0\0\1") * 20_000,
+    "empty data": lambda: make_frame(wire.DATA, 1) * 30_000,
+    "tiny messages": lambda: make_data(1, add_prefix(PROGRESS) * 9000),
+}
+
+
+@pytest.mark.parametrize("name", [*FLOODS, "pipelining", "tiny chunks"])
+def test_node_serves_during_a_flood(node: InProcessNode, name: str) -> None:
+    if name in FLOODS:
+        data = wire.PREFACE + make_headers(1, "Watch") + FLOODS[name]()
+    else:
+        data = VERSION * 5000 if name == "pipelining" else CHUNKED % b"/v3/kv/put" + make_chunk(b" ") * 50_000
+    attackers = [RawClient(node, data) for _ in range(50)]
+    call(node, "Put", PUT)
+    assert max(attacker.protocol.buffered_bytes for attacker in attackers) < 2 * MIB
+
+
+def test_transaction_with_a_million_parts_is_rejected_quickly(node: InProcessNode) -> None:
+    client = GrpcClient(node, make_headers(1, "Txn"))
+    body = add_prefix(b"\n\0" * MIB)
+    for offset in range(0, len(body), 30_000):  # Stay within the window.
+        client.unsent += make_data(1, body[offset : offset + 30_000], end=offset + 30_000 >= len(body))
+        node.run_until(lambda: client.is_settled)
+    assert client.wait_for_status()[0] == Code.INVALID_ARGUMENT
+
+
+def test_node_stops_reading_from_a_client_that_does_not_read(node: InProcessNode) -> None:
+    client = GrpcClient(node, make_frame(wire.PING, 0, bytes(8)) * 20_000)
+    client.producer.pauseProducing()
+    call(node, "Put", PUT)
+    assert not client.is_reading
+    assert client.protocol.buffered_bytes <= wire.READ_BYTES
+
+
+HOARDS: dict[str, Callable[[], bytes]] = {
+    "headers": lambda: repeat_streams(1000, lambda _: b"", extra=LARGE_HEADER),
+    "bodies": lambda: repeat_streams(100, lambda stream: make_data(stream, MIB.to_bytes(5) + bytes(50_000), end=False)),
+    "responses": lambda: repeat_streams(100, lambda stream: make_data(stream, add_prefix(b"\n\1h")), "Range"),
+}
+
+
+@pytest.mark.parametrize("name", HOARDS)
+def test_memory_limit_evicts_the_hoarder(node: InProcessNode, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setattr(connection_limits, "CLIENT_MEMORY_BYTES_MAX", 2 * MIB)
+    monkeypatch.setattr(connection, "MEMORY_CHECK_INTERVAL_BYTES", MIB // 8)
+    call(node, "Put", pb.PutRequest(key=b"h", value=bytes(50_000)))
+    watcher = open_watch(node, b"idle")
+    attacker = GrpcClient(node, wire.set_stream_window(0) + HOARDS[name]())
+    node.run_until(lambda: attacker.is_closed)
+    assert attacker.is_aborted
+    assert not watcher.is_closed
+
+
+def test_full_pool_evicts_idle_connections_before_watches(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    pool = node.connections.limiter.clients
+    monkeypatch.setattr(pool, "capacity", 2)
+    watcher, idle = open_watch(node, b"idle"), GrpcClient(node, make_call(1, "Put", PUT))
+    idle.wait_for_status()
+    node.run_until(lambda: next(iter(pool)) is idle.protocol)
+    call(node, "Put", PUT)
+    assert (idle.is_closed, watcher.is_closed) == (True, False)
+
+
+def test_only_unauthenticated_connections_time_out(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "HANDSHAKE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(connection, "UNAUTHENTICATED_TIMEOUT_S", 0.1)
+    watcher = open_watch(node, b"idle")
+    clients = [RawClient(node, data, ANONYMOUS) for data in (b"", b"GET /", wire.PREFACE, VERSION)]
+    node.run_until(lambda: all(client.is_closed for client in clients))
+    assert not watcher.is_closed
+
+
+@pytest.mark.parametrize(
+    "data",
+    [make_call(1, "Authenticate", bytes(MIB)), repeat_streams(100, lambda _: b"", "Authenticate", LARGE_HEADER)],
+    ids=["body", "headers"],
+)
+def test_unauthenticated_client_has_small_limits(node: InProcessNode, data: bytes) -> None:
+    client = GrpcClient(node, data, ANONYMOUS)
+    node.run_until(lambda: client.is_settled)
+    assert client.is_closed
+
+
+def test_closed_connection_is_freed_without_the_cyclic_collector(node: InProcessNode) -> None:
+    open_watch(node, b"k")
+    fetch(node, make_post("/v3/kv/put", b'{"key": "aw=="}'))
+    references: list[Any] = [weakref.ref(client.protocol.session) for client in node.clients]
+    node.disconnect_all()
+    node.run_until(lambda: not any(reference() for reference in references))

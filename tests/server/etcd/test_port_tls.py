@@ -1,0 +1,104 @@
+"""TLS on the etcd port, with real sockets."""
+
+import http.client
+import socket
+import ssl
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from paxos_twisted.config.certificates import ensure_certificates
+from paxos_twisted.security.ca import issue_certificates
+from tests.server.etcd.wire import InProcessNode
+from tests.server.fuzz import TOKEN, add_test_user
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNode]:
+    node = InProcessNode(tmp_path_factory.mktemp("tls"), "tls_extra_names: [etcd.example, 192.0.2.1]")
+    add_test_user(node.service.replica.components.clients.users, "all")
+    yield node
+    node.stop()
+
+
+def run_client(node: InProcessNode, client: Callable[[socket.socket], Any]) -> Any:
+    """Run a blocking client on a new connection while the node's reactor turns."""
+    address = node.config.nodes[0].etcd
+    assert address is not None
+    with socket.create_connection((address.host, address.port), 30) as sock, ThreadPoolExecutor(1) as executor:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        future = executor.submit(client, sock)
+        node.run_until(future.done)
+        return future.result()
+
+
+def make_context(node: InProcessNode, certificate: Path | None = None) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=node.config.cert_dir / "ca.crt")
+    if certificate is not None:
+        context.load_cert_chain(certificate, certificate.with_suffix(".key"))
+    return context
+
+
+def shake_hands(node: InProcessNode, context: ssl.SSLContext, name: str = "localhost") -> Any:
+    return run_client(node, lambda sock: context.wrap_socket(sock, server_hostname=name))
+
+
+def get_status(node: InProcessNode, context: ssl.SSLContext | None, token: str = "", records: int = 1) -> int:
+    """Call `Status` with a body of many TLS records, and return the HTTP status."""
+
+    def client(sock: socket.socket) -> int:
+        with closing(http.client.HTTPConnection("localhost")) as connection:
+            connection.sock = context.wrap_socket(sock, server_hostname="localhost") if context else sock
+            for body in (None, iter([b" "] * records)):
+                connection.request("POST", "/v3/maintenance/status", body, {"Authorization": token})
+                response = connection.getresponse()
+                response.read()
+                if response.status != 200:
+                    break
+            return response.status
+
+    return int(run_client(node, client))
+
+
+@pytest.mark.parametrize(("offered", "selected"), [(["h2"], "h2"), (["h2", "http/1.1"], "http/1.1"), (["x"], None)])
+def test_alpn_selects_http2_only_for_grpc(node: InProcessNode, offered: list[str], selected: str | None) -> None:
+    context = make_context(node)
+    context.set_alpn_protocols(offered)
+    with shake_hands(node, context) as sock:
+        assert sock.selected_alpn_protocol() == selected
+
+
+def test_certificate_has_localhost_and_the_extra_names(node: InProcessNode) -> None:
+    for name in ("localhost", "127.0.0.1", "etcd.example", "192.0.2.1"):
+        shake_hands(node, make_context(node), name).close()
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake_hands(node, make_context(node), "other.example")
+
+
+def test_only_this_clusters_certificates_authenticate(node: InProcessNode, tmp_path: Path) -> None:
+    assert get_status(node, make_context(node, node.config.cert_dir / "operator.crt")) == 200
+    assert get_status(node, make_context(node)) == 400  # etcd reports a missing user as an invalid argument.
+    assert get_status(node, None) == 403
+    issue_certificates(tmp_path, node.config.shared.cluster, {})
+    foreign_context = make_context(node, tmp_path / "operator.crt")
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        get_status(node, foreign_context)
+
+
+def test_token_lifts_the_limit_on_tls_overhead(node: InProcessNode) -> None:
+    assert get_status(node, make_context(node), TOKEN, records=2000) == 200
+
+
+def test_renewed_certificate_is_served_without_a_restart(node: InProcessNode) -> None:
+    ensure_certificates(node.config, renew=True)
+    identity = node.service.replica.components.clients.local_node.identity
+    renewed = (node.config.cert_dir / "node-1.crt").read_text()
+    node.run_until(lambda: identity.credentials.pem.certificate.decode() == renewed)
+    with shake_hands(node, make_context(node)) as sock:
+        assert ssl.DER_cert_to_PEM_cert(sock.getpeercert(binary_form=True)) in renewed
