@@ -6,6 +6,7 @@
 import hashlib
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
@@ -281,12 +282,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def check_node(self, node_id: int) -> None:
-        """Check that a node's data directory is usable. This must run on the node's host.
+        """Check that a node's data directory and dependencies are usable. This must run on the node's host.
 
         Raises:
-            ConfigError: The node is unknown, or its data directory cannot be created or accessed.
+            ConfigError: The node is unknown, the etcd extra is missing, or the data directory is unusable.
         """
         node = self.node(node_id)
+        if node.etcd and not all(find_spec(module) for module in ("ngh2", "google", "google.protobuf")):
+            raise ConfigError([f"{self.path}: the etcd API needs the etcd extra; run: pip install '.[etcd]'"])
         index = self.nodes.index(node)
         prefix = f"{self.path}: data_dir of node {node_id} (nodes[{index}])"
         directory = node.data_dir

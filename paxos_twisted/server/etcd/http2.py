@@ -13,10 +13,10 @@ from typing import Final
 from urllib.parse import quote
 
 import ngh2
-from google.protobuf.message import DecodeError
 
 from paxos_twisted.server.etcd.calls import Code, RpcError
 from paxos_twisted.server.etcd.connection import EtcdConnection
+from paxos_twisted.server.etcd.protobuf_codec import decode_request
 from paxos_twisted.server.etcd.schema import METHODS, Message, Method
 from paxos_twisted.server.etcd.server_call import (
     CALL_BYTES,
@@ -44,6 +44,9 @@ STREAM_WINDOW_BYTES: Final = 256 * 1024
 
 CONNECTION_WINDOW_BYTES: Final = 2 * STREAMS_MAX * STREAM_WINDOW_BYTES
 """A receive window that paused streams cannot exhaust. libnghttp2 renews it when half has been consumed."""
+
+RELEASES_PER_STEP: Final = 512
+"""Calls of a lost connection to cancel in one step. It exceeds the number of calls that one step can start."""
 
 PREFIX_BYTES: Final = 5
 """Size of the compression flag and the length that precede each message."""
@@ -122,10 +125,7 @@ class _GrpcCall(ServerCall):
 
     def _decode(self, end: int) -> Message:
         self._context.metrics.received_bytes += end - PREFIX_BYTES
-        try:
-            return self.method.request.FromString(bytes(self._input[PREFIX_BYTES:end]))
-        except (DecodeError, UnicodeDecodeError) as error:
-            raise RpcError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from None
+        return decode_request(self.method.request, bytes(self._input[PREFIX_BYTES:end]))
 
     def _parse_unary(self) -> Message | None:
         end, size = self._find_message_end(MESSAGE_BYTES_MAX), len(self._input)
@@ -307,5 +307,11 @@ class Http2Session:
             call.discard()
 
     def on_connection_lost(self) -> None:
-        while self._calls:
+        if self._release_calls():
+            self._context.scheduler.run_later(self._release_calls)
+
+    def _release_calls(self) -> bool:
+        """Cancel some of the calls, and return whether any remain. Many full connections may close in one turn."""
+        for _ in range(min(len(self._calls), RELEASES_PER_STEP)):
             self._calls.popitem()[1].release()
+        return bool(self._calls)

@@ -67,6 +67,8 @@ def _check_fields(descriptor: Any, fields: object) -> None:
                 _check_fields(field.message_type, item)
             elif field.type == FieldDescriptor.TYPE_BYTES and not (isinstance(item, str) and _BASE64.fullmatch(item)):
                 raise ValueError(f"{name} must be a base64 string")
+            elif field.enum_type is not None and not (type(item) is int or (type(item) is str and item.isascii())):
+                raise ValueError(f"{name} has an invalid value")  # A lone surrogate would raise SystemError.
 
 
 def encode_response(message: Message, output: bytearray) -> Iterator[None]:

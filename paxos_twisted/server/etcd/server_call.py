@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Callable, Mapping
-from itertools import chain
 from math import inf
 from typing import Final
 
@@ -27,6 +26,9 @@ HEADERS_MAX: Final = 64
 CALL_BYTES: Final = 1024
 HEADER_OVERHEAD_BYTES: Final = 150
 """Approximate memory usage of an open call and of each of its headers, excluding their text."""
+
+STREAM_HANDLER_BYTES: Final = 4096
+"""Approximate memory usage of the handler of a stream that has no requests yet."""
 
 MESSAGE_OVERHEAD_BYTES: Final = 128
 """Approximate memory usage of an unsent response, excluding its content."""
@@ -100,7 +102,7 @@ class ServerCall:
         self._metrics = context.method_metrics[method.path]
         self._started_at = context.clock.seconds()
         self._fixed_bytes = (
-            CALL_BYTES + HEADER_OVERHEAD_BYTES * len(metadata) + sum(map(len, chain(metadata, metadata.values())))
+            CALL_BYTES + HEADER_OVERHEAD_BYTES * len(metadata) + len(b"".join([*metadata, *metadata.values()]))
         )
 
     # Called by the session
@@ -121,6 +123,7 @@ class ServerCall:
                 elif self.method.name != "Authenticate":
                     context.handlers.authenticate(self)
             if self.method.streaming:
+                self._fixed_bytes += STREAM_HANDLER_BYTES
                 stream = context.handlers.open_stream(self)
                 self._stream = None if self.is_closed else stream
         except Exception as error:

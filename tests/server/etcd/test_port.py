@@ -15,8 +15,9 @@ from twisted.logger import capturedLogs
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server import connection_limits
 from paxos_twisted.server.etcd import connection, http2, server_call
-from paxos_twisted.server.etcd.calls import Code
+from paxos_twisted.server.etcd.calls import Code, RpcError
 from paxos_twisted.server.etcd.json_codec import encode_response
+from paxos_twisted.server.etcd.protobuf_codec import decode_request
 from paxos_twisted.server.etcd.schema import Message, pb
 from tests.server.etcd import wire
 from tests.server.etcd.wire import (
@@ -61,8 +62,8 @@ def node(shared_node: InProcessNode) -> Iterator[InProcessNode]:
         shared_node.disconnect_all()
     assert not [event["log_failure"].getTraceback() for event in events if "log_failure" in event]
     assert shared_node.longest_turn_s < TURN_S_MAX
-    for metrics in shared_node.port.context.method_metrics.values():
-        assert metrics.started == sum(metrics.handled.values())
+    methods = shared_node.port.context.method_metrics.values()
+    shared_node.run_until(lambda: all(method.started == sum(method.handled.values()) for method in methods))
 
 
 def call(node: InProcessNode, name: str, request: Message) -> bytes:
@@ -317,13 +318,15 @@ def test_node_serves_during_a_flood(node: InProcessNode, name: str) -> None:
     assert max(attacker.protocol.buffered_bytes for attacker in attackers) < 2 * MIB
 
 
-def test_transaction_with_a_million_parts_is_rejected_quickly(node: InProcessNode) -> None:
-    client = GrpcClient(node, make_headers(1, "Txn"))
-    body = add_prefix(b"\n\0" * MIB)
-    for offset in range(0, len(body), 30_000):  # Stay within the window.
-        client.unsent += make_data(1, body[offset : offset + 30_000], end=offset + 30_000 >= len(body))
-        node.run_until(lambda: client.is_settled)
-    assert client.wait_for_status()[0] == Code.INVALID_ARGUMENT
+def test_fields_of_a_large_request_are_counted_before_decoding() -> None:
+    nested = pb.TxnRequest(success=[{"request_txn": {"compare": [{}] * 20_000}}])
+    for data in (b"\n\0" * MIB, nested.SerializeToString()):
+        with pytest.raises(RpcError, match="too many operations"):
+            decode_request(pb.TxnRequest, data)
+    valid = pb.TxnRequest(success=[{"request_put": {"value": b"\n\0" * 1000, "lease": -1}}] * 128)
+    assert decode_request(pb.TxnRequest, valid.SerializeToString()) == valid
+    with pytest.raises(RpcError, match="unmarshalling"):
+        decode_request(pb.TxnRequest, valid.SerializeToString()[:-1])
 
 
 def test_node_stops_reading_from_a_client_that_does_not_read(node: InProcessNode) -> None:

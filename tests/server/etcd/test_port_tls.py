@@ -99,6 +99,6 @@ def test_renewed_certificate_is_served_without_a_restart(node: InProcessNode) ->
     ensure_certificates(node.config, renew=True)
     identity = node.service.replica.components.clients.local_node.identity
     renewed = (node.config.cert_dir / "node-1.crt").read_text()
-    node.run_until(lambda: identity.credentials.pem.certificate.decode() == renewed)
+    identity._next_check_s = 0
     with shake_hands(node, make_context(node)) as sock:
         assert ssl.DER_cert_to_PEM_cert(sock.getpeercert(binary_form=True)) in renewed

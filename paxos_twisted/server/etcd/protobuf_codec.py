@@ -1,0 +1,64 @@
+"""Decoding of untrusted protobuf requests in bounded time and memory.
+
+An empty submessage takes two bytes on the wire, so a request within the size limit can expand into a million objects.
+The fields of a large request are therefore counted before it is decoded.
+"""
+
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+
+from paxos_twisted.server.etcd.calls import Code, RpcError
+from paxos_twisted.server.etcd.schema import Message
+
+FIELDS_MAX: Final = 16_384
+"""Maximum number of fields in a request, including nested ones. The largest valid transaction has fewer."""
+
+_VARINT, _LENGTH_DELIMITED = 0, 2
+_FIXED_SIZES: Final = {1: 8, 5: 4}
+"""The size of a value by wire type."""
+
+
+def decode_request(message_type: Any, data: bytes) -> Message:
+    """Decode a request.
+
+    Raises:
+        RpcError: The input is malformed or has too many fields.
+    """
+    try:
+        if len(data) > 2 * FIELDS_MAX:
+            _check_field_count(message_type.DESCRIPTOR, data)
+        return message_type.FromString(data)
+    except (DecodeError, UnicodeDecodeError) as error:
+        raise RpcError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from None
+
+
+def _check_field_count(root: Any, data: bytes) -> None:
+    count, messages = 0, [(root, 0, len(data))]
+    while messages:
+        descriptor, offset, end = messages.pop()
+        while offset < end:
+            if (count := count + 1) > FIELDS_MAX:
+                raise RpcError(Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request")
+            tag, offset = _read_varint(data, offset)
+            number, wire_type = divmod(tag & 0xFFFF_FFFF, 8)
+            if wire_type == _VARINT:
+                _, offset = _read_varint(data, offset)
+            elif wire_type == _LENGTH_DELIMITED:
+                size, offset = _read_varint(data, offset)
+                field = descriptor.fields_by_number.get(number)
+                if field is not None and field.message_type is not None:
+                    messages.append((field.message_type, offset, offset + size))
+                offset += size
+            else:
+                offset += _FIXED_SIZES.get(wire_type, 0)
+
+
+def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
+    """Return the integer at `offset`, and the offset after it."""
+    value = 0
+    for index, byte in enumerate(data[offset : offset + 10]):
+        value |= (byte & 0x7F) << 7 * index
+        if byte < 0x80:
+            return value, offset + index + 1
+    raise DecodeError("invalid integer")
