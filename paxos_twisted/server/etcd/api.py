@@ -34,6 +34,9 @@ RECHECK_INTERVAL_S: Final = 1.0
 PROGRESS_INTERVAL_S: Final = 5.0
 """Interval of the notifications for idle watchers with `progress_notify`. kubeadm configures etcd with this value."""
 
+LONG_CALLS_MAX: Final = 16_384
+"""Number of streams and lock requests at which a node rejects new streams. It bounds the duration of a recheck."""
+
 _log = Logger()
 
 
@@ -55,6 +58,7 @@ class EtcdApi:
         self._responses = ResponseFactory(components.config.shared.cluster, components.driver.node)
         self._submitter = Submitter(components.clients, components.driver.state)
         self._lock_budget = SharedBudget(LOCK_MEMORY_BYTES_MAX)
+        self._long_call_budget = SharedBudget(LONG_CALLS_MAX)
         self._long_calls: dict[Call, _Authorization] = {}
         self._now = self._leader_seen_at = self._rechecked_at = self._progress_sent_at = 0.0  # Seconds since the start.
         self._last_tick_at = components.clients.connections.clock.seconds()
@@ -94,8 +98,6 @@ class EtcdApi:
         self._watches.push()  # An installed snapshot does not run the applied hooks.
         if self._watches.dispatcher.is_needed:
             clients.request_sink.expedite_decisions()
-        if components.driver.leader != NO_NODE:
-            self._leader_seen_at = now
         previous, self._outage = self._outage, self._detect_outage()
         if self._outage is not previous or now - self._rechecked_at >= RECHECK_INTERVAL_S:
             self._rechecked_at = now
@@ -107,6 +109,8 @@ class EtcdApi:
     def _detect_outage(self) -> Failure | None:
         """Return `STOPPED` if this node serves no calls, or `NO_LEADER` if it serves none that require a leader."""
         availability = self._components.clients.availability
+        if self._components.driver.leader != NO_NODE:
+            self._leader_seen_at = self._now
         if availability.cluster_conflict or (self._leader_seen_at != self._now and availability.is_removed()):
             return failures.STOPPED
         if self._now - self._leader_seen_at < NO_LEADER_TIMEOUT_S:
@@ -114,6 +118,8 @@ class EtcdApi:
         return failures.NO_LEADER if self._components.driver.join_guard.is_participating else failures.STOPPED
 
     def _check_available(self, call: Call) -> None:
+        if self._outage is not None and self._components.driver.leader != NO_NODE:
+            self._outage = self._detect_outage()  # A node that reports ready must not reject calls until its next tick.
         if self._outage is failures.NO_LEADER and call.metadata.get(b"hasleader") != b"true":
             return
         if self._outage is not None and call.method.name != "Status":
@@ -156,6 +162,8 @@ class EtcdApi:
         """Start a `Watch` or `LeaseKeepAlive` call."""
         self._check_available(call)
         user_id = self._authenticator.identify(call)
+        if not self._long_call_budget.allows(user_id or call.caller, 1):
+            raise failures.make_error(failures.TOO_MANY_REQUESTS)
         if call.method.name == "LeaseKeepAlive":
             self._track(call, user_id, list_required=lambda: (), on_close=lambda: None)
             return KeepAliveStream(call, user_id, self._submitter, self._responses)
@@ -214,8 +222,10 @@ class EtcdApi:
     ) -> None:
         def release() -> None:
             del self._long_calls[call]
+            self._long_call_budget.charge(user_id or call.caller, -1)
             on_close()
 
+        self._long_call_budget.charge(user_id or call.caller, 1)
         self._long_calls[call] = _Authorization(user_id, self._get_permissions(user_id), list_required)
         call.on_close = release
 

@@ -47,6 +47,9 @@ PENDING_BYTES_MAX: Final = CLIENT_MEMORY_BYTES_MAX // 2
 REQUEST_OVERHEAD_BYTES: Final = 1024
 """Approximate memory usage of an unanswered request and its call, excluding keys and values."""
 
+STEP_OVERHEAD_BYTES: Final = 128
+"""Approximate memory usage of a decoded step of a transaction, which costs one unit."""
+
 OPERATION_BYTES_MAX: Final = COMMAND_BYTES_MAX - 64
 """Maximum size of an encoded operation, which leaves space for the session fields of its command."""
 
@@ -339,7 +342,7 @@ class Submitter:
         if source is None or source.is_closed:
             source = self._add_source(user_id, connection)
         cost = self._state.application.cost(op) + size // BYTES_PER_COST_UNIT
-        size += REQUEST_OVERHEAD_BYTES
+        size += REQUEST_OVERHEAD_BYTES + cost * STEP_OVERHEAD_BYTES
         if not (is_persistent or self._budget.allows(source.owner, size)):
             callback(context, failures.TOO_MANY_REQUESTS)
             return

@@ -34,7 +34,7 @@ class RangeIndex(Generic[Value]):
         """Add a range that is not in the index."""
         self.values[key, range_end] = value
         if range_end:
-            prefix = find_covering_prefix(key, range_end)[:PREFIX_BYTES_MAX]
+            prefix = find_covering_prefix(key[:PREFIX_BYTES_MAX], range_end)
             self._by_prefix.setdefault(prefix, {})[value] = None
             self._lengths[len(prefix)] += 1
 
@@ -42,7 +42,7 @@ class RangeIndex(Generic[Value]):
         """Remove a range that is in the index."""
         value = self.values.pop((key, range_end))
         if range_end:
-            prefix = find_covering_prefix(key, range_end)[:PREFIX_BYTES_MAX]
+            prefix = find_covering_prefix(key[:PREFIX_BYTES_MAX], range_end)
             del self._by_prefix[prefix][value]
             if not self._by_prefix[prefix]:
                 del self._by_prefix[prefix]

@@ -196,6 +196,18 @@ def test_lease_outlives_many_keys_and_a_burst_of_renewals(connect: Connect) -> N
     assert [response.TTL for response in renewals] == [600] * 1200
 
 
+def test_follower_with_only_a_watcher_asks_for_prompt_decisions(etcd_cluster: LocalCluster, connect: Connect) -> None:
+    node = list_followers(etcd_cluster)[0]
+
+    def count_requests() -> float:
+        lines = etcd_cluster.apis[node].metrics().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if "sent_total" in line and "expedite" in line.lower())
+
+    before, watch = count_requests(), connect(node).watch(b"prompt")
+    etcd_cluster.wait_until(lambda: count_requests() >= before + 3, 30, "events would wait for the leader's tick")
+    watch.cancel()
+
+
 def test_token_works_on_every_node_within_its_permissions(connect: Connect) -> None:
     token, anonymous = add_user(connect(), "ann"), connect(user="")
     with fails_with("INVALID_ARGUMENT", "user name is empty"):
