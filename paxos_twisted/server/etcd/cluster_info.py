@@ -11,7 +11,7 @@ from paxos_twisted.server.etcd.schema import Message, pb
 
 
 def list_members(components: NodeComponents) -> list[Message]:
-    """Return the members. One whose etcd address is not in this node's configuration has no client URL."""
+    """Return the members. One without an etcd address has no client URL."""
     scheme = "https" if components.config.tls_enabled else "http"
     return [
         pb.Member(

@@ -11,7 +11,7 @@ are active at once, and a client that connects for every request creates no new 
 
 import secrets
 from collections import Counter
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
@@ -78,14 +78,14 @@ class SharedBudget:
     def __init__(self, capacity: int) -> None:
         self.used = 0
         self._capacity = capacity
-        self._shares: Counter[Hashable] = Counter()
+        self._shares: Counter[object] = Counter()
 
-    def allows(self, owner: Hashable, amount: int) -> bool:
+    def allows(self, owner: object, amount: int) -> bool:
         """Return whether `owner` may use an additional `amount`."""
         total, capacity = self.used + amount, self._capacity
         return 2 * total <= capacity or (total <= capacity and self._shares[owner] + amount <= capacity // 32)
 
-    def charge(self, owner: Hashable, amount: int) -> None:
+    def charge(self, owner: object, amount: int) -> None:
         """Add to the usage of `owner`, or release usage if `amount` is negative."""
         self.used += amount
         if share := self._shares.get(owner, 0) + amount:
@@ -299,7 +299,7 @@ class Submitter:
         self._clients = clients
         self._state = state
         self._budget = SharedBudget(PENDING_BYTES_MAX)
-        self._sources: dict[tuple[int, Hashable], _Source] = {}
+        self._sources: dict[tuple[int, object], _Source] = {}
         self._idle_sessions: dict[int, list[_Session]] = {}  # By user ID.
         self._idle_session_count = 0
         self._now = 0.0
@@ -314,7 +314,7 @@ class Submitter:
     def submit(
         self,
         user_id: int,
-        connection: Hashable,
+        connection: object,
         op: Any,
         route: Route,
         callback: ResultCallback,
@@ -366,7 +366,7 @@ class Submitter:
                 self._remove_source(key)
         self.retry()
 
-    def _add_source(self, user_id: int, connection: Hashable) -> _Source:
+    def _add_source(self, user_id: int, connection: object) -> _Source:
         key = user_id, connection
         if key in self._sources:
             self._remove_source(key)
@@ -380,7 +380,7 @@ class Submitter:
         source = self._sources[key] = _Source(user_id, self._clients, self._budget, session, self._open_session)
         return source
 
-    def _remove_source(self, key: tuple[int, Hashable]) -> None:
+    def _remove_source(self, key: tuple[int, object]) -> None:
         source = self._sources.pop(key)
         source.is_closed = True
         self._clients.admission.remove_source(source)
