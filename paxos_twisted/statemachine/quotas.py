@@ -1,7 +1,7 @@
 """Per-user storage quotas, which keep one user from filling the whole state.
 
-Each row is charged to the user who last wrote it, at `ROW_OVERHEAD_BYTES` plus its encoded size. The operator is never
-charged. Usage is derived from replicated rows, so all replicas agree on it.
+Each row is charged to the user who last wrote it, at `Table.row_overhead_bytes` plus its encoded size. The operator is
+never charged. Usage is derived from replicated rows, so all replicas agree on it.
 
 EPaxos orders only interfering commands. That includes all writes to one row, but a user's total is the same on all
 replicas only at a command that interferes with everything. Quotas are therefore evaluated at those commands, and the
@@ -16,7 +16,6 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.statemachine.table import ABSENT, Table, UndoEntry
 from paxos_twisted.statemachine.users import User
 
@@ -67,7 +66,7 @@ class QuotaTracker:
             if previous is not None:
                 self._charge(previous >> SIZE_BITS, -(previous & (1 << SIZE_BITS) - 1))
             if user_id and row is not ABSENT:
-                size = ROW_OVERHEAD_BYTES + len(_encode((key, row)))
+                size = table.row_overhead_bytes + len(_encode((key, row)))
                 self._charge(user_id, size)
                 self.table[row_hash] = user_id << SIZE_BITS | size
             elif previous is not None:

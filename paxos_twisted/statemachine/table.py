@@ -20,7 +20,7 @@ from typing import Any, Final, Generic, Protocol, Self, TypeVar, get_args, overl
 
 import msgspec
 
-from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES
 from paxos_twisted.protocol.command import wrap_in_array
 from paxos_twisted.statemachine.table_schema import make_row_decoder
 
@@ -173,7 +173,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     # them. A hot path may replace existing rows directly in a shard that is not shared (see `copy_shard`), provided
     # that nothing can raise after its first write.
 
-    __slots__ = ("_decode_row", "_key_changes", "bounds", "is_charged", "shard_rows", "undo_log")
+    __slots__ = ("_decode_row", "_key_changes", "bounds", "is_charged", "row_overhead_bytes", "shard_rows", "undo_log")
 
     def __init__(self, name: str, key_type: Any, value_type: Any, *, validate: bool = True) -> None:
         super().__init__(name, tuple[key_type, value_type], [{}])
@@ -185,6 +185,8 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         """Number of rows at which a shard is split."""
         self.is_charged = True
         """Whether rows count against the quota of the user who wrote them."""
+        self.row_overhead_bytes = ROW_OVERHEAD_BYTES
+        """The charge per row beyond its encoded size. If `Application.size` counts more, a user can fill the state."""
         self._decode_row = make_row_decoder(name, key_type, value_type) if validate else None
         self._key_changes = 0  # Lets iterators detect insertions and deletions.
 

@@ -2,7 +2,13 @@
 
 from typing import Final
 
-from paxos_twisted.apps.etcd.limits import DELETED_KEYS_MAX, KEY_BYTES_MAX, RESULT_BYTES_MAX, SCANNED_KEYS_MAX
+from paxos_twisted.apps.etcd.limits import (
+    DELETED_KEYS_MAX,
+    KEPT_VALUE_BYTES_MAX,
+    KEY_BYTES_MAX,
+    RESULT_BYTES_MAX,
+    SCANNED_KEYS_MAX,
+)
 from paxos_twisted.apps.etcd.operations import Failure
 
 _INVALID_ARGUMENT, _NOT_FOUND, _PERMISSION_DENIED, _RESOURCE_EXHAUSTED = 3, 5, 7, 8
@@ -37,6 +43,9 @@ TOO_MANY_SCANNED: Final = Failure(
 )
 TOO_MANY_DELETED: Final = Failure(
     _RESOURCE_EXHAUSTED, f"etcdserver: request deletes more than {DELETED_KEYS_MAX} keys; use smaller ranges"
+)
+KEPT_VALUES_TOO_LARGE: Final = Failure(
+    _RESOURCE_EXHAUSTED, f"etcdserver: ignore_value applies to more than {KEPT_VALUE_BYTES_MAX} bytes; use fewer puts"
 )
 RESULT_TOO_LARGE: Final = Failure(
     _RESOURCE_EXHAUSTED, f"etcdserver: response exceeds {RESULT_BYTES_MAX} bytes; use a limit or smaller ranges"

@@ -14,6 +14,7 @@ from paxos_twisted.apps.etcd.errors import RequestError
 from paxos_twisted.apps.etcd.leases import LeaseManager
 from paxos_twisted.apps.etcd.limits import (
     DELETED_KEYS_MAX,
+    KEPT_VALUE_BYTES_MAX,
     RESULT_BYTES_MAX,
     RESULT_KEY_OVERHEAD_BYTES,
     SCANNED_KEYS_MAX,
@@ -72,18 +73,29 @@ class _Plan(msgspec.Struct, gc=False):
 class RequestExecutor:
     """The executor of one validated request. After a `RequestError`, the caller must abort the store's writes."""
 
-    __slots__ = ("_deleted", "_leases", "_result_bytes", "_scanned", "_store", "_user_id")
+    __slots__ = (
+        "_deleted",
+        "_kept_bytes",
+        "_leases",
+        "_result_bytes",
+        "_scanned",
+        "_store",
+        "_user_id",
+        "written_bytes",
+    )
 
     def __init__(self, store: Store, leases: LeaseManager, user_id: int) -> None:
         self._store = store
         self._leases = leases
         self._user_id = user_id
-        self._scanned = self._deleted = self._result_bytes = 0
+        self._scanned = self._deleted = self._result_bytes = self._kept_bytes = 0
+        self.written_bytes = 0
+        """The key and value bytes that the puts have added. A key is in its row twice, and in the history."""
 
     @property
     def cost(self) -> int:
         """The work done so far, including encoding the result, in the units of `Application.cost`."""
-        return self._scanned // 16 + self._deleted + self._result_bytes // 512
+        return self._scanned // 16 + self._deleted + (self._result_bytes + self._kept_bytes) // 512
 
     def range(self, op: Range) -> RangeResult:
         """Read a range. If `op` has a limit, a page that would be too large is shortened and marked with `more`."""
@@ -124,9 +136,14 @@ class RequestExecutor:
             raise RequestError(errors.LEASE_FULL)
         if op.prev_kv:
             self._charge_result(measure_result(current))
-        store.put(
-            op.key, current.value if op.ignore_value else op.value, current.lease if op.ignore_lease else op.lease
-        )
+        value = op.value
+        if op.ignore_value:
+            value = current.value
+            self._kept_bytes += len(value)
+            if self._kept_bytes > KEPT_VALUE_BYTES_MAX:
+                raise RequestError(errors.KEPT_VALUES_TOO_LARGE)
+        self.written_bytes += 3 * len(op.key) + len(value)
+        store.put(op.key, value, current.lease if op.ignore_lease else op.lease)
         return PutResult(store.revision, previous if op.prev_kv else None)
 
     def delete_range(self, op: DeleteRange) -> DeleteRangeResult:

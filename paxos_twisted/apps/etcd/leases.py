@@ -16,7 +16,13 @@ from sortedcontainers import SortedList
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd.errors import RequestError
 from paxos_twisted.apps.etcd.indexed_table import IndexedTable
-from paxos_twisted.apps.etcd.limits import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S, LEASES_MAX, USER_LEASES_MAX
+from paxos_twisted.apps.etcd.limits import (
+    ENTRY_OVERHEAD_BYTES,
+    LEASE_TTL_MAX_S,
+    LEASE_TTL_MIN_S,
+    LEASES_MAX,
+    USER_LEASES_MAX,
+)
 from paxos_twisted.apps.etcd.operations import Expire
 from paxos_twisted.statemachine.table import Table
 
@@ -63,6 +69,7 @@ class LeaseManager:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.table: IndexedTable[int, Lease, LeaseIndex] = IndexedTable("leases", int, Lease, lambda: LeaseIndex(clock))
+        self.table.row_overhead_bytes = ENTRY_OVERHEAD_BYTES
         self.renewals: Table[int, int] = Table("renewals", int, int, validate=False)
         """The last renewal number, under key 0."""
         self.renewals.is_charged = False

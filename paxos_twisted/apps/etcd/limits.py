@@ -17,6 +17,9 @@ SCANNED_KEYS_MAX: Final = 200_000
 DELETED_KEYS_MAX: Final = 10_000
 """Maximum number of keys that one request may delete, and therefore of keys attached to one lease."""
 
+KEPT_VALUE_BYTES_MAX: Final = 2 * 1024 * 1024
+"""Maximum size of the values that one request rewrites with `ignore_value`. Snapshots store each version in full."""
+
 RESULT_BYTES_MAX: Final = 4 * 1024 * 1024 - 64 * 1024
 """Maximum size of the keys and values in a result, which keeps it within gRPC's default message limit."""
 

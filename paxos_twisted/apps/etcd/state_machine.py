@@ -20,6 +20,7 @@ from paxos_twisted.apps.etcd.limits import (
 )
 from paxos_twisted.apps.etcd.operations import (
     Compact,
+    Compare,
     DeleteRange,
     DeleteRangeResult,
     Done,
@@ -58,6 +59,9 @@ from paxos_twisted.statemachine.users import extract_user_id
 
 REVISIONS_PER_MS: Final = 1000
 """A rate that no cluster reaches. Unix time at this rate stays below 2**53, and so exact in JavaScript, until 2255."""
+
+_LARGE_VALUE_BYTES: Final = 16 * 1024
+"""Size above which copying a value for every command of a turn would delay the reactor."""
 
 _OP_NAMES: Final = {
     Range: "range",
@@ -122,8 +126,11 @@ class Etcd(Application):
             result = error.failure
         self.extra_cost += executor.cost
         if store.end_position != position:
-            if store.is_history_full():  # Keep pace with the writes. `Sweep` does the rest.
-                store.sweep(store.end_position - position + 1)
+            if store.is_history_full():
+                # Keep pace with the writes in number and size, even if the oldest are tiny. `Sweep` does the rest.
+                count = store.end_position - position + 1
+                swept = store.sweep(count + executor.written_bytes // ENTRY_OVERHEAD_BYTES)
+                self.extra_cost += max(0, swept - count)
             store.commit()
         return result
 
@@ -217,7 +224,27 @@ class Etcd(Application):
         return 1 + parts
 
     def has_variable_cost(self, op: EtcdOp) -> bool:
-        return type(op) in (LeaseRevoke, Expire, Sweep) or self.cost(op) > CHEAP_REQUEST_COST_MAX
+        if isinstance(op, Txn):
+            return count_parts(op) >= CHEAP_REQUEST_COST_MAX or any(map(self._may_be_expensive, op.flatten()))
+        return self._may_be_expensive(op)
+
+    def _may_be_expensive(self, op: EtcdOp | Compare | Nested) -> bool:
+        """Return whether a single operation may scan keys or copy a large value.
+
+        This runs before the preceding commands of a batch are applied, so the put of a large value must end its batch.
+        """
+        if type(op) is Put:
+            return len(op.value) > _LARGE_VALUE_BYTES or ((op.prev_kv or op.ignore_value) and self._is_large(op.key))
+        if type(op) is Compare:
+            return bool(op.range_end)
+        if type(op) is Range:
+            return bool(op.range_end or op.revision) or self._is_large(op.key)
+        if type(op) is DeleteRange:
+            return bool(op.range_end) or (op.prev_kv and self._is_large(op.key))
+        return type(op) in (LeaseRevoke, Expire, Sweep) or _is_scan(op)
+
+    def _is_large(self, key: bytes) -> bool:
+        return (kv := self.store.get(key)) is not None and len(kv.value) > _LARGE_VALUE_BYTES
 
     def may_grow_state(self, op: EtcdOp) -> bool:
         return type(op) is LeaseGrant or bool(_list_puts(op))
@@ -252,7 +279,7 @@ class Etcd(Application):
         )
 
 
-def _is_scan(op: EtcdOp) -> bool:
+def _is_scan(op: EtcdOp | Compare | Nested) -> bool:
     """Return whether a single operation examines a number of keys or leases that depends on the state."""
     if type(op) is Range or type(op) is DeleteRange:
         return bool(op.range_end)

@@ -124,6 +124,7 @@ class Store:
         self.counters: Table[int, Counters] = Table("counters", int, Counters, validate=False)
         # Users cannot compact, so they would have no way to free a quota that was filled with history.
         self.history.is_charged = self.counters.is_charged = False
+        self.keys.row_overhead_bytes = ENTRY_OVERHEAD_BYTES
         self.load_counters()
 
     def load_counters(self) -> None:
@@ -198,13 +199,15 @@ class Store:
         self.counters[0] = self._committed
 
     def abort(self) -> None:
-        """Revert the puts and deletes since the last commit."""
+        """Revert the puts and deletes since the last commit, which must be the operation's only writes."""
         for position in reversed(range(self._committed.end_position, self.end_position)):
             change = self.history.pop(position)
             if change.previous is None:
                 del self.keys[change.key]
             else:
                 self.keys[change.key] = change.previous
+        if self.keys.undo_log:  # Otherwise the restored rows would be charged to the user whose request failed.
+            self.keys.undo_log.clear()
         self.load_counters()
 
     def _record_change(self, key: bytes) -> KeyValue | None:

@@ -103,11 +103,21 @@ def test_full_quota_rejects_only_growth(user_id: int) -> None:
         assert execute(op).revision
 
 
-def test_expensive_writes_take_a_turn_each() -> None:
+@pytest.mark.parametrize(
+    "op",
+    [
+        Txn((), (ALL_KEYS,)),
+        Txn((), (Put(b"a"), Range(b"k000000"))),
+        Txn((), (DeleteRange(b"k000000"), Range(b"k000000", revision=2))),
+        Put(b"k000000", ignore_value=True),
+        Txn((), (Put(b"k000000", ignore_value=True),)),
+    ],
+)
+def test_expensive_writes_take_a_turn_each(op: Any) -> None:
     replica = Replica()
     replica.fill(1, MEGABYTE)
     queue = ApplyQueue(replica.state, LIMITS, lambda: 0.0)
-    commands = [Command(CLIENT, -1, seq, seq, Txn((), (ALL_KEYS,))) for seq in (1, 2, 3)]
+    commands = [Command(CLIENT, -1, seq, seq, op) for seq in (1, 2, 3)]
     queue.add(DecidedRun(1, 3, b"".join(map(encode, commands))), None)
     for remaining in 2, 1, 0:
         queue.begin_turn()
@@ -139,3 +149,42 @@ def test_expensive_reads_take_a_turn_each_and_let_others_pass() -> None:
         reads.flush(LIMITS.apply_cost_per_turn)
         assert answered == [1, 4, 2, 3][:count]
     assert (reads.pending_cost, reads.has_ready_reads) == (0, False)
+
+
+@pytest.mark.parametrize("user_id", [0, 2])
+def test_failed_transaction_does_not_transfer_quota_usage(user_id: int) -> None:
+    replica = Replica()
+    replica.add_users("ann", "bob")
+    replica.execute(Put(b"a", MEGABYTE), 1)
+    usage = replica.state.quotas.used_bytes.copy()
+    assert replica.execute(Txn((), (Put(b"a", MEGABYTE), *(ALL_KEYS,) * 5)), user_id) == errors.RESULT_TOO_LARGE
+    assert replica.state.quotas.used_bytes == usage
+
+
+@pytest.mark.parametrize("uses_leases", [False, True])
+def test_one_user_cannot_fill_the_state_with_small_entries(uses_leases: bool) -> None:
+    replica = Replica(quota_mib=0.1)
+    replica.add_users("ann", "bob")
+    for number in range(1, 300):
+        replica.execute(LeaseGrant(number, 5) if uses_leases else Put(b"%d" % number), 1)
+    assert replica.etcd.size() < 0.051 * 2**20
+    assert replica.execute(Put(b"a"), 2).revision
+
+
+@pytest.mark.parametrize("put", [Put(b"a", bytes(50_000)), Put(b"a", ignore_value=True)])
+def test_history_stays_bounded_when_large_changes_follow_small_ones(put: Put, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.apps.etcd.store.HISTORY_BYTES_MAX", 200_000)
+    replica = Replica()
+    replica.execute(Put(b"a", bytes(50_000)))
+    replica.fill(400)
+    for _ in range(100):
+        replica.execute(put)
+    assert sum(map(len, make_initial_state(replica.state).chunks)) < 300_000
+
+
+def test_values_kept_by_one_transaction_are_bounded() -> None:
+    replica = Replica()
+    replica.fill(3, MEGABYTE)
+    puts = tuple(Put(b"k%06d" % number, ignore_value=True) for number in range(3))
+    assert replica.execute(Txn((), puts)) == errors.KEPT_VALUES_TOO_LARGE
+    assert replica.execute(Txn((), puts[:2])).revision == 5
