@@ -330,6 +330,8 @@ class ReplicatedState:
                 result = self._execute_once(command)
             else:
                 result = self._select_executor()(command.op, command.client)
+            # Other replicas skip this read, so its writes must be rolled back.
+            assert should_cache or not self._undo_log, "a read-only operation modified the state"
             cached = self.application.retain_result(result) if should_cache else None
         except Exception as error:
             cached = self._handle_failure(position, command, error)
@@ -423,7 +425,7 @@ class ReplicatedState:
         if self._is_over_quota(user_id) and self.application.would_grow_state(op):
             raise _QuotaExceededError
         result = self._execute(op, client)
-        if self._undo_log:
+        if self._undo_log and type(op) not in self.application.read_types:  # A read's writes are rolled back.
             self.quotas.record_writes(user_id, self._undo_log)
         return self._permissions.redact(user_id, op, result) if user_id else result
 

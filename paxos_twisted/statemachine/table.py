@@ -270,8 +270,10 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
 
         Args:
             start: The inclusive lower bound.
-            stop: The exclusive upper bound, which must not be less than `start`.
+            stop: The exclusive upper bound. If it is less than `start`, nothing is removed.
         """
+        if stop < start:
+            return
         first, last = bisect_right(self.bounds, start), bisect_right(self.bounds, stop)
         if self.undo_log is not None:
             rows = takewhile(lambda item: item[0] < stop, self.scan(start))

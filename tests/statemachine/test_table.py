@@ -295,3 +295,12 @@ def test_assigned_list_is_stored_as_the_declared_tuple() -> None:
     table[1] = numbers = [1]
     numbers.append(2)
     assert table[1] == (1,)
+
+
+@pytest.mark.parametrize("shard_rows", [SHARD_ROWS, 100])
+def test_inverted_range_deletes_nothing(shard_rows: int) -> None:
+    table = Table("numbers", int, int)
+    table.shard_rows = shard_rows
+    table.update(dict.fromkeys(range(20), 0))
+    table.delete_range(15, 3)
+    assert list(table) == list(range(20))
