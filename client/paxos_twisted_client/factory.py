@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast, overload
 
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.security.identity import Identity, load_client_identity
@@ -224,8 +224,11 @@ def _load_target(
             raise ValueError("identity and plaintext are mutually exclusive")
         if not plaintext and not identity_path:
             raise ValueError("endpoints requires identity=FILE, or plaintext=True if the cluster does not use TLS")
+        app = find_application(application)
+        if app is None:
+            raise ValueError(f"unknown application {application!r}; install its module or pass the path to it")
         certs = None if plaintext else Path()
-        target = ClusterTarget(options.get("cluster", "local"), application, addresses, certs)
+        target = ClusterTarget(options.get("cluster", "local"), app.name, addresses, certs)
     else:
         path = find_config(config, application)
         if path is None:

@@ -124,3 +124,13 @@ def test_plaintext_cannot_be_combined_with_identity() -> None:
 def test_connect_rejects_unknown_option() -> None:
     with pytest.raises(TypeError, match="unexpected keyword argument 'names'"):
         connect(names="keys")  # type: ignore[call-overload]
+
+
+def test_connect_with_endpoints_loads_custom_application() -> None:
+    code = "from paxos_twisted_client import connect; connect(None, 'counter', endpoints='a:1', plaintext=True).open()"
+    subprocess.run([sys.executable, "-c", code], cwd=Path(__file__).parents[2] / "examples", check=True)
+
+
+def test_connect_with_endpoints_rejects_unknown_application() -> None:
+    with pytest.raises(ConfigurationError, match="unknown application 'bnak'"):
+        connect(None, "bnak", endpoints="127.0.0.1:1", plaintext=True)
