@@ -279,7 +279,7 @@ class Identity:
     def __init__(self, file: Path, on_warning: Callable[[str], object] = _log_warning, *, token: str = "") -> None:
         self._token = token
         self._on_warning = on_warning
-        self._file = file
+        self._file = file.absolute()  # The program may change its working directory.
         self._file_stats = _stat_files(file)
         self._credentials = load_credentials(file)
         self._check_interval_s = RELOAD_INTERVAL_S if self._credentials.principal.kind == NODE else 0.0
@@ -319,7 +319,7 @@ class Identity:
         if file_stats == self._file_stats and time.monotonic() < self._next_retry_s:
             return
         try:
-            self._credentials = _reload_credentials(self._credentials)
+            self._credentials = _reload_credentials(self._file, self._credentials)
             self._reload_error, self._next_retry_s = "", math.inf
         except IdentityError as error:
             if str(error) != self._reload_error:
@@ -396,14 +396,14 @@ class Identity:
         self._credentials = replace(self._credentials, revoked=self._credentials.revoked | confirmed)
 
 
-def _reload_credentials(old: Credentials) -> Credentials:
+def _reload_credentials(file: Path, old: Credentials) -> Credentials:
     """Reload the credentials from disk, keeping all known revocations.
 
     Raises:
         IdentityError: The files are unusable, the principal has changed, or the new certificate has already expired
             and its expiry time is earlier than the old one's.
     """
-    new = load_credentials(old.file)
+    new = load_credentials(file)
     if str(new.principal) != str(old.principal):
         raise IdentityError(f"{new.file} identifies {escape_control_chars(str(new.principal))}, not {old.principal}")
     if new.token.partition(":")[0] != (user := old.token.partition(":")[0]):

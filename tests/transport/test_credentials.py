@@ -154,3 +154,13 @@ def test_expiring_file_is_logged_once(
         assert load_client_identity(tmp_path).user == "operator"
     (message,) = caplog.messages
     assert message.startswith(f"{tmp_path}/{name}.crt expires on ")
+
+
+def test_rotation_survives_change_of_working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    issue_certificates(tmp_path, "demo", {1: []})
+    write_token(tmp_path, "app:old")
+    monkeypatch.chdir(tmp_path)
+    client = Identity(Path("app.token"))
+    monkeypatch.chdir(tmp_path.parent)
+    write_token(tmp_path, "app:new")
+    assert client.token == "app:new"
