@@ -45,8 +45,11 @@ ALLOWED = {
     ("apps/bank/state_machine.py", "f-string"),  # Permission names built from integers.
     ("apps/etcd/store.py", "set"),  # The keys of a lease, which are sorted before use.
     ("apps/etcd/validation.py", "set"),  # Used only for membership tests.
+    ("apps/etcd/validation.py", "frozenset"),
+    ("apps/kv/state_machine.py", "re"),  # A bytes pattern, which does not depend on the Unicode version.
     ("apps/kv/state_machine.py", "f-string"),  # Permission names built from unmodified keys.
     ("statemachine/replicated_state.py", "f-string"),  # Assertion messages.
+    ("statemachine/table.py", "f-string"),  # Only in __repr__.
 }
 
 
