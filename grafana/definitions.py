@@ -3,7 +3,8 @@
 from typing import Final
 
 from grafana import panels as p
-from grafana.layout import DashboardSpec, collapsed_section, panel_row, section
+from grafana.layout import DashboardSpec, Section, collapsed_section, panel_row, section
+from grafana.panel_types import Panel
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.statemachine.application import Application
 
@@ -146,11 +147,16 @@ ENGINES: Final = DashboardSpec(
 )
 
 
+def grid_section(title: str, panels: list[Panel]) -> Section:
+    """Arrange panels in rows of three."""
+    rows = [panels[start : start + 3] for start in range(0, len(panels), 3)]
+    return section(title, *(panel_row(8, *((24 // len(row), panel) for panel in row)) for row in rows))
+
+
 def application_dashboard(application: Application) -> DashboardSpec:
     """Build a dashboard from an application's metrics and the standard request panels."""
     name = application.name
     metric_panels = [p.application_metric_panel(name, metric) for metric in application.metrics]
-    rows = [metric_panels[start : start + 3] for start in range(0, len(metric_panels), 3)]
     subscriptions = section(
         "Subscriptions", panel_row(8, (8, p.SUBSCRIPTIONS), (8, p.SUBSCRIPTION_EVENTS), (8, p.CONNECTIONS))
     )
@@ -161,16 +167,7 @@ def application_dashboard(application: Application) -> DashboardSpec:
         sections=(
             section("Current status", panel_row(3, (8, p.HEALTH), (8, p.LEADER), (8, p.LATENCY_NOW))),
             section("Requests", panel_row(8, (12, p.REQUESTS_BY_OP), (12, p.LATENCY_BY_OP))),
-            *(
-                [
-                    section(
-                        "Application state",
-                        *(panel_row(8, *((24 // len(row), panel) for panel in row)) for row in rows),
-                    )
-                ]
-                if metric_panels
-                else []
-            ),
+            *([grid_section("Application state", metric_panels)] if metric_panels else []),
             *([subscriptions] if application.event_type is not None else []),
             section("Failovers", panel_row(7, (12, p.KNOWN_LEADER), (12, p.REQUESTS_UNSERVED))),
             SCRAPE_HEALTH,
@@ -178,8 +175,29 @@ def application_dashboard(application: Application) -> DashboardSpec:
     )
 
 
+def etcd_dashboard(application: Application) -> DashboardSpec:
+    """Build the dashboard of the etcd application, whose clients use a port of their own."""
+    store = [p.STATE_QUOTA_USED, *(p.application_metric_panel("etcd", metric) for metric in application.metrics)]
+    return DashboardSpec(
+        uid="paxos-etcd",
+        title="Paxos: etcd API",
+        description="Calls, streams, keys and leases of the etcd application, and the effect of failovers on them.",
+        sections=(
+            section("Current status", panel_row(3, (6, p.HEALTH), (6, p.LEADER), (6, p.THROUGHPUT_NOW), (6, p.ALERTS))),
+            section(
+                "Clients",
+                panel_row(8, (8, p.ETCD_CALLS), (8, p.ETCD_LATENCY), (8, p.ETCD_ERRORS)),
+                panel_row(8, (8, p.ETCD_CONNECTIONS), (8, p.ETCD_STREAMS), (8, p.ETCD_TRAFFIC)),
+            ),
+            grid_section("Store", store),
+            section("Failovers", panel_row(7, (12, p.KNOWN_LEADER), (12, p.REPLICA_LAG))),
+            SCRAPE_HEALTH,
+        ),
+    )
+
+
 APPLICATION_DASHBOARDS: Final = tuple(
-    application_dashboard(application)
+    etcd_dashboard(application) if application.name == "etcd" else application_dashboard(application)
     for application in (app.state_machine() for app in APPLICATIONS.values())
     if application.metrics
 )

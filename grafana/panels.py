@@ -33,6 +33,7 @@ from prometheus.thresholds import (
     LEADER_CHANGES_MARGIN,
     REACTOR_LAG_S,
     SCRAPE_TIMEOUT_S,
+    STATE_QUOTA_SHARE,
 )
 
 RELATIVE_TIME: Final = "dateTimeFromNow"
@@ -540,7 +541,7 @@ def application_metric_panel(application: str, metric: MetricSpec) -> Panel:
         title,
         metric.description,
         query,
-        unit="ops" if is_counter else "short",
+        unit="ops" if is_counter else "bytes" if metric.name.endswith("_bytes") else "short",
         style="steps" if not is_counter else "line",
     )
 
@@ -550,6 +551,50 @@ SUBSCRIPTIONS = timeseries_panel(
 )
 SUBSCRIPTION_EVENTS = timeseries_panel(
     "Subscription events", "Events per second that each node sent to subscribers.", q.SUBSCRIPTION_EVENTS, unit="ops"
+)
+
+STATE_QUOTA_USED = timeseries_panel(
+    "State quota used",
+    "Size of the state relative to its quota; above 100%, writes that grow it are rejected.",
+    q.STATE_QUOTA_USED,
+    unit="percentunit",
+    steps=upper_limit(STATE_QUOTA_SHARE, WARN),
+)
+
+# The etcd API
+
+ETCD_CALLS = timeseries_panel(
+    "Calls by method",
+    "Calls started per second, over gRPC and the JSON gateway.",
+    q.ETCD_CALLS,
+    unit="reqps",
+    stacked=True,
+)
+ETCD_ERRORS = timeseries_panel(
+    "Failed calls",
+    "Failed calls per second by status code, excluding those that the client canceled.",
+    q.ETCD_ERRORS,
+    unit="reqps",
+)
+ETCD_LATENCY = timeseries_panel(
+    "p99 latency by method",
+    "The 99th percentile of call duration, excluding streams and locks.",
+    q.ETCD_LATENCY,
+    unit="s",
+    steps=upper_limit(LATENCY_S),
+)
+ETCD_CONNECTIONS = timeseries_panel(
+    "Connections", "Open connections to each node's etcd port.", q.ETCD_CONNECTIONS, unit="short"
+)
+ETCD_STREAMS = timeseries_panel(
+    "Open streams",
+    "Open gRPC streams, each of which can carry many watches or leases.",
+    q.ETCD_STREAMS,
+    unit="short",
+    style="steps",
+)
+ETCD_TRAFFIC = timeseries_panel(
+    "Client traffic", "Bytes per second in requests and responses.", *q.ETCD_TRAFFIC, unit="binBps"
 )
 
 # Scrapes

@@ -26,7 +26,7 @@ from prometheus.recording import (
     REACTOR_P99,
 )
 from prometheus.rules import compact
-from prometheus.thresholds import JOB
+from prometheus.thresholds import ETCD_SHORT_CALLS, JOB
 
 CLUSTER: Final = 'cluster="$cluster"'
 NODES: Final = 'cluster="$cluster", node=~"$node"'
@@ -330,10 +330,12 @@ REPLICATION_LAG: Final = engine_query(f"max by (peer) (paxos_replication_lag_slo
 
 # Applications
 
+OTHER_APPLICATION: Final = "the cluster runs another application"
+
 
 def application_query(metric: MetricSpec) -> Query:
     """Build the query for an application metric: a counter's rate, a timestamp or a gauge's value."""
-    name, reason = metric.name, "the cluster runs another application"
+    name, reason = metric.name, OTHER_APPLICATION
     if name.endswith("_timestamp_seconds"):
         return instant(f"max({name}{{{CLUSTER}}} > 0) * 1000", "timestamp", empty_when=reason)
     is_counter, label = name.endswith("_total"), metric.label or "node"
@@ -347,6 +349,41 @@ APPLICATION_QUERIES: Final = tuple(
 """The application metric queries, listed so that tests can look up their `empty_when` conditions."""
 SUBSCRIPTIONS: Final = gauge("paxos_subscriptions")
 SUBSCRIPTION_EVENTS: Final = rate("paxos_subscription_events_total", "node", NODE_LEGEND)
+
+STATE_QUOTA_USED: Final = Query(f"max(paxos_state_size_bytes{{{NODES}}} / paxos_state_quota_bytes{{{NODES}}})", "used")
+
+# The etcd API
+
+
+def etcd_query(query: Query) -> Query:
+    """Mark a query as one that has data only for the etcd application."""
+    return msgspec.structs.replace(query, empty_when=OTHER_APPLICATION)
+
+
+_STREAMS: Final = f'{NODES}, grpc_type="bidi_stream"'
+
+ETCD_CALLS: Final = etcd_query(rate("grpc_server_started_total", "grpc_method", "{{grpc_method}}", hide_zero=True))
+ETCD_ERRORS: Final = etcd_query(
+    rate("grpc_server_handled_total", "grpc_code", "{{grpc_code}}", matchers='grpc_code!~"OK|Canceled"')
+)
+ETCD_LATENCY: Final = etcd_query(
+    Query(
+        quantile(0.99, "grpc_server_handling_seconds", "grpc_method", "", f"{NODES}, {ETCD_SHORT_CALLS}").expr + " > 0",
+        "{{grpc_method}}",
+    )
+)
+ETCD_CONNECTIONS: Final = etcd_query(gauge("etcd_network_client_connections"))
+ETCD_STREAMS: Final = etcd_query(
+    Query(
+        f"sum by (grpc_method) (grpc_server_started_total{{{_STREAMS}}}) - "
+        f"sum by (grpc_method) (grpc_server_handled_total{{{_STREAMS}}})",
+        "{{grpc_method}}",
+    )
+)
+ETCD_TRAFFIC: Final = tuple(
+    etcd_query(rate(f"etcd_network_client_grpc_{direction}_bytes_total", "cluster", direction))
+    for direction in ("received", "sent")
+)
 
 # Scrapes
 

@@ -22,6 +22,8 @@ from prometheus.thresholds import (
     CERTIFICATE_WARNING_S,
     CLOCK_SKEW_S,
     DISK_FREE_BYTES,
+    ETCD_FAILURE_SHARE,
+    ETCD_SHORT_CALLS,
     FSYNC_S,
     HOST_JOB,
     JOB,
@@ -42,6 +44,8 @@ SECONDS: Final = "{{ $value | humanizeDuration }}"
 
 _TIME: Final = f'node_time_seconds{{job="{HOST_JOB}"}}'
 _OFFSET: Final = f"max by (cluster, node) ({_TIME} - timestamp({_TIME}))"
+_ETCD_CALLS: Final = f'job="{JOB}", {ETCD_SHORT_CALLS}'
+_ETCD_FAILURES: Final = 'grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal"'
 
 ALERTS: Final = (
     AlertRule(
@@ -161,6 +165,18 @@ ALERTS: Final = (
         for_duration="30s",
         summary=f"{CLUSTER} uses {{{{ $value | humanizePercentage }}}} of its state quota",
         description="Once the state exceeds its quota, writes that would grow it are rejected.",
+    ),
+    AlertRule(
+        name="PaxosEtcdCallsFailing",
+        severity="critical",
+        expr=f"""
+sum by (cluster, node) (rate(grpc_server_handled_total{{{_ETCD_CALLS}, {_ETCD_FAILURES}}}[30s]))
+/
+sum by (cluster, node) (rate(grpc_server_handled_total{{{_ETCD_CALLS}}}[30s]))
+> {ETCD_FAILURE_SHARE}""",
+        for_duration="1m",
+        summary=f"{NODE} fails {{{{ $value | humanizePercentage }}}} of its etcd calls",
+        description="Calls time out, exceed a limit or find no leader. Invalid and unauthorized calls are not counted.",
     ),
     AlertRule(
         name="PaxosCertificateExpiring",

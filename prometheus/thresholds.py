@@ -47,6 +47,12 @@ DISK_FREE_BYTES: Final = 16 * DISK_RESERVE_BYTES
 STATE_QUOTA_SHARE: Final = 0.8
 """The share of the state quota above which the store is nearly full."""
 
+ETCD_FAILURE_SHARE: Final = 0.05
+"""The share of a node's etcd calls that may fail for reasons other than an invalid request."""
+
+ETCD_SHORT_CALLS: Final = 'grpc_type="unary", grpc_method!="Lock"'
+"""Label matchers for the etcd calls that should finish promptly. Streams and locks can last indefinitely."""
+
 CERTIFICATE_WARNING_S: Final = EXPIRY_WARNING_S
 """Alert a month before expiry, when the programs also start to warn."""
 BACKUP_AGE_S: Final = 2 * 86_400

@@ -124,6 +124,19 @@ groups:
           summary: "Cluster {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of its state quota"
           description: "Once the state exceeds its quota, writes that would grow it are rejected."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosstatenearlyfull"
+      - alert: PaxosEtcdCallsFailing
+        expr: |-
+          sum by (cluster, node) (rate(grpc_server_handled_total{job="paxosnode", grpc_type="unary", grpc_method!="Lock", grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal"}[30s]))
+          /
+          sum by (cluster, node) (rate(grpc_server_handled_total{job="paxosnode", grpc_type="unary", grpc_method!="Lock"}[30s]))
+          > 0.05
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} fails {{ $value | humanizePercentage }} of its etcd calls"
+          description: "Calls time out, exceed a limit or find no leader. Invalid and unauthorized calls are not counted."
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosetcdcallsfailing"
       - alert: PaxosCertificateExpiring
         expr: |-
           max by (cluster, node) (paxos_certificate_expiry_timestamp_seconds > 0) - time() < 2592000

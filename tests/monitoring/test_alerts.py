@@ -72,6 +72,17 @@ def four_changes(cluster: SyntheticCluster) -> None:
         cluster.set_leader(2 + index % 2, start)
 
 
+def etcd_errors(code: str, method: str = "Put", stop: int = 1000) -> Callable[[SyntheticCluster], None]:
+    """Return a scenario in which half of node 2's etcd calls end with `code` from second 20 until `stop`."""
+
+    def scenario(cluster: SyntheticCluster) -> None:
+        metric, labels = "grpc_server_handled_total", {"node": 2, "grpc_type": "unary", "grpc_method": method}
+        cluster.set(metric, lambda second: second, grpc_code="OK", **labels)
+        cluster.set(metric, lambda second: max(20, min(second, stop)), grpc_code=code, **labels)
+
+    return scenario
+
+
 def stalled(cluster: SyntheticCluster) -> None:
     for node in cluster.nodes:
         for metric in ("paxos_decided_slot", "paxos_applied_slot"):
@@ -227,6 +238,12 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         [firing("PaxosStateNearlyFull", "Cluster lab uses 90% of its state quota", cluster="lab")],
     ),
     (
+        "etcd calls find no leader",
+        etcd_errors("Unavailable"),
+        100,
+        [firing("PaxosEtcdCallsFailing", "Node 2 of cluster lab fails 50% of its etcd calls", **NODE_2)],
+    ),
+    (
         "half a gibibyte left",
         disk(2.0**29),
         95,
@@ -310,6 +327,8 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
     ("lag at the threshold", ("PaxosReplicaLagging",), lag(LAG_SLOTS), range(60, 180, 20)),
     ("a node catches up within half a minute", ("PaxosReplicaLagging",), transient_lag, range(60, 180, 5)),
     ("states were compared and equal", ("PaxosStateDiverged",), healthy, (170,)),
+    ("etcd calls fail briefly", ("PaxosEtcdCallsFailing",), etcd_errors("Unavailable", stop=30), (50, 100)),
+    ("etcd locks are contended", ("PaxosEtcdCallsFailing",), etcd_errors("DeadlineExceeded", "Lock"), (100,)),
     ("seven tenths of the state quota used", ("PaxosStateNearlyFull",), healthy, (170,)),
     ("two gibibytes left", ("PaxosDiskNearlyFull",), disk(2.0**31), (95, 170)),
     ("a certificate that expires in five weeks", ("PaxosCertificateExpiring",), certificate(35 * 86400), (40, 170)),

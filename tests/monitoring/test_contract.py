@@ -120,7 +120,7 @@ def test_only_expected_queries_may_be_empty() -> None:
         "node: Snapshot duration A",
         "overview: Firing alerts A",
     ]
-    optional_metrics = r"paxos_(epaxos|view|replication)_|chat_|auction_"
+    optional_metrics = r"paxos_(epaxos|view|replication)_|chat_|auction_|etcd_|grpc_"
     assert all(re.search(optional_metrics, entry.expr) for entry in EXPRESSIONS if entry.empty_when in not_applicable)
 
 

@@ -43,7 +43,7 @@ def test_referenced_series_exist(expression: Expression) -> None:
         for label, operator, value in matchers:
             assert label in KNOWN_SERIES[metric], f"{metric} has no label {label}"
             values = KNOWN_SERIES[metric][label]
-            if values is not None:
+            if values:  # Otherwise, they are known only at run time.
                 matched_values = value.split("|") if operator in ("=~", "!~") else [value]
                 assert set(matched_values) <= set(values), f"{metric}: {label} is one of {values}"
     assert references.labels <= labels
