@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from prometheus.alerts import ALERTS
-from prometheus.thresholds import BACKUP_AGE_S, HOST_JOB, LAG_SLOTS, VERIFICATION_AGE_S
+from prometheus.thresholds import BACKUP_AGE_S, HOST_JOB, JOB, LAG_SLOTS, VERIFICATION_AGE_S
 from tests.monitoring.promtool_lab import SyntheticCluster, check_alerts, firing
 
 NODE_2 = {"cluster": "lab", "node": "2"}
@@ -76,7 +76,8 @@ def etcd_errors(code: str, method: str = "Put", stop: int = 1000) -> Callable[[S
     """Return a scenario in which half of node 2's etcd calls end with `code` from second 20 until `stop`."""
 
     def scenario(cluster: SyntheticCluster) -> None:
-        metric, labels = "grpc_server_handled_total", {"node": 2, "grpc_type": "unary", "grpc_method": method}
+        metric = "grpc_server_handled_total"
+        labels = {"job": JOB, "node": 2, "grpc_type": "unary", "grpc_method": method}
         cluster.set(metric, lambda second: second, grpc_code="OK", **labels)
         cluster.set(metric, lambda second: max(20, min(second, stop)), grpc_code=code, **labels)
 
