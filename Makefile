@@ -67,7 +67,7 @@ $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@$(BIN)/python -m compileall -q paxos_twisted client lab
 	@touch $@
 
-$(addprefix $(VENV)/.,dev etcd tools ansible lab docs bench): $(VENV)/.%: requirements/%.txt $(READY)
+$(addprefix $(VENV)/.,dev etcd tools ansible lab docs bench compat): $(VENV)/.%: requirements/%.txt $(READY)
 	@echo "Installing $< ..."
 	@$(INSTALL_LOCKED) -r $<
 	@touch $@
@@ -100,7 +100,7 @@ test: lint ## run before every commit: lint, types, unit tests, the simulator an
 # The tiers run one at a time, because they share the checkout. To omit some: make test-all SKIP=test-lab
 TIERS := test docs test-extended test-conda test-containers test-integration test-lab
 SKIP :=
-test-all: $(DEV) $(VENV)/.docs $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers (needs root and the tools that .ci/run installs)
+test-all: $(DEV) $(VENV)/.docs $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers except test-compat (needs root and the tools that .ci/run installs)
 	@status=0; for target in $(filter-out $(SKIP),$(TIERS)); do \
 	  $(MAKE) --no-print-directory $$target || status=1; \
 	done; echo "test-all finished in $$SECONDS s with exit status $$status"; exit $$status
@@ -108,7 +108,7 @@ test-all: $(DEV) $(VENV)/.docs $(VENV)/.ansible $(VENV)/.lab ## make test and al
 test-extended: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## all mutants, long searches, alert rules and playbook checks
 	@$(PYTEST) --tier=extended -n $(CPUS) --dist worksteal --durations 5
 
-test-integration: $(DEV) ## real processes, the documentation's examples, Prometheus and the browser
+test-integration: $(DEV) $(ETCD) ## real processes, the documentation's examples, Prometheus and the browser
 	@$(PYTEST) --tier=integration -n $$(($(CPUS) + 1)) --dist loadfile --durations 5
 
 test-lab: $(DEV) $(VENV)/.ansible ## run the playbooks against the virtual lab (needs root)
@@ -116,6 +116,16 @@ test-lab: $(DEV) $(VENV)/.ansible ## run the playbooks against the virtual lab (
 
 test-docs: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## run the documentation's deployment examples in the virtual lab (slow)
 	@$(BIN)/pytest tests/playbooks/doc_examples_on_hosts.py
+
+# CI=true makes a missing program an error instead of a skip.
+.PHONY: test-compat
+test-compat: $(DEV) $(VENV)/.compat $(VENV)/.compat-programs $(ETCD) $(ETCDLOAD) ## test the etcd API with etcd, Porcupine, Patroni and Kubernetes (needs Go and micromamba)
+	@CI=true PATH="$(abspath $(BIN)):$(abspath $(VENV))/compat/bin:$$PATH" $(PYTEST) --tier=compat -rA tests/compat
+
+$(VENV)/.compat-programs: | $(READY)
+	@echo "Installing PostgreSQL and Kubernetes (first run only; 1 GB) ..."
+	@micromamba create --quiet --yes --prefix "$(abspath $(VENV))/compat" --override-channels --channel conda-forge postgresql=17 kubernetes-server=1.34
+	@touch $@
 
 .PHONY: test-containers
 test-containers: $(DEV) ## run the commands in docker/README.md with Podman (needs root; 3 minutes)

@@ -38,12 +38,16 @@ os.environ["PAXOS_BASE_PORT"] = str(7900 + 200 * int(os.environ.get("PYTEST_XDIS
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=("quick", "extended", "integration", "lab"), help="run only this test tier")
+    parser.addoption(
+        "--tier", choices=("quick", "extended", "integration", "lab", "compat"), help="run only this test tier"
+    )
 
 
 def get_tier(item: pytest.Item) -> str:
     """Return the one tier that a test belongs to."""
     markers = {marker.name for marker in item.iter_markers()}
+    if "compat" in markers:
+        return "compat"
     if "lab" in markers:
         return "lab"
     if "integration" in markers and "smoke" not in markers:

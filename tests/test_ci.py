@@ -26,6 +26,9 @@ def test_soak(): pass
 @mark.integration
 @mark.lab
 def test_deploy(): pass
+@mark.integration
+@mark.compat
+def test_patroni(): pass
 """
 
 
@@ -43,6 +46,7 @@ def test_workflows_pass_actionlint() -> None:
         ("extended", "true", {"tool": "ERROR"}, 1),
         ("integration", "", {"soak": "PASSED"}, 0),
         ("lab", "", {"deploy": "PASSED"}, 0),
+        ("compat", "", {"patroni": "PASSED"}, 0),
     ],
 )
 def test_tier_selection_and_skips(tmp_path: Path, tier: str, ci: str, outcomes: dict[str, str], status: int) -> None:

@@ -1,0 +1,200 @@
+"""The same random requests must get the same responses, errors and events from a node and from the pinned etcd.
+
+Everything that this module ignores is listed under "Differences from etcd" in docs/etcd.md.
+"""
+
+import http.client
+import json
+import os
+import queue
+import shutil
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from operator import methodcaller
+from pathlib import Path
+from tempfile import gettempdir
+from typing import Any, Final
+
+import grpc
+import pytest
+from google.protobuf.json_format import MessageToDict
+
+from benchmarks.clusters import run_cluster, run_system
+from benchmarks.systems.etcd import Etcd
+from paxos_twisted.server.etcd.schema import METHODS, Message, pb
+from tests.compat.helpers import TIMEOUT_S, require_pinned
+from tests.compat.random_requests import FUTURE_REVISIONS_MAX, Fields, RequestGenerator
+from tests.relaxed_timeouts import RELAXED_CONFIG
+
+pytestmark = pytest.mark.integration
+
+REQUESTS_PER_ROUND: Final = 100
+WATCHERS_PER_ROUND: Final = 6
+JSON_SHARE: Final = 0.1
+METHODS_BY_NAME: Final = {method.name: method for method in METHODS.values()}
+
+
+def to_json(message: Message) -> Fields:
+    return MessageToDict(message, preserving_proto_field_name=True)
+
+
+def normalize(response: Fields) -> Fields:
+    """Remove identities, the time that a lease has left, and the order of unordered lists."""
+    for name in ("cluster_id", "member_id", "raft_term"):
+        response.get("result", response).get("header", {}).pop(name, None)
+    if "grantedTTL" in response:
+        response["TTL"] = 0 <= int(response["grantedTTL"]) - int(response["TTL"]) < 3600
+    for name in ("keys", "leases"):
+        response.get(name, []).sort(key=str)
+    return response
+
+
+class Server:
+    """Connections to one of the two servers."""
+
+    def __init__(self, address: str) -> None:
+        self.channel = grpc.insecure_channel(address, [("grpc.enable_http_proxy", 0)])
+        self._gateway = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
+
+    def call_grpc(self, name: str, fields: Fields) -> Fields:
+        method = METHODS_BY_NAME[name]
+        try:
+            data = self.channel.unary_unary(method.path)(method.request(**fields).SerializeToString(), TIMEOUT_S)
+        except grpc.RpcError as error:
+            return {"code": error.code().name, "message": error.details()}
+        return normalize(to_json(method.response.FromString(data)))
+
+    def call_json(self, name: str, fields: Fields) -> Fields:
+        method = METHODS_BY_NAME[name]
+        self._gateway.request("POST", method.json_paths[0], json.dumps(to_json(method.request(**fields))).encode())
+        response = self._gateway.getresponse()
+        return normalize(json.load(response)) | {"status": response.status}
+
+    def close(self) -> None:
+        self.channel.close()
+        self._gateway.close()
+
+
+class WatchStream:
+    """One `Watch` call. It records events per watcher, because their grouping into responses depends on timing."""
+
+    def __init__(self, server: Server) -> None:
+        self._requests: queue.SimpleQueue[Message] = queue.SimpleQueue()
+        self._responses: queue.SimpleQueue[Message] = queue.SimpleQueue()
+        self._events: dict[int, list[Fields]] = defaultdict(list)
+        self._compacted: dict[int, int] = {}
+        self._call = server.channel.stream_stream(
+            METHODS_BY_NAME["Watch"].path, pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString
+        )(iter(self._requests.get, None))
+        threading.Thread(target=self._read, daemon=True).start()
+
+    def create(self, fields: Fields) -> Fields:
+        self._requests.put(pb.WatchRequest(create_request=fields))
+        return self._receive(lambda response: response.created)
+
+    def cancel(self, watch_id: int) -> Fields:
+        self._requests.put(pb.WatchRequest(cancel_request={"watch_id": watch_id}))
+        return self._receive(lambda response: response.canceled and response.watch_id == watch_id)
+
+    def drain(self) -> Fields:
+        """Return everything up to a progress notification, which must follow all earlier events."""
+        deadline = time.monotonic() + TIMEOUT_S
+        while time.monotonic() < deadline:
+            self._requests.put(pb.WatchRequest(progress_request={}))
+            with suppress(queue.Empty):  # etcd ignores the request while a watcher is catching up.
+                progress = self._receive(lambda response: response.watch_id == -1, 0.02)
+                return {"progress": progress, "events": self._events, "compacted": self._compacted}
+        raise TimeoutError("no progress notification arrived")
+
+    def close(self) -> None:
+        self._requests.put(None)
+        self._call.cancel()
+
+    def _read(self) -> None:
+        with suppress(grpc.RpcError):
+            for response in self._call:
+                self._responses.put(response)
+
+    def _receive(self, is_awaited: Callable[[Message], bool], timeout_s: float = TIMEOUT_S) -> Fields:
+        while not is_awaited(response := self._responses.get(timeout=timeout_s)):
+            if response.events:
+                events = self._events[response.watch_id]
+                last_revision = int(events[-1]["kv"]["mod_revision"]) if events else 0
+                assert last_revision < response.events[0].kv.mod_revision, "a revision was split or repeated"
+                assert response.events[-1].kv.mod_revision <= response.header.revision
+                events += map(to_json, response.events)
+            if response.compact_revision:
+                assert response.canceled
+                self._compacted[response.watch_id] = response.compact_revision
+                self._requests.put(pb.WatchRequest(cancel_request={"watch_id": response.watch_id}))
+        return normalize(to_json(response))
+
+
+def compare(pair: list[Any], method: str, *args: object, context: object = "") -> Fields:
+    """Call a method on both sides, and return the common result."""
+    actual, expected = map(methodcaller(method, *args), pair)
+    assert actual == expected, f"{method}{args} {context}"
+    return expected
+
+
+def run_round(servers: list[Server], generator: RequestGenerator, totals: Counter[str]) -> None:
+    """Compact, create watchers, send requests and compare the events."""
+
+    def send(name: str, fields: Fields) -> bool:
+        response = compare(servers, "call_json" if generator.rng.random() < JSON_SHARE else "call_grpc", name, fields)
+        generator.revision = int(response.get("header", {}).get("revision", generator.revision))
+        totals.update(requests=1, errors="code" in response)
+        return "code" not in response
+
+    # Whether a compaction cancels a running watcher depends on timing, so none are running yet.
+    if send("Compact", compaction := generator.make_compaction()):
+        generator.compact_revision = compaction["revision"]
+    with ExitStack() as stack:
+        streams = [stack.enter_context(closing(WatchStream(server))) for server in servers]
+        watches = [{"key": b"\0", "range_end": b"\0", "prev_kv": True}]
+        watches += [generator.make_watch() for _ in range(WATCHERS_PER_ROUND - 1)]
+        for watch in watches:
+            compare(streams, "create", watch)
+        last_start_revision = generator.revision + FUTURE_REVISIONS_MAX
+        for _ in range(REQUESTS_PER_ROUND - 1):
+            send(*generator.make_request())
+        while generator.revision < last_start_revision:  # Progress is withheld until all watchers have started.
+            send(*generator.make_request())
+        received = compare(streams, "drain", context=(watches, generator.compact_revision))
+        compare(streams, "cancel", 0)
+    events = sum(map(len, received["events"].values()))
+    totals.update(watchers=len(watches), events=events, compacted_watchers=len(received["compacted"]))
+
+
+@pytest.fixture
+def servers() -> Iterator[list[Server]]:
+    """Start one node of each system, with data in memory if possible."""
+    require_pinned("etcd")
+    directory = Path(gettempdir())
+    with suppress(OSError):
+        if shutil.disk_usage("/dev/shm").free > 2**30:  # Containers often have only 64 MiB.
+            directory = Path("/dev/shm")
+    etcd, config = Etcd(nodes=1), "security: plaintext\n" + RELAXED_CONFIG
+    with (
+        run_system(etcd, directory),
+        run_cluster(directory, nodes=1, application="etcd", extra_config=config) as cluster,
+        closing(Server(str(cluster.config.nodes[0].etcd))) as actual,
+        closing(Server("{}:{}".format(*etcd.addresses()[1]))) as expected,
+    ):
+        yield [actual, expected]
+
+
+@pytest.mark.parametrize("count", [2000, pytest.param(100_000, marks=pytest.mark.compat)])
+def test_responses_and_events_match_etcd(servers: list[Server], count: int) -> None:
+    generator, totals = RequestGenerator(int(os.environ.get("DIFFERENTIAL_SEED", count))), Counter[str]()
+    try:
+        while totals["requests"] < count:
+            run_round(servers, generator, totals)
+    finally:
+        print(dict(totals))
+    assert 0 < totals["errors"] < count / 2
+    assert totals["events"] > count / 2
+    assert totals["compacted_watchers"]

@@ -1,0 +1,99 @@
+"""Histories of etcd's Go client pass Porcupine, and its watchers receive exactly the expected events."""
+
+import json
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import pytest
+
+from paxos_twisted.admin.admin_client import NodeStatus
+from paxos_twisted.common.types import NodeId
+from paxos_twisted_lab.local import maintenance
+from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.compat.helpers import TIMEOUT_S, build_client_flags, require_pinned
+
+pytestmark = pytest.mark.compat
+
+SLOTS_PER_PHASE: Final = 100
+
+
+def wait_for_writes(cluster: LocalCluster) -> None:
+    def read_applied() -> int:
+        return max((s.applied for s in cluster.statuses().values() if isinstance(s, NodeStatus)), default=0)
+
+    target = read_applied() + SLOTS_PER_PHASE
+    cluster.wait_until(lambda: read_applied() >= target, TIMEOUT_S, "the clients made no progress")
+
+
+@contextmanager
+def check_history(cluster: LocalCluster, *flags: str) -> Iterator[dict[str, Any]]:
+    """Run clients during the block, and then fill the yielded dictionary with the checker's report."""
+    report: dict[str, Any] = {}
+    command = [require_pinned("etcdload"), *build_client_flags(cluster), "-callers=16", *flags, "check"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        try:
+            wait_for_writes(cluster)
+            yield report
+            output, _ = process.communicate(timeout=4 * TIMEOUT_S)
+        finally:
+            process.kill()
+    assert process.returncode == 0
+    report.update(json.loads(output))
+    print(report)
+
+
+def kill(cluster: LocalCluster, node: NodeId) -> None:
+    cluster.kill(node)
+    wait_for_writes(cluster)
+    cluster.start(node)
+
+
+def pause(cluster: LocalCluster, node: NodeId) -> None:
+    cluster.pause(node)
+    wait_for_writes(cluster)
+    cluster.resume(node)
+
+
+def partition(cluster: LocalCluster, node: NodeId) -> None:
+    cluster.apis[node].post("fault", {"seed": 0, "rules": [f"{node}<->* partition"]})
+    wait_for_writes(cluster)
+    cluster.apis[node].post("fault", {"seed": 0, "rules": []})
+
+
+def replace(cluster: LocalCluster, node: NodeId) -> None:
+    """Remove a member, and add it again with an empty disk."""
+    maintenance.remove_members(cluster, [node])
+    wait_for_writes(cluster)
+    cluster.stop(node)
+    maintenance.wipe_data(cluster, node)
+    cluster.start(node)
+    maintenance.add_members(cluster)
+
+
+@pytest.mark.parametrize("fault", [kill, pause, partition, replace])
+def test_history_and_watches_are_correct(cluster: LocalCluster, fault: Callable[[LocalCluster, NodeId], None]) -> None:
+    visualization = cluster.directory / f"{fault.__name__}.html"
+    with check_history(cluster, f"-visualization={visualization}") as report:
+        for targets_leader in (True, False, True):
+            leader = cluster.leader()
+            fault(cluster, next(node for node in cluster.members if (node == leader) == targets_leader))
+            cluster.wait_ready()
+            wait_for_writes(cluster)
+    assert report["linearizable"] == "Ok", visualization
+    assert report["watch_errors"] == []
+    assert report["events"] > SLOTS_PER_PHASE
+
+
+def test_checker_detects_stale_reads(cluster: LocalCluster) -> None:
+    with check_history(cluster, "-serializable") as report:
+        partition(cluster, cluster.leader())
+    assert (report["linearizable"], report["watch_errors"]) == ("Illegal", [])
+
+
+@pytest.mark.parametrize("offset", [1, -1], ids=["lost", "duplicated"])
+def test_checker_detects_wrong_events(cluster: LocalCluster, offset: int) -> None:
+    with check_history(cluster, f"-resume-offset={offset}") as report:
+        wait_for_writes(cluster)
+    assert (report["linearizable"], len(report["watch_errors"])) == ("Ok", 1)
