@@ -20,8 +20,8 @@ def build_wheel(project: Path, directory: Path) -> Path:
     return wheel
 
 
-def install_wheel(wheel: Path, venv_dir: Path) -> Path:
-    """Create an environment with the wheel and symlinks to its dependencies. Return its interpreter."""
+def install_wheel(wheel: Path, venv_dir: Path, additional: Iterable[str] = ()) -> Path:
+    """Create an environment with the wheel, its dependencies and `additional` ones. Return its interpreter."""
     venv.create(venv_dir, symlinks=True)
     (packages,) = venv_dir.glob("lib/python3*/site-packages")
     with zipfile.ZipFile(wheel) as archive:
@@ -29,7 +29,7 @@ def install_wheel(wheel: Path, venv_dir: Path) -> Path:
         (metadata_path,) = (name for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
         required = re.findall(r"^Requires-Dist: (.*)", archive.read(metadata_path).decode(), re.MULTILINE)
     (packages / "wheel.pth").write_text(f"{venv_dir / 'wheel'}\n")
-    for dependency in _resolve_dependencies(required):
+    for dependency in _resolve_dependencies([*required, *additional]):
         for file in distribution(dependency).files or ():
             link = packages / file.parts[0]
             if file.parts[0] not in ("..", "__pycache__") and not link.exists():

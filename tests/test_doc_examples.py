@@ -6,7 +6,7 @@ a script. A `python` block that starts with `# NAME.py` is saved under that name
 The comment `<!-- not run: REASON -->` skips the next block, or the whole page if it is the first line. `<!-- answer:
 TEXT -->` supplies the input for prompts.
 
-The environment contains only the wheel and its dependencies.
+The environment contains only the wheel and its dependencies. The etcd guide also gets the packages that it names.
 """
 
 import contextlib
@@ -27,7 +27,9 @@ from tests.environments import build_wheel, install_wheel
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", *sorted({*(ROOT / "docs").rglob("*.md"), *ROOT.glob("*/README.md")})]
-SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+SCRIPTS = PROJECT["scripts"]
+ETCD_PAGE: Final = ROOT / "docs" / "etcd.md"
 
 PAGE_NEEDING_CHECKOUT: Final = ROOT / "prometheus" / "README.md"
 """The page whose examples use files that are not in the wheel."""
@@ -106,6 +108,9 @@ def adapt_command(command: str) -> str:
         return f"{{ {command}}} || grep -m 1 verdict {report[1]}/report.json | grep missed\n"
     if command == "paxosctl config generate --out cluster.yml\n":  # Other examples use the default ports.
         return f"{command.rstrip()} --base-port $((PAXOS_BASE_PORT + 90))\n"
+    if command.startswith("paxoscluster up --application etcd"):  # The reader pastes the printed variables.
+        timeouts = "export ETCDCTL_DIAL_TIMEOUT=60s ETCDCTL_COMMAND_TIMEOUT=60s"
+        return f"{command.rstrip()} --detach | grep 'export ETCDCTL' >etcd.env\n. ./etcd.env\n{timeouts}\n"
     if command.startswith("paxoscluster up"):
         return command.replace("paxoscluster up", "paxoscluster up --detach", 1)
     return command
@@ -127,18 +132,25 @@ RUNNABLE_BLOCKS = {page: [block for block in parse_blocks(page) if block.is_runn
 
 
 @pytest.fixture(scope="module")
-def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return build_wheel(ROOT, tmp_path_factory.mktemp("wheel"))
+
+
+@pytest.fixture(scope="module")
+def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Install the wheel into a new environment and return its interpreter."""
-    return install_wheel(
-        build_wheel(ROOT, tmp_path_factory.mktemp("wheel")), tmp_path_factory.mktemp("environment") / "venv"
-    )
+    return install_wheel(wheel, tmp_path_factory.mktemp("environment") / "venv")
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
     "page", [page for page in PAGES if RUNNABLE_BLOCKS[page]], ids=lambda page: str(page.relative_to(ROOT))
 )
-def test_page_examples_run_successfully(page: Path, python: Path, tmp_path: Path) -> None:
+def test_page_examples_run_successfully(page: Path, wheel: Path, python: Path, tmp_path: Path) -> None:
+    if page == ETCD_PAGE:
+        if not (shutil.which("etcdctl") and shutil.which("curl")):
+            pytest.skip("requires etcdctl and curl")
+        python = install_wheel(wheel, tmp_path / "venv", [*PROJECT["optional-dependencies"]["etcd"], "etcd3gw"])
     directory = tmp_path / "here"
     programs = directory / ".venv" / "bin"
     programs.mkdir(parents=True)

@@ -8,19 +8,21 @@ Fields = dict[str, Any]
 KEYS: Final = (b"\0", b"a", b"a/1", b"a/2", b"a0", b"b", b"b\0", b"c", b"\xff")
 """At most 12 keys, above which etcd's sort leaves ties in an unspecified order."""
 
-VALUES: Final = (b"", b"\0", b"x", b"xy", b"y", b"\xff" * 600)
+VALUES: Final = (b"", b"\0", b"x", b"xy", b"y", b"\xff", b"z" * 600)
 LEASES: Final = (1, 2, 2**63 - 1, -7)
 LEASE_TTL_S: Final = 1_000_000
 FUTURE_REVISIONS_MAX: Final = 3
 
 
 class RequestGenerator:
-    """A seeded source of request fields. The caller keeps `revision` and `compact_revision` up to date."""
+    """A seeded source of request fields. The caller keeps the revision attributes up to date."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
         self.revision = 1
         self.compact_revision = 0
+        self.rewriting_revisions: set[int] = set()
+        """The revisions that changed a key twice. A compaction at one of them can make etcd 3.7.4 crash."""
 
     def make_request(self) -> tuple[str, Fields]:
         """Return a method name and the fields of its request."""
@@ -39,7 +41,10 @@ class RequestGenerator:
         return name, mix[name][1]()
 
     def make_compaction(self) -> Fields:
-        return {"revision": self._choose_revision(), "physical": True}
+        revision = self._choose_revision()
+        while revision in self.rewriting_revisions:
+            revision -= 1
+        return {"revision": revision, "physical": True}
 
     def make_watch(self) -> Fields:
         # A watcher that may be compacted gets no explicit ID, because only etcd would keep that ID reserved.

@@ -13,6 +13,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
+from difflib import unified_diff
 from operator import methodcaller
 from pathlib import Path
 from tempfile import gettempdir
@@ -42,7 +43,9 @@ def to_json(message: Message) -> Fields:
 
 
 def normalize(response: Fields) -> Fields:
-    """Remove identities, the time that a lease has left, and the order of unordered lists."""
+    """Remove identities, the legacy error field, the time that a lease has left, and the order of unordered lists."""
+    if "message" in response and response.get("error") == response["message"]:
+        del response["error"]
     for name in ("cluster_id", "member_id", "raft_term"):
         response.get("result", response).get("header", {}).pop(name, None)
     if "grantedTTL" in response:
@@ -136,7 +139,9 @@ class WatchStream:
 def compare(pair: list[Any], method: str, *args: object, context: object = "") -> Fields:
     """Call a method on both sides, and return the common result."""
     actual, expected = map(methodcaller(method, *args), pair)
-    assert actual == expected, f"{method}{args} {context}"
+    if actual != expected:
+        lines = [json.dumps(result, indent=1, sort_keys=True).splitlines() for result in (expected, actual)]
+        pytest.fail("\n".join([f"{method}{args} {context}", *unified_diff(*lines, "etcd", "node", n=10, lineterm="")]))
     return expected
 
 
@@ -165,31 +170,38 @@ def run_round(servers: list[Server], generator: RequestGenerator, totals: Counte
             send(*generator.make_request())
         received = compare(streams, "drain", context=(watches, generator.compact_revision))
         compare(streams, "cancel", 0)
+    changes = Counter((int(event["kv"]["mod_revision"]), event["kv"]["key"]) for event in received["events"][0])
+    generator.rewriting_revisions.update(revision for (revision, _), count in changes.items() if count > 1)
     events = sum(map(len, received["events"].values()))
     totals.update(watchers=len(watches), events=events, compacted_watchers=len(received["compacted"]))
 
 
 @pytest.fixture
-def servers() -> Iterator[list[Server]]:
+def servers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Server]]:
     """Start one node of each system, with data in memory if possible."""
     require_pinned("etcd")
+    monkeypatch.setenv("GOMAXPROCS", "1")  # Requests are sequential, so more threads only cost CPU time.
+    monkeypatch.setenv("ETCD_LOG_LEVEL", "error")
     directory = Path(gettempdir())
     with suppress(OSError):
         if shutil.disk_usage("/dev/shm").free > 2**30:  # Containers often have only 64 MiB.
             directory = Path("/dev/shm")
     etcd, config = Etcd(nodes=1), "security: plaintext\n" + RELAXED_CONFIG
     with (
-        run_system(etcd, directory),
+        run_system(etcd, directory) as etcd_dir,
         run_cluster(directory, nodes=1, application="etcd", extra_config=config) as cluster,
         closing(Server(str(cluster.config.nodes[0].etcd))) as actual,
         closing(Server("{}:{}".format(*etcd.addresses()[1]))) as expected,
     ):
         yield [actual, expected]
+        assert etcd.pids(), f"etcd crashed: {(etcd_dir / 'node-1.log').read_text()[-5000:]}"
 
 
-@pytest.mark.parametrize("count", [2000, pytest.param(100_000, marks=pytest.mark.compat)])
-def test_responses_and_events_match_etcd(servers: list[Server], count: int) -> None:
-    generator, totals = RequestGenerator(int(os.environ.get("DIFFERENTIAL_SEED", count))), Counter[str]()
+@pytest.mark.parametrize(
+    ("seed", "count"), [(0, 2000), *(pytest.param(seed, 25_000, marks=pytest.mark.compat) for seed in range(1, 5))]
+)
+def test_responses_and_events_match_etcd(servers: list[Server], seed: int, count: int) -> None:
+    generator, totals = RequestGenerator(int(os.environ.get("DIFFERENTIAL_SEED", "0")) + seed), Counter[str]()
     try:
         while totals["requests"] < count:
             run_round(servers, generator, totals)
