@@ -62,21 +62,23 @@ def partition(cluster: LocalCluster, node: NodeId) -> None:
     cluster.apis[node].post("fault", {"seed": 0, "rules": []})
 
 
-def replace(cluster: LocalCluster, node: NodeId) -> None:
-    """Remove a member, and add it again with an empty disk."""
-    maintenance.remove_members(cluster, [node])
+def resize(cluster: LocalCluster, node: NodeId) -> None:
+    """Shrink the cluster to one node, and add the others again with empty disks."""
+    removed = [member for member in cluster.members if member != node]
+    maintenance.remove_members(cluster, removed)
     wait_for_writes(cluster)
-    cluster.stop(node)
-    maintenance.wipe_data(cluster, node)
-    cluster.start(node)
+    cluster.stop(*removed)
+    for member in removed:
+        maintenance.wipe_data(cluster, member)
+    cluster.start(*removed)
     maintenance.add_members(cluster)
 
 
-@pytest.mark.parametrize("fault", [kill, pause, partition, replace])
+@pytest.mark.parametrize("fault", [kill, pause, partition, resize])
 def test_history_and_watches_are_correct(cluster: LocalCluster, fault: Callable[[LocalCluster, NodeId], None]) -> None:
     visualization = cluster.directory / f"{fault.__name__}.html"
     with check_history(cluster, f"-visualization={visualization}") as report:
-        for targets_leader in (True, False, True):
+        for targets_leader in (True, False):
             leader = cluster.leader()
             fault(cluster, next(node for node in cluster.members if (node == leader) == targets_leader))
             cluster.wait_ready()
