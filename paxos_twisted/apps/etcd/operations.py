@@ -131,6 +131,9 @@ class Nested(_Struct, tag=20, frozen=True):
 
 Step = Range | Put | DeleteRange | Nested
 
+EMPTY_STEP: Final = Nested(-1)
+"""A step without a request. Validation rejects it, unless an earlier part of the transaction is invalid."""
+
 
 class NestedTxn(_Struct, frozen=True):
     """A transaction inside another one."""

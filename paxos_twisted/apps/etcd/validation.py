@@ -7,6 +7,7 @@ from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd.errors import RequestError
 from paxos_twisted.apps.etcd.limits import KEY_BYTES_MAX, TXN_OPS_MAX, TXN_PARTS_MAX
 from paxos_twisted.apps.etcd.operations import (
+    EMPTY_STEP,
     DeleteRange,
     Nested,
     NestedTxn,
@@ -78,7 +79,7 @@ def _validate_level(txn: Txn | NestedTxn, unreferenced: dict[int, NestedTxn], ma
         elif step.index in unreferenced:
             _validate_level(unreferenced.pop(step.index), unreferenced, max_ops - ops)
         else:
-            raise RequestError(errors.MALFORMED_TXN)
+            raise RequestError(errors.KEY_NOT_FOUND if step == EMPTY_STEP else errors.MALFORMED_TXN)
 
 
 def _collect_writes(

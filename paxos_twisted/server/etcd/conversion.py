@@ -101,7 +101,7 @@ class _TxnParser:
                 self._nested.append(ops.NestedTxn(*self._parse_parts(step.request_txn)))
                 return ops.Nested(len(self._nested) - 1)
             case _:
-                raise make_error(errors.KEY_NOT_FOUND)  # This is etcd's error for an empty step.
+                return ops.EMPTY_STEP
 
 
 PARSERS: Final[dict[str, Callable[[Message], tuple[ops.EtcdOp, Route]]]] = {

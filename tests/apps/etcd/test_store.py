@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd.generator import EtcdOpGenerator
 from paxos_twisted.apps.etcd.operations import (
+    EMPTY_STEP,
     Compact,
     Compare,
     DeleteRange,
@@ -88,6 +89,8 @@ def test_history_reproduces_every_uncompacted_revision(seed: int, monkeypatch: p
         (Txn((Compare(b"a"),) * 129), errors.TOO_MANY_OPS),
         (Txn((), (Put(b"b"),), (), (NestedTxn(),) * 2000), errors.TOO_MANY_OPS),
         (Txn((), (Nested(0),), (), (NestedTxn((), (Nested(0),)),)), errors.MALFORMED_TXN),
+        (Txn((), (EMPTY_STEP, Put(b""))), errors.KEY_NOT_FOUND),
+        (Txn((), (Put(b""), EMPTY_STEP)), errors.EMPTY_KEY),
         (ReadTxn((), (Put(b"b"),)), errors.MALFORMED_TXN),
     ],
 )
