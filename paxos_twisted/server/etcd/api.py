@@ -169,7 +169,7 @@ class EtcdApi:
             return KeepAliveStream(call, user_id, self._submitter, self._responses)
         if not self._components.driver.state.incarnation:
             # A restored node advances its revision when it joins. An earlier watcher would not notice the lost writes.
-            raise failures.make_error(failures.NO_LEADER)
+            raise failures.make_error(failures.STOPPED)  # After `NO_LEADER`, the Go client would not retry.
         stream = self._watches.open_stream(call, user_id)
         self._track(call, user_id, stream.list_permissions, partial(self._watches.close_stream, stream))
         return stream
