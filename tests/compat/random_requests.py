@@ -1,6 +1,7 @@
 """Random etcd requests over few keys and leases, so that they collide and reach the error paths."""
 
 import random
+from collections.abc import Iterator
 from typing import Any, Final
 
 Fields = dict[str, Any]
@@ -12,6 +13,23 @@ VALUES: Final = (b"", b"\0", b"x", b"xy", b"y", b"\xff", b"z" * 600)
 LEASES: Final = (1, 2, 2**63 - 1, -7)
 LEASE_TTL_S: Final = 1_000_000
 FUTURE_REVISIONS_MAX: Final = 3
+
+
+def _walk_steps(txn: Fields, branches: tuple[str, ...] = ("success", "failure")) -> Iterator[Fields]:
+    for branch in branches:
+        for step in txn[branch]:
+            yield from _walk_steps(step["request_txn"]) if "request_txn" in step else [step]
+
+
+def _avoid_reusing_deleted_keys(txn: Fields) -> Fields:
+    """Clear `ignore_value` and `ignore_lease` after an open-ended delete, because etcd 3.7.4 would crash."""
+    for branch in ("success", "failure"):
+        has_deleted = False
+        for step in _walk_steps(txn, (branch,)):
+            has_deleted |= step.get("request_delete_range", {}).get("range_end") == b"\0"
+            if has_deleted and "request_put" in step:
+                step["request_put"].update(ignore_value=False, ignore_lease=False)
+    return txn
 
 
 class RequestGenerator:
@@ -30,7 +48,7 @@ class RequestGenerator:
             "Put": (25, self._make_put),
             "Range": (28, self._make_range),
             "DeleteRange": (4, self._make_delete),
-            "Txn": (32, self._make_txn),
+            "Txn": (32, lambda: _avoid_reusing_deleted_keys(self._make_txn())),
             "LeaseGrant": (5, lambda: self._make_lease() | {"TTL": LEASE_TTL_S} | self._maybe(0.05, TTL=2**40)),
             "LeaseRevoke": (1, self._make_lease),
             "LeaseKeepAlive": (1, self._make_lease),

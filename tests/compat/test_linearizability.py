@@ -24,7 +24,7 @@ def wait_for_writes(cluster: LocalCluster) -> None:
         return max((s.applied for s in cluster.statuses().values() if isinstance(s, NodeStatus)), default=0)
 
     target = read_applied() + SLOTS_PER_PHASE
-    cluster.wait_until(lambda: read_applied() >= target, TIMEOUT_S, "the clients made no progress")
+    cluster.wait_until(lambda: read_applied() >= target, 30, "the clients made no progress")
 
 
 @contextmanager
