@@ -1,4 +1,4 @@
-"""The same random requests must get the same responses, errors and events from a node and from the pinned etcd.
+"""Random requests must get equal responses, errors and events from a node and from the pinned etcd.
 
 Everything that this module ignores is listed under "Differences from etcd" in docs/etcd.md.
 """
