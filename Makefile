@@ -119,8 +119,9 @@ test-docs: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## run the documentation's deplo
 
 # CI=true makes a missing program an error instead of a skip.
 .PHONY: test-compat
-test-compat: $(DEV) $(VENV)/.compat $(VENV)/.compat-programs $(ETCD) $(ETCDLOAD) ## test the etcd API with etcd, Porcupine, Patroni and Kubernetes (needs Go and micromamba)
+test-compat: $(DEV) $(VENV)/.ansible $(VENV)/.lab $(VENV)/.compat $(VENV)/.compat-programs $(ETCD) $(ETCDLOAD) ## test the etcd API with etcd, Porcupine, Patroni and Kubernetes (needs Go and micromamba)
 	@CI=true PATH="$(abspath $(BIN)):$(abspath $(VENV))/compat/bin:$$PATH" $(PYTEST) --tier=compat -rA tests/compat
+	@$(BIN)/pytest -rs tests/playbooks/etcd_on_hosts.py
 
 $(VENV)/.compat-programs: | $(READY)
 	@echo "Installing PostgreSQL and Kubernetes (first run only; 1 GB) ..."
