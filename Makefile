@@ -115,7 +115,7 @@ test-lab: $(DEV) $(VENV)/.ansible ## run the playbooks against the virtual lab (
 	@$(PYTEST) --tier=lab --durations 5
 
 test-docs: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## run the documentation's deployment examples in the virtual lab (slow)
-	@$(BIN)/pytest tests/playbooks/doc_examples_on_hosts.py
+	@$(BIN)/pytest tests/playbooks/doc_examples_on_hosts.py tests/playbooks/custom_application_on_hosts.py
 
 # CI=true makes a missing program an error instead of a skip.
 .PHONY: test-compat

@@ -678,23 +678,3 @@ def test_destroy_removes_only_managed_files(run: Run) -> None:
         output = run("./paxoslab", "ssh", name, f"{command}; systemctl is-active paxosnode || true")
         assert output.split() == [*expected, "inactive"]
     assert not SECRETS.exists()
-
-
-COUNTER_V2 = """
-class DoublingCounter(Counter):
-    version = 2
-
-    def apply(self, op, client):
-        return super().apply(Add(op.name, 2 * op.by) if isinstance(op, Add) else op, client)
-"""
-
-
-def test_external_application_is_deployed_and_upgraded_under_load(run: Run, tmp_path: Path) -> None:
-    source = Path(shutil.copy(ANSIBLE.parent / "examples" / "counter.py", tmp_path))
-    variables = ("-e", f"cluster_application=counter cluster_application_source={source}")
-    add = "sudo -i paxosclient counter add visits 10"
-    run(*playbook("deploy", "--skip-tags", "monitoring", *variables))
-    assert "value=10" in run("./paxoslab", "ssh", "monitor", add)
-    source.write_text(source.read_text() + COUNTER_V2)
-    run(*playbook("upgrade", "-e", "upgrade_finalize=yes", *variables))
-    assert "value=30" in run("./paxoslab", "ssh", "monitor", add)

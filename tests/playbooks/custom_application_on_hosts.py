@@ -1,0 +1,32 @@
+"""Deploy and upgrade an application from outside the repository in the virtual lab. Use `make test-docs`.
+
+This is too slow for `make test-lab`. The file name keeps it out of pytest's default collection.
+"""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.playbooks.test_virtual_lab import ANSIBLE, Run, playbook, run  # noqa: F401  # Imported as a fixture.
+
+pytestmark = [pytest.mark.integration, pytest.mark.lab]
+
+COUNTER_V2 = """
+class DoublingCounter(Counter):
+    version = 2
+
+    def apply(self, op, client):
+        return super().apply(Add(op.name, 2 * op.by) if isinstance(op, Add) else op, client)
+"""
+
+
+def test_external_application_is_deployed_and_upgraded_under_load(run: Run, tmp_path: Path) -> None:  # noqa: F811
+    source = Path(shutil.copy(ANSIBLE.parent / "examples" / "counter.py", tmp_path))
+    variables = ("-e", f"cluster_application=counter cluster_application_source={source}")
+    add = "sudo -i paxosclient counter add visits 10"
+    run(*playbook("deploy", "--skip-tags", "monitoring", *variables))
+    assert "value=10" in run("./paxoslab", "ssh", "monitor", add)
+    source.write_text(source.read_text() + COUNTER_V2)
+    run(*playbook("upgrade", "-e", "upgrade_finalize=yes", *variables))
+    assert "value=30" in run("./paxoslab", "ssh", "monitor", add)
