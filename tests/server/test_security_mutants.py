@@ -49,7 +49,7 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
     ),
     "node of another cluster is accepted": (
         Identity.verify,
-        "principal.cluster != self.credentials.principal.cluster",
+        "principal.cluster not in (own.principal.cluster, *(anchor.trust_domain for anchor in own.anchors))",
         "False",
         tls.test_same_ca_with_different_cluster_is_rejected,
     ),
@@ -92,7 +92,7 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
         tls.test_plaintext_client_gets_plaintext_rejection,
     ),
     "invalid renewed certificate is fatal": (
-        vars(Identity)["credentials"].fget,
+        Identity._reload_if_changed,
         "except IdentityError",
         "except ()",
         tls.test_certificates_are_reloaded_without_restart,
