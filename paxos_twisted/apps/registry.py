@@ -117,6 +117,14 @@ def _check_definition(application: Application) -> None:
         raise TypeError(f"table names must be unique, got {', '.join(names)}")
 
 
+def _check_single_lineage(newest: type[Application]) -> None:
+    """Raise `TypeError` if the module defines a later version that would be ignored."""
+    for _, other in inspect.getmembers(sys.modules[newest.__module__], inspect.isclass):
+        is_local = issubclass(other, Application) and other.__module__ == newest.__module__
+        if is_local and other not in newest.__mro__ and other.version != 1:
+            raise TypeError(f"{other.__name__} must be a subclass of the previous version, {newest.__name__}")
+
+
 def find_application(text: str, base_dir: Path = Path()) -> App | None:
     """Load an application and register it in `APPLICATIONS`.
 
@@ -156,6 +164,7 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
         machine_class.name = name
     try:
         _check_definition(machine_class())
+        _check_single_lineage(machine_class)
     except TypeError as error:
         raise ValueError(f"{spec} is not a valid application: {error}") from error
     check_version_history(machine_class)

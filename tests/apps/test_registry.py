@@ -138,6 +138,17 @@ def test_mistake_in_definition_is_explained(
         find_application(str(file))
 
 
+def test_version_that_skips_its_predecessor_is_rejected(
+    counter: App, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    file = tmp_path / "siblings.py"
+    versions = "class V2(Counter): version = 2\nclass V3(Counter): version = 3\n"
+    file.write_text(Path(counter.spec).read_text() + versions)
+    with pytest.raises(ValueError, match="V3 must be a subclass of the previous version, V2"):
+        find_application(str(file))
+
+
 def test_tutorial_shows_the_example_file(counter: App) -> None:
     assert Path(counter.spec).read_text() == (GUIDE_PATH.parents[1] / "examples" / "counter.py").read_text()
 
