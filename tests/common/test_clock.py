@@ -24,6 +24,7 @@ ALLOWED_USES = {
         "time.time_ns",
     ): "backup and revocation timestamps",
     ("paxos_twisted/storage/member_cache.py", "time.time_ns"): "member join times",
+    ("paxos_twisted/storage/directory.py", "time.time_ns"): "storage creation times, which order incarnations",
     ("paxos_twisted/server/web/authorization.py", "time.time_ns"): "audit log timestamps",
     ("paxos_twisted/cli/user_commands.py", "time.gmtime"): "displays audit timestamps",
     (
