@@ -6,6 +6,7 @@ come from the same client, or if either is a barrier. A batch accesses the union
 
 from collections.abc import Callable, Sequence
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
 
@@ -21,7 +22,7 @@ from paxos_twisted.statemachine.application import Application, Footprint
 from paxos_twisted.statemachine.users import extract_user_id
 
 Key = Any
-"""A key from `Application.footprint`, `(client_id,)` for a session, or `(user_id, key)` for an idempotency key."""
+"""A key from `Application.footprint`, `(client_id,)` for a session, or `(user_id, crc)` for an idempotency key."""
 
 
 class AccessSet(msgspec.Struct, frozen=True, gc=False):
@@ -117,7 +118,8 @@ def _to_access_set(client: int, footprint: Footprint) -> AccessSet:
 
 def _add_idempotency_key(access: AccessSet, command: KeyedCommand[Any]) -> AccessSet:
     """Make commands with the same key interfere, so that replicas agree on the first even if the operations commute."""
-    key = extract_user_id(command.client), command.idempotency_key
+    # A checksum keeps the index small and set order reproducible. A collision only adds a dependency.
+    key = extract_user_id(command.client), crc32(command.idempotency_key.encode())
     return msgspec.structs.replace(access, writes=access.writes | {key})
 
 
