@@ -34,7 +34,7 @@ from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.protocol.client import RequestBatch
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
-from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, PeerHello, PeerWelcome
+from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, PeerHello, PeerWelcome
 from paxos_twisted.replica.learner import Learner, ReconfigurationConfig
 from paxos_twisted.replica.peer_requests import Peer, QueryPeers
 from paxos_twisted.server.assemble import peer_message_type
@@ -201,7 +201,9 @@ class FrameSocket:
 
 
 def _normalize(payload: bytes) -> Any:
-    """Decode a payload, clearing the timing-dependent fields of a join handshake."""
+    """Decode a payload, clearing the timing-dependent fields of handshakes."""
+    with suppress(msgspec.DecodeError):  # Each forced recovery starts a new incarnation.
+        return decode(encode(msgspec.structs.replace(decode(payload, type=ClientWelcome), incarnation="")))
     with suppress(msgspec.DecodeError):
         handshake = decode(payload, type=JoinHandshake)
         handshake = msgspec.structs.replace(handshake, seq=0, last_record_no=0, wants_reply=False)
