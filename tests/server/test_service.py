@@ -592,6 +592,7 @@ def test_command_after_reconfiguration_is_redirected_to_same_node(cluster: InPro
     while type(reply := client.read_reply()) is MembershipUpdate:
         pass
     assert (type(reply), reply.leader) == (Redirect, driver.node)
+    cluster.wait_ready()
     client.deposit(2)
     assert client.read_result().balance == 20
     client.close()
