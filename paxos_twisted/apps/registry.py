@@ -120,8 +120,9 @@ def _check_definition(application: Application) -> None:
 def _check_single_lineage(newest: type[Application]) -> None:
     """Raise `TypeError` if the module defines a later version that would be ignored."""
     for _, other in inspect.getmembers(sys.modules[newest.__module__], inspect.isclass):
-        is_local = issubclass(other, Application) and other.__module__ == newest.__module__
-        if is_local and other not in newest.__mro__ and other.version != 1:
+        if not issubclass(other, Application) or other.__module__ != newest.__module__:
+            continue
+        if other not in newest.__mro__ and other.version != 1:
             raise TypeError(f"{other.__name__} must be a subclass of the previous version, {newest.__name__}")
 
 
