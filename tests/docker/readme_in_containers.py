@@ -124,7 +124,10 @@ def test_compose_cluster_survives_leader_kill(host: PodmanHost) -> None:
 
 def test_compose_cluster_serves_etcdctl(host: PodmanHost) -> None:
     (commands,) = code_blocks("The etcd API")
-    host.run(commands)  # Only the exit status is checked: under Podman, the output of etcdctl was empty.
+    up, requests = commands.split("\n", 1)
+    host.run(up)
+    check_nodes(host, "paxos-node{}-1")
+    assert host.run(requests).split()[-3:] == ["OK", "greeting", "hello"]
 
 
 def test_docker_run_cluster_survives_leader_kill(host: PodmanHost) -> None:
