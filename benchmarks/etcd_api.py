@@ -29,7 +29,7 @@ COLUMNS: Final = {"rate": "requests/s", "p50_ms": "p50 ms", "p99_ms": "p99 ms", 
 
 
 class Target(NamedTuple):
-    """A running cluster."""
+    """A running cluster that serves the etcd API to the benchmark."""
 
     title: str
     endpoints: Sequence[str]

@@ -302,7 +302,7 @@ class ForwardReceiver:
         self._announced_slot = NO_SLOT
 
     def on_tick(self, now_ms: int) -> None:
-        """Expire requests for immediate decisions."""
+        """Stop announcing decisions to peers whose `ExpediteDecisions` request has expired."""
         self._now_ms = now_ms
         self.expedited_peers = {peer: end_ms for peer, end_ms in self.expedited_peers.items() if end_ms > now_ms}
 

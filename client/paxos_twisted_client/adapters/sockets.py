@@ -250,7 +250,7 @@ class SocketTransport:
             self._observer.on_pause()
 
     def _try_send(self, sock: socket.socket, data: bytes | bytearray) -> int:
-        """Return the number of bytes consumed. A broken connection consumes all, and the next read reports it."""
+        """Return the number of bytes sent. If the connection is broken, count all as sent; the next read fails."""
         try:
             return sock.send(data, _SEND_FLAGS)
         except OSError as error:
