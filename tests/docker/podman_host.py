@@ -49,7 +49,14 @@ ip link set lo up
 exec catatonit -- podman system service --time 0 unix://{SOCKET}
 """
 
+# With Podman 4.3, `compose run --rm` exits with 0 even if the command failed. Read the status from the container.
 DOCKER_COMMAND = """#!/bin/sh
+if [ "$1 $2 $3" = "compose run --rm" ]; then
+  shift 3
+  docker-compose run --name "run-$$" "$@"
+  status=$(docker wait "run-$$") && docker rm "run-$$" >/dev/null && exit "$status"
+  exit 125
+fi
 if [ "$1" = compose ]; then shift; exec docker-compose "$@"; fi
 exec podman --url "$DOCKER_HOST" "$@"
 """

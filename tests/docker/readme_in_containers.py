@@ -124,10 +124,9 @@ def test_compose_cluster_survives_leader_kill(host: PodmanHost) -> None:
 
 def test_compose_cluster_serves_etcdctl(host: PodmanHost) -> None:
     (commands,) = code_blocks("The etcd API")
-    up, requests = commands.split("\n", 1)
-    host.run(up)
+    assert host.run(commands).split()[-3:] == ["OK", "greeting", "hello"]
     check_nodes(host, "paxos-node{}-1")
-    assert host.run(requests).split()[-3:] == ["OK", "greeting", "hello"]
+    assert not host.succeeds("docker compose run --rm etcdctl get greeting --rev 1000000")
 
 
 def test_docker_run_cluster_survives_leader_kill(host: PodmanHost) -> None:
