@@ -1,4 +1,4 @@
-"""Deploy the etcd application in the virtual lab, use it with etcdctl and run a failover. Use `make test-compat`.
+"""Deploy the etcd application in the virtual lab, and run etcdctl and the playbooks. Use `make test-compat`.
 
 This is too slow for `make test-lab`. The file name keeps it out of pytest's default collection.
 """
@@ -9,18 +9,23 @@ from pathlib import Path
 
 import pytest
 
-from tests.playbooks.test_virtual_lab import SECRETS, Run, playbook, run  # noqa: F401  # Imported as a fixture.
+from tests.playbooks.test_virtual_lab import SECRETS, Run, Versions, playbook, run, versions  # noqa: F401  # Fixtures.
 
 pytestmark = [pytest.mark.integration, pytest.mark.lab]
 
 SETTINGS = ("-e", json.dumps({"cluster_application": "etcd", "cluster_tls_extra_names": ["etcd.example"]}))
 
 
-def test_deployed_cluster_serves_etcdctl_and_passes_a_failover_test(run: Run, tmp_path: Path) -> None:  # noqa: F811
+@pytest.fixture(scope="module")
+def environment(run: Run) -> dict[str, str]:  # noqa: F811
+    """Deploy the cluster, write one key, and return the etcdctl variables that the playbook printed."""
     output = run(*playbook("deploy", *SETTINGS, "--skip-tags", "monitoring"))
-    print(output[-2000:])
-    environment = dict(re.findall(r"export (ETCDCTL_\w+)=(\S+)", output), ETCDCTL_COMMAND_TIMEOUT="60s")
-    assert run("etcdctl", "put", "greeting", "hello", **environment) == "OK\n"
+    variables = dict(re.findall(r"export (ETCDCTL_\w+)=(\S+)", output), ETCDCTL_COMMAND_TIMEOUT="60s")
+    assert run("etcdctl", "put", "greeting", "hello", **variables) == "OK\n"
+    return variables
+
+
+def test_cluster_passes_a_failover_test(run: Run, environment: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
     members = json.loads(run("etcdctl", "member", "list", "--write-out=json", **environment))["members"]
     assert [url for member in members for url in member["clientURLs"]] == environment["ETCDCTL_ENDPOINTS"].split(",")
     assert "DNS:etcd.example" in run("openssl", "x509", "-noout", "-text", "-in", str(SECRETS / "node-1.crt"))
@@ -31,3 +36,26 @@ def test_deployed_cluster_serves_etcdctl_and_passes_a_failover_test(run: Run, tm
     assert scenario["verdict"] in ("ok", "missed")
     assert run("etcdctl", "get", "greeting", **environment) == "greeting\nhello\n"
     assert "paxos-test/" in run("etcdctl", "get", "--prefix", "--keys-only", "paxos-test/", **environment)
+
+
+@pytest.mark.usefixtures("environment")
+def test_backup_is_created_and_restored(run: Run) -> None:  # noqa: F811
+    output = " ".join(run(*playbook("backup", *SETTINGS)).split())
+    assert "is valid: cluster virtual" in output
+    assert "the second cluster has the same state" in output
+
+
+def test_upgrade_preserves_keys(run: Run, environment: dict[str, str], versions: Versions) -> None:  # noqa: F811
+    assert "none failed" in run(*playbook("upgrade", *SETTINGS, *versions["next"]))
+    assert run("etcdctl", "get", "greeting", **environment) == "greeting\nhello\n"
+
+
+def test_added_member_serves_existing_keys(run: Run, environment: dict[str, str], versions: Versions) -> None:  # noqa: F811
+    run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
+    assert "none failed" in run(
+        *playbook("scale", *SETTINGS, *versions["next"], "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS="5"
+    )
+    members = json.loads(run("etcdctl", "member", "list", "--write-out=json", **environment))["members"]
+    assert len(members) == 5
+    new_member = environment | {"ETCDCTL_ENDPOINTS": members[-1]["clientURLs"][0]}
+    assert run("etcdctl", "get", "greeting", **new_member) == "greeting\nhello\n"
