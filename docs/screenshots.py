@@ -335,7 +335,7 @@ def capture_maelstrom() -> None:
     program = DOCS.parent / "examples/maelstrom/two_leaders.mjs"
     options = ("--workload", "lin-kv", "--nemesis", "partition", "--seed", "1", "--dir", "results")
     with (
-        program_output("paxoscluster", "maelstrom", program, *options, exit_code=3) as directory,
+        program_output("paxoscluster", "maelstrom", "grade", program, *options, exit_code=3) as directory,
         open_page(next(directory.rglob("*.html")).as_uri()) as page,
     ):
         page.resize(1180, 760)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """A Maelstrom node built on one of the consensus engines: multipaxos, epaxos or primary-backup.
 
-    paxoscluster maelstrom "examples/maelstrom/engine.py epaxos" -w lin-kv
+    paxoscluster maelstrom grade "examples/maelstrom/engine.py epaxos" -w lin-kv
 
 The engine performs no I/O. This program reads messages, makes log records durable *before* sending the messages that
 depend on them, applies decided commands and replies to clients.
@@ -44,11 +44,12 @@ class Node:
         complete_lines = [line for line in self.log if line.endswith(b"\n")]  # A crash can leave a partial last line.
         self.log.truncate(sum(map(len, complete_lines)))
         records = [record for line in complete_lines for record in read_records(line)]
-        ids = [int(member[1:]) for member in names]
+        self.names = dict(enumerate(names, 1))  # Engines number their nodes from 1.
+        self.ids = {member: number for number, member in self.names.items()}
         self.engine = engine_spec.factory(
-            int(name[1:]), ids, settings, random.Random(), StoredState(records), self.store
+            self.ids[name], list(self.names), settings, random.Random(), StoredState(records), self.store
         )
-        for peer in ids:
+        for peer in self.names:
             if peer != self.engine.node:
                 self.engine.on_link(peer, LinkState.UP)
 
@@ -57,7 +58,7 @@ class Node:
 
     def receive(self, src, body):
         if "engine" in body:
-            self.engine.on_message(int(src[1:]), read_message(msgspec.json.encode(body["engine"])))
+            self.engine.on_message(self.ids[src], read_message(msgspec.json.encode(body["engine"])))
         elif body["type"] == "forward":
             self.receive(body["client"], body["request"])
         elif self.engine.accepts_proposals:
@@ -67,7 +68,7 @@ class Node:
                 Batch(msgspec.msgpack.encode(Command(client_id, -1, 1, 1, parse_operation(body))), 1)
             )
         elif self.engine.leader > 0:
-            self.send(f"n{self.engine.leader}", type="forward", client=src, request=body)
+            self.send(self.names[self.engine.leader], type="forward", client=src, request=body)
         else:
             self.send(src, type="error", code=11, text="there is no leader", in_reply_to=body["msg_id"])
 
@@ -93,7 +94,7 @@ class Node:
             commands = read_commands(wrap_in_array(body, message.count)) if body else ()
             text = describe_message(message, describe_commands(self.store, commands, len(commands)))
             for receiver in receivers:
-                self.send(f"n{receiver}", type=type(message).__name__, text=text, engine=message)
+                self.send(self.names[receiver], type=type(message).__name__, text=text, engine=message)
 
     def apply(self, command):
         """Apply a decided command, and reply if this node proposed it."""

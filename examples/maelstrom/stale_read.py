@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """A deliberately broken key-value store that serves stale reads.
 
-    paxoscluster maelstrom examples/maelstrom/stale_read.py -w lin-kv
+    paxoscluster maelstrom grade examples/maelstrom/stale_read.py -w lin-kv
 
-Node n1 handles all writes and replicates them asynchronously, but every node serves reads from its local copy.
+Node n0 handles all writes and replicates them asynchronously, but every node serves reads from its local copy.
 """
 
 import json

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// A deliberately broken store: paxoscluster maelstrom examples/maelstrom/two_leaders.mjs -w lin-kv
+// A deliberately broken store: paxoscluster maelstrom grade examples/maelstrom/two_leaders.mjs -w lin-kv
 //
 // A node acts as leader if it receives no heartbeats from a lower-numbered node, so a partition causes split brain.
 import { createInterface } from "node:readline";

@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import json
+import re
 import secrets
-from collections.abc import Sequence
+import shlex
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -14,13 +16,15 @@ from rich.console import Console
 from rich.text import Text
 
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, Verdict, worst_verdict
-from paxos_twisted.cli.command_line import EXIT_VIOLATION
+from paxos_twisted.cli.command_line import EXIT_VIOLATION, Function
 from paxos_twisted.cli.tables import VERDICT_STYLES
-from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted_lab.commands.runner import EXIT_CODE_BY_VERDICT, working_directory
-from paxos_twisted_lab.maelstrom.cases import NEMESES, CaseResult, RunPlan, describe_nemesis, run_cases
+from paxos_twisted_lab.maelstrom.cases import NEMESES, CaseResult, describe_nemesis, run_cases
 from paxos_twisted_lab.maelstrom.diagram import render_counterexample
 from paxos_twisted_lab.maelstrom.lin_kv import LinKv
+from paxos_twisted_lab.maelstrom.network import LATENCY_DISTRIBUTIONS
+from paxos_twisted_lab.maelstrom.plan import RunPlan
+from paxos_twisted_lab.maelstrom.topology import TOPOLOGIES
 from paxos_twisted_lab.maelstrom.workloads import (
     Broadcast,
     Echo,
@@ -29,6 +33,7 @@ from paxos_twisted_lab.maelstrom.workloads import (
     PnCounter,
     UniqueIds,
     Workload,
+    WorkloadOptions,
 )
 
 WORKLOADS: Final[dict[str, type[Workload]]] = {
@@ -36,58 +41,173 @@ WORKLOADS: Final[dict[str, type[Workload]]] = {
     for workload_class in (Echo, UniqueIds, Broadcast, GrowOnlySet, GrowOnlyCounter, PnCounter, LinKv)
 }
 
+NODES_MAX: Final = 64
+CLIENTS_MAX: Final = 1000
+
+GRADE_DEFAULTS: Final = RunPlan(LinKv, (), 3, 0)
+MAELSTROM_DEFAULTS: Final = RunPlan(
+    LinKv, ("none",), 5, 0, rate=5, time_limit_s=60, nemesis_interval_s=10, latency_ms=0, latency_dist="constant"
+)
+
 INDENT: Final = " " * 12
 """Indentation of the details below a test case's heading."""
 
 
-@click.command()
-@click.argument("programs", nargs=-1, required=True, metavar="PROGRAM …")
-@click.option("-w", "--workload", type=click.Choice(list(WORKLOADS)), required=True, help="Workload to run.")
-@click.option("--nodes", type=click.IntRange(1, NODES_MAX), default=3, show_default=True, help="Number of nodes.")
-@click.option(
-    "--nemesis",
-    "nemeses",
-    type=click.Choice(list(NEMESES)),
-    multiple=True,
-    help="Run only this nemesis. May be repeated. The default depends on the workload and excludes `restart`.",
-)
-@click.option(
-    "--jobs",
-    type=click.IntRange(1, 64),
-    default=1,
-    show_default=True,
-    help="Number of programs to test concurrently.",
-)
-@click.option("--seed", type=int, envvar="PAXOS_SEED", help="Random seed for faults and requests.")
-@click.option(
-    "--dir",
-    "directory",
-    type=click.Path(file_okay=False, path_type=Path),
-    help="Output directory. Default: a temporary directory that is kept on failure.",
-)
-@click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
-@click.option("--json", "output", flag_value="json", help="Alias for --output json.")
-def maelstrom(
-    programs: Sequence[str],
-    workload: str,
-    nodes: int,
-    nemeses: Sequence[str],
-    jobs: int,
-    seed: int | None,
-    directory: Path | None,
-    output: str,
-) -> None:
+@click.group()
+def maelstrom() -> None:
     """Test programs that implement the Maelstrom protocol.
 
-    Each PROGRAM is started once per node. This command provides the clients, network and faults, and awards one point
-    for each test case that passes. See docs/linearizability.md.
+    A program is started once per node. These commands provide the clients, network, services and faults. See
+    docs/maelstrom.md.
     """
-    seed = secrets.randbelow(2**31) if seed is None else seed
-    console = Console(markup=False, highlight=False, soft_wrap=True, quiet=output == "json")
+
+
+def _run_options(defaults: RunPlan, concurrency: str) -> Callable[[Function], Function]:
+    """Return a decorator that adds the options that `test` and `grade` share."""
+    options = (
+        click.option("-w", "--workload", type=click.Choice(list(WORKLOADS)), required=True, help="Workload to run."),
+        click.option(
+            "--node-count", "nodes", type=click.IntRange(1, NODES_MAX), default=defaults.nodes, help="Number of nodes."
+        ),
+        click.option("--concurrency", default=concurrency, help="Number of clients. 2n means two per node."),
+        click.option(
+            "--rate",
+            type=click.FloatRange(0.1, 100_000),
+            default=defaults.rate,
+            help="Approximate requests per second, across all clients.",
+        ),
+        click.option(
+            "--time-limit",
+            "time_limit_s",
+            type=click.FloatRange(0.1, 3600),
+            default=defaults.time_limit_s,
+            help="Seconds of load in each test case.",
+        ),
+        click.option(
+            "--latency",
+            "latency_ms",
+            type=click.FloatRange(0, 60_000),
+            default=defaults.latency_ms,
+            help="Mean latency among nodes and services, in milliseconds.",
+        ),
+        click.option(
+            "--latency-dist",
+            type=click.Choice(list(LATENCY_DISTRIBUTIONS)),
+            default=defaults.latency_dist,
+            help="Distribution of the latency.",
+        ),
+        click.option(
+            "--topology",
+            type=click.Choice(list(TOPOLOGIES)),
+            default=defaults.topology,
+            help="Neighbors that the broadcast workload suggests.",
+        ),
+        click.option(
+            "--nemesis",
+            multiple=True,
+            default=defaults.nemeses,
+            help=f"Comma-separated faults, each in its own test case: {', '.join(NEMESES)}.",
+        ),
+        click.option(
+            "--nemesis-interval",
+            "nemesis_interval_s",
+            type=click.FloatRange(0.1, 3600),
+            default=defaults.nemesis_interval_s,
+            help="Approximate duration of each partition, in seconds.",
+        ),
+        click.option("--availability", default="0", help="Fraction of the requests that must succeed, or `total`."),
+        click.option("--consistency-models", multiple=True, help="Comma-separated models for transactions to satisfy."),
+        click.option("--seed", type=int, envvar="PAXOS_SEED", help="Random seed for faults and requests."),
+        click.option(
+            "--dir",
+            "directory",
+            type=click.Path(file_okay=False, path_type=Path),
+            help="Output directory. Default: a temporary directory that is kept on failure.",
+        ),
+        click.option("--output", type=click.Choice(["table", "json"]), default="table"),
+        click.option("--json", "output", flag_value="json", help="Alias for --output json."),
+    )
+
+    def decorate(command: Function) -> Function:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate
+
+
+@maelstrom.command("test", context_settings={"show_default": True})
+@click.option("--bin", "program", required=True, help="Program that runs a node.")
+@click.argument("args", nargs=-1)
+@_run_options(MAELSTROM_DEFAULTS, "1n")
+def run_test(program: str, args: Sequence[str], directory: Path | None, output: str, **options: Any) -> None:
+    """Test one program, with the options and defaults of `maelstrom test`.
+
+    ARGS are passed to the program.
+    """
+    if args:
+        program = f"{shlex.quote(program) if Path(program).exists() else program} {shlex.join(args)}"
+    _run([program], _build_plan(polls_final_reads=False, **options), 1, directory, output)
+
+
+@maelstrom.command(context_settings={"show_default": True})
+@click.argument("programs", nargs=-1, required=True, metavar="PROGRAM …")
+@click.option("--jobs", type=click.IntRange(1, 64), default=1, help="Number of programs to test concurrently.")
+@_run_options(GRADE_DEFAULTS, "2n")
+def grade(programs: Sequence[str], jobs: int, directory: Path | None, output: str, **options: Any) -> None:
+    """Test programs under each fault that applies to the workload.
+
+    A program earns one point for each test case that it passes.
+    """
+    _run(programs, _build_plan(**options), jobs, directory, output)
+
+
+def _build_plan(
+    workload: str,
+    nodes: int,
+    concurrency: str,
+    nemesis: Sequence[str],
+    availability: str,
+    consistency_models: Sequence[str],
+    seed: int | None,
+    **fields: Any,
+) -> RunPlan:
+    """Validate the options that Click cannot, and combine them with the remaining `fields` of the plan."""
     workload_class = WORKLOADS[workload]
+    match = re.fullmatch(r"(\d+)(n?)", concurrency)
+    clients = int(match[1]) * (nodes if match[2] else 1) if match else 0
+    if not 1 <= clients <= CLIENTS_MAX:
+        raise click.UsageError(f"--concurrency: expected 1 to {CLIENTS_MAX} clients, as in 4 or 2n; got {concurrency}")
+    if not re.fullmatch(r"total|0|0?\.\d+|1(\.0+)?", availability):
+        raise click.UsageError(f"--availability: expected total or a number from 0 to 1; got {availability}")
+    if consistency_models and not workload_class.consistency_models:
+        raise click.UsageError(f"--consistency-models does not apply to the {workload} workload")
+    return RunPlan(
+        workload_class,
+        _parse_choices("--nemesis", nemesis, list(NEMESES)) or workload_class.nemeses,
+        nodes,
+        secrets.randbelow(2**31) if seed is None else seed,
+        WorkloadOptions(_parse_choices("--consistency-models", consistency_models, workload_class.consistency_models)),
+        concurrency=clients,
+        availability=1.0 if availability == "total" else float(availability),
+        **fields,
+    )
+
+
+def _parse_choices(option: str, values: Sequence[str], choices: Sequence[str]) -> tuple[str, ...]:
+    """Return the distinct names in the comma-separated values of a repeatable option."""
+    names = tuple(dict.fromkeys(name.strip() for value in values for name in value.split(",")))
+    for name in names:
+        if name not in choices:
+            raise click.UsageError(f"{option}: {name!r} is not supported; choose from {', '.join(choices)}")
+    return names
+
+
+def _run(programs: Sequence[str], plan: RunPlan, jobs: int, directory: Path | None, output: str) -> None:
+    """Test the programs, print the report and exit."""
+    console = Console(markup=False, highlight=False, soft_wrap=True, quiet=output == "json")
     if directory is not None and directory.is_dir() and any(directory.iterdir()):
         raise click.UsageError(f"--dir: {directory} is not empty; nodes must start without existing data")
-    plan = RunPlan(workload_class, nemeses or workload_class.nemeses, nodes, seed)
     with working_directory("maelstrom", directory) as (work_dir, keep):
         try:
             reports = asyncio.run(_test_programs(programs, plan, jobs, work_dir, console))
@@ -98,12 +218,12 @@ def maelstrom(
             keep()
             console.print(Text(f"Node logs (stderr) are in {work_dir}", "dim"))
     if output == "json":
-        summary = {"workload": workload, "nodes": nodes, "seed": seed, "verdict": verdict}
+        summary = {"workload": plan.workload.name, "nodes": plan.nodes, "seed": plan.seed, "verdict": verdict}
         submissions = [report.as_json() for report in reports]
         click.echo(json.dumps({**summary, "submissions": submissions}, indent=2, ensure_ascii=False))
     elif len(programs) > 1:
         for report in reports:
-            console.print(f"{report.points:3} of {len(plan.nemeses)}  {report.program}")
+            console.print(f"{report.describe_score()}  {report.program}")
     raise SystemExit(EXIT_CODE_BY_VERDICT.get(verdict, EXIT_VIOLATION))
 
 
@@ -123,10 +243,20 @@ class SubmissionReport(NamedTuple):
         """The number of test cases that passed."""
         return sum(outcome.verdict is Verdict.OK for outcome in self.outcomes)
 
+    @property
+    def inconclusive(self) -> int:
+        """The number of test cases that neither passed nor failed."""
+        return sum(outcome.verdict is Verdict.UNKNOWN for outcome in self.outcomes)
+
+    def describe_score(self) -> str:
+        """Return the points, and the number of test cases that must be repeated."""
+        suffix = f", {self.inconclusive} inconclusive" if self.inconclusive else ""
+        return f"{self.points} of {len(self.outcomes)} points{suffix}"
+
     def as_json(self) -> dict[str, Any]:
         """Return the report as a JSON-serializable dict."""
         cases = [_as_json(outcome) for outcome in self.outcomes]
-        points = {"points": self.points, "points_max": len(cases)}
+        points = {"points": self.points, "points_max": len(cases), "inconclusive": self.inconclusive}
         return {"program": self.program, "verdict": self.verdict, **points, "cases": cases}
 
 
@@ -158,7 +288,7 @@ async def _test_programs(
                     _print_outcome(outcome, console, show_trace=not any(outcome.trace for outcome in outcomes))
                     outcomes.append(outcome)
             reports.append(SubmissionReport(program, outcomes))
-            console.print(Text(f"{reports[-1].points} of {len(outcomes)} points\n", "bold"))
+            console.print(Text(f"{reports[-1].describe_score()}\n", "bold"))
     return reports
 
 
@@ -168,6 +298,9 @@ def _print_outcome(outcome: CaseResult, console: Console, *, show_trace: bool) -
     console.print(Text.assemble((f"{symbol} {outcome.nemesis:<10}", style), describe_nemesis(outcome.nemesis)))
     passed = outcome.verdict is Verdict.OK
     console.print(Text(f"{INDENT}{outcome.text}", "dim" if passed else style))
+    if passed and outcome.statistics is not None:
+        for text in outcome.statistics.describe():
+            console.print(Text(f"{INDENT}{text}", "dim"))
     if show_trace and outcome.counterexample is not None and outcome.counterexample.calls:
         console.print()
         for line in render_counterexample(outcome.counterexample, outcome.trace):
@@ -184,6 +317,7 @@ def _as_json(outcome: CaseResult) -> dict[str, Any]:
         "seconds": round(outcome.seconds, 1),
         "requests": len(outcome.calls),
         "replies": sum(call.reply is not None for call in outcome.calls),
+        "statistics": msgspec.to_builtins(outcome.statistics),
         "history": msgspec.to_builtins(outcome.counterexample.calls if outcome.counterexample is not None else []),
         "messages": msgspec.to_builtins(outcome.trace),
         "recording": None if outcome.recording is None or outcome.verdict is Verdict.OK else str(outcome.recording),

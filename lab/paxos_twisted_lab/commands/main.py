@@ -57,8 +57,9 @@ OPTION_ALIASES: Final = {
     "-timeout": OptionAlias("--timeout", unit="s"),
     "-skip_slots": OptionAlias("--skip-slots"),
     "-client_n": OptionAlias("--clients"),
+    "\N{EN DASH}-nemesis": OptionAlias("--nemesis"),
 }
-"""Option aliases that match the spelling in the chat assignment."""
+"""Option aliases that match the spelling in the chat assignment, and a typo in Gossip Glomers challenge 6c."""
 
 
 @click.group(

@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -18,69 +17,89 @@ from paxos_twisted_lab.maelstrom.harness import Harness
 from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, InvalidHistoryError
 from paxos_twisted_lab.maelstrom.network import NodeProtocolError
 from paxos_twisted_lab.maelstrom.node_process import parse_command
+from paxos_twisted_lab.maelstrom.plan import RunPlan
 from paxos_twisted_lab.maelstrom.recording import build_recording
-from paxos_twisted_lab.maelstrom.workloads import Workload
+from paxos_twisted_lab.maelstrom.statistics import Statistics, collect_statistics
 
-FAULT_DURATION_S: Final = 5.0
-"""Duration of a network fault. It is long enough for most implementations to start an election."""
-
-DELAY_RANGE_MS: Final = (0.0, 100.0)
+JITTER_MS: Final = 100.0
 LOSS_RATE: Final = 0.1
 
 
-async def run_without_faults(harness: Harness) -> None:
+async def run_without_faults(harness: Harness, seconds: float) -> None:
     """Run without faults."""
-    await harness.run_load(3)
-    harness.check_request_types()
+    await harness.run_load(seconds)
 
 
-async def delay_messages(harness: Harness) -> None:
+async def delay_messages(harness: Harness, seconds: float) -> None:
     """Delay messages between nodes by up to 100 ms, which reorders them."""
-    harness.network.delay_ms = DELAY_RANGE_MS
-    await harness.run_load(FAULT_DURATION_S)
+    harness.network.jitter_ms = JITTER_MS
+    await harness.run_load(seconds)
     await harness.heal("After the delays ended")
 
 
-async def drop_messages(harness: Harness) -> None:
+async def drop_messages(harness: Harness, seconds: float) -> None:
     """Drop 10% of the messages between nodes."""
     harness.network.loss = LOSS_RATE
-    await harness.run_load(FAULT_DURATION_S)
+    await harness.run_load(seconds)
     await harness.heal("After the message loss ended")
 
 
-async def partition_minority(harness: Harness) -> None:
-    """Partition a minority of the nodes twice."""
-    await harness.run_load(1)
-    for _ in range(2):
+async def partition_minority(harness: Harness, seconds: float) -> None:
+    """Partition a minority of the nodes for half of the time."""
+    rounds = max(round(seconds / (2 * harness.plan.nemesis_interval_s)), 1)
+    round_s = seconds / rounds
+
+    async def partition() -> None:
+        await asyncio.sleep(round_s / 4)
         harness.partition(max(max_failures(harness), 1))
-        await harness.run_load(FAULT_DURATION_S)
+        await asyncio.sleep(round_s / 2)
+        harness.reconnect()
+
+    for _ in range(rounds):
+        await harness.run_load(round_s, partition)
         await harness.heal("After the partition healed")
-        await harness.run_load(1)
 
 
-async def crash_minority(harness: Harness) -> None:
+async def crash_minority(harness: Harness, seconds: float) -> None:
     """Kill a minority of the nodes, one at a time."""
+    round_s = seconds / (max_failures(harness) + 1)
+    await harness.run_load(round_s)
     for _ in range(max_failures(harness)):
         target = harness.network.find_busiest_node()
-        await harness.run_load(2, partial(harness.kill, target))
+        await _kill_under_load(harness, round_s, target)
         await harness.heal(f"After {target} was killed")
 
 
-async def restart_nodes(harness: Harness) -> None:
+async def restart_nodes(harness: Harness, seconds: float) -> None:
     """Kill and restart each node, then all nodes at once, keeping their files."""
     for nodes in [*((node,) for node in harness.nodes), harness.nodes]:
-        await harness.run_load(2, partial(harness.kill, *nodes))
+        await _kill_under_load(harness, seconds / (len(harness.nodes) + 1), *nodes)
         await harness.start(*nodes)
         await harness.heal(f"After {' and '.join(nodes)} restarted")
 
 
-NEMESES: Final[dict[str, Callable[[Harness], Awaitable[None]]]] = {
-    "none": run_without_faults,
-    "delay": delay_messages,
-    "loss": drop_messages,
-    "partition": partition_minority,
-    "crash": crash_minority,
-    "restart": restart_nodes,
+async def _kill_under_load(harness: Harness, seconds: float, *nodes: str) -> None:
+    async def kill() -> None:
+        await asyncio.sleep(seconds / 2)
+        await harness.kill(*nodes)
+
+    await harness.run_load(seconds, kill)
+
+
+class Nemesis(NamedTuple):
+    """A fault schedule, and its duration if the plan has no time limit."""
+
+    run: Callable[[Harness, float], Awaitable[None]]
+    default_s: float
+
+
+NEMESES: Final = {
+    "none": Nemesis(run_without_faults, 3),
+    "delay": Nemesis(delay_messages, 5),
+    "loss": Nemesis(drop_messages, 5),
+    "partition": Nemesis(partition_minority, 20),
+    "crash": Nemesis(crash_minority, 4),
+    "restart": Nemesis(restart_nodes, 8),
 }
 
 
@@ -91,7 +110,7 @@ def max_failures(harness: Harness) -> int:
 
 def describe_nemesis(nemesis: str) -> str:
     """Return the user-facing description of a nemesis."""
-    return (NEMESES[nemesis].__doc__ or "").strip()
+    return (NEMESES[nemesis].run.__doc__ or "").strip()
 
 
 class CaseResult(NamedTuple):
@@ -109,15 +128,7 @@ class CaseResult(NamedTuple):
     """The messages that led to the violation."""
     recording: Path | None = None
     """Path of the HTML recording, or None if no requests were sent."""
-
-
-class RunPlan(NamedTuple):
-    """The workload, nemeses and cluster parameters with which to test programs."""
-
-    workload: type[Workload]
-    nemeses: Sequence[str]
-    nodes: int
-    seed: int
+    statistics: Statistics | None = None
 
 
 async def run_cases(program: str, plan: RunPlan, directory: Path) -> AsyncIterator[CaseResult]:
@@ -148,30 +159,32 @@ async def run_case(nemesis: str, command: Sequence[str], plan: RunPlan, director
     """Run one test case on a new cluster."""
     rng = Random(f"{plan.seed} {nemesis}")
     start_s = time.monotonic()
-    harness = Harness(command, plan.workload(rng), plan.nodes, rng, directory)
+    harness = Harness(command, plan, rng, directory)
 
     async def run() -> None:
         await harness.start(*harness.nodes)
         await harness.heal("After startup")
-        await NEMESES[nemesis](harness)
+        await NEMESES[nemesis].run(harness, plan.time_limit_s or NEMESES[nemesis].default_s)
         await harness.wait_converged()
+        harness.check_availability()
 
     def build_result(verdict: Verdict, text: str, counterexample: InvalidHistoryError | None = None) -> CaseResult:
         seconds = time.monotonic() - start_s
         trace = () if counterexample is None else build_trace(counterexample, harness.network.sent)
+        statistics = None if harness.failure.done() else collect_statistics(harness)
         recording = None
         if harness.calls:
             recording = directory / "recording.html"
             name = " ".join(Path(arg).name for arg in command)
             title = f"{name} · {plan.workload.name} · {describe_nemesis(nemesis)}"
             recording.write_text(build_recording(harness, title, text, counterexample).render_html(), encoding="utf-8")
-        return CaseResult(nemesis, verdict, text, seconds, harness.calls, counterexample, trace, recording)
+        return CaseResult(nemesis, verdict, text, seconds, harness.calls, counterexample, trace, recording, statistics)
 
     run_task: asyncio.Future[Any] = asyncio.ensure_future(run())
     try:
         await asyncio.wait([run_task, harness.failure], return_when=asyncio.FIRST_COMPLETED)
         if harness.failure.done():
-            return build_result(Verdict.VIOLATION, harness.failure.result())
+            raise harness.failure.result()
         await run_task
         reply_count = sum(call.reply is not None for call in harness.calls)
         return build_result(Verdict.OK, f"{reply_count:,} of {len(harness.calls):,} requests received a reply")
@@ -180,7 +193,7 @@ async def run_case(nemesis: str, command: Sequence[str], plan: RunPlan, director
     except InvalidHistoryError as error:
         return build_result(Verdict.VIOLATION, str(error), error)
     except InconclusiveError as error:
-        return build_result(Verdict.UNKNOWN, str(error))
+        return build_result(Verdict.UNKNOWN, f"Inconclusive: {error}")
     finally:
         run_task.cancel()
         with contextlib.suppress(asyncio.CancelledError, Exception):

@@ -130,4 +130,4 @@ def truncate(text: str, length: int = MESSAGE_CHARS_MAX) -> str:
 
 
 def _node_style(node: str) -> str:
-    return NODE_COLORS[(int(node[1:]) - 1) % len(NODE_COLORS)] if node[1:].isdecimal() else "white"
+    return NODE_COLORS[int(node[1:]) % len(NODE_COLORS)] if node[1:].isdecimal() else "white"

@@ -9,37 +9,40 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from paxos_twisted.common.sanitize import quote_value
-from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, Json
+from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, InvalidHistoryError, Json
 from paxos_twisted_lab.maelstrom.network import Message, Network, NodeProtocolError, format_excerpt
 from paxos_twisted_lab.maelstrom.node_process import NodeProcess
+from paxos_twisted_lab.maelstrom.plan import RunPlan
 from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, create_services
-from paxos_twisted_lab.maelstrom.workloads import Workload
+from paxos_twisted_lab.maelstrom.stalls import StallMonitor
+from paxos_twisted_lab.maelstrom.topology import build_topology
 
 CLIENTS_PER_NODE: Final = 2
-
-BASE_DELAY_MS: Final = (0.0, 5.0)
-"""Range of message delays between nodes when no fault is active."""
 
 INIT_TIMEOUT_S: Final = 10.0
 """Timeout for `init` and `topology` requests. It allows for runtimes that start slowly."""
 
-REQUEST_TIMEOUT_S: Final = 1.0
-"""Timeout for workload requests. A request that times out has an unknown outcome."""
+REQUEST_HOPS: Final = 10
+"""Number of network latencies for which a client waits at least."""
 
 RECOVERY_TIMEOUT_S: Final = 10.0
 """Time within which a healed cluster must complete a request."""
 
-THINK_TIME_S: Final = (0.0, 0.04)
-"""Range of the delay between a reply and the client's next request."""
+CATCH_UP_S: Final = 0.1
+"""Maximum time by which clients make up for late requests."""
 
 ERROR_BACKOFF_S: Final = 0.1
 
 CONVERGENCE_TIMEOUT_S: Final = 10.0
 """Time within which eventually consistent nodes must converge on a healthy network."""
 
-REPLY_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Limit on reply bytes per node between checks. Decoded replies take several times as much memory."""
+REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Limit on the replies in a history. Decoded replies take several times as much memory."""
+
+FINAL_READ_ATTEMPTS: Final = 3
 
 POLL_INTERVAL_S: Final = 0.3
 
@@ -58,58 +61,53 @@ class Client:
         node: The node to send requests to.
         network: The network to attach to.
         fields: The field that the reply must contain, by request type.
+        stalls: The monitor that extends timeouts.
     """
 
-    def __init__(self, number: int, node: str, network: Network, fields: Mapping[str, str]) -> None:
+    def __init__(
+        self, number: int, node: str, network: Network, fields: Mapping[str, str], stalls: StallMonitor
+    ) -> None:
         self.number = number
         self.name = f"c{number}"
         self.node = node
         self._fields = fields
         self._network = network
-        self.received_bytes = 0
-        """Reply bytes received since the harness last reset this counter."""
+        self._stalls = stalls
+        self.ignored_message = ""
+        """A description of the last message that answered no request, which may explain a timeout."""
         self._last_msg_id = 0
-        self._pending: tuple[Call, asyncio.Future[Json]] | None = None
+        self._pending: tuple[Call, asyncio.Future[None]] | None = None
         network.receivers[self.name] = self._receive
 
-    async def request(self, body: Json, timeout_s: float = REQUEST_TIMEOUT_S) -> Call:
+    async def request(self, body: Json, timeout_s: float) -> Call:
         """Send a request and wait for the reply. On timeout, the returned call has no reply."""
         self._last_msg_id += 1
         call = Call(self.number, self._last_msg_id, self.node, body, time.monotonic_ns())
-        reply: asyncio.Future[Json] = asyncio.get_running_loop().create_future()
+        reply: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pending = call, reply
         self._network.send(self.name, self.node, {**body, "msg_id": call.msg_id})
         try:
-            call.reply = await asyncio.wait_for(reply, timeout_s)
-            call.end_ns = time.monotonic_ns()
-        except TimeoutError:
-            pass
+            await self._stalls.wait(reply, timeout_s)
         finally:
             self._pending = None
         return call
 
     def _receive(self, message: Message, line: bytes) -> None:
-        if problem := self._validate_reply(message.body, len(line)):
-            raise NodeProtocolError(f"{message.src} replied to {self.name} with {format_excerpt(line)}{problem}")
-        if self._pending is not None and self._pending[0].msg_id == message.body["in_reply_to"]:
+        """Complete the pending request. Like Maelstrom's clients, ignore all other messages."""
+        msg_id = message.body.get("in_reply_to")
+        if type(msg_id) is not int or not 0 < msg_id <= self._last_msg_id:
+            self.ignored_message = f"{self.name} ignored {format_excerpt(line)}, as in_reply_to is no request's msg_id"
+        elif self._pending is not None and self._pending[0].msg_id == msg_id:
             call, reply = self._pending
-            if not reply.done():
-                call.replied_by = message.src
-                reply.set_result(message.body)
+            if problem := self._validate_reply(call.kind, message.body):
+                raise NodeProtocolError(f"{message.src} replied to {self.name} with {format_excerpt(line)}{problem}")
+            call.reply, call.replied_by, call.end_ns = message.body, message.src, time.monotonic_ns()
+            self._pending = None
+            reply.set_result(None)
 
-    def _validate_reply(self, body: Json, size: int) -> str:
-        """Return an error message suffix if the reply is invalid, otherwise "". Late and duplicate replies pass."""
-        msg_id, kind = body.get("in_reply_to"), body.get("type")
-        if msg_id is None:
-            return ", without in_reply_to (the request's msg_id)"
-        if not 0 < msg_id <= self._last_msg_id:
-            return f", but {self.name} never sent request {msg_id}"
-        if self._pending is None or self._pending[0].msg_id != msg_id:
-            return ""
-        self.received_bytes += size
-        if self.received_bytes > REPLY_BYTES_MAX // CLIENTS_PER_NODE:
-            return f", exceeding {self.received_bytes >> 20} MB of replies in a few seconds"
-        request_type = self._pending[0].kind
+    def _validate_reply(self, request_type: str, body: Json) -> str:
+        """Return an error message suffix if the reply is invalid, otherwise ""."""
+        kind = body.get("type")
         if kind == "error":
             return "" if type(body.get("code")) is int else ", an error without a code"
         if kind != f"{request_type}_ok":
@@ -145,31 +143,38 @@ class Harness:
 
     Args:
         command: The command that starts a node.
-        workload: The request generator and checker.
-        count: The number of nodes.
+        plan: The workload and cluster parameters.
         rng: The source of randomness for faults and timing.
         directory: The directory for node files and logs.
     """
 
-    def __init__(self, command: Sequence[str], workload: Workload, count: int, rng: Random, directory: Path) -> None:
-        self.workload = workload
+    def __init__(self, command: Sequence[str], plan: RunPlan, rng: Random, directory: Path) -> None:
+        self.plan = plan
+        self.workload = plan.workload(rng, plan.options)
         self.rng = rng
         self.calls: list[Call] = []
-        self.nodes = tuple(f"n{number}" for number in range(1, count + 1))
+        self.nodes = tuple(f"n{number}" for number in range(plan.nodes))
         self.failure: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        """A future that resolves with a message when a node first crashes or violates the protocol."""
+        """A future that resolves with the error when a node first crashes, violates the protocol or exceeds a limit."""
         self.nemesis_events: list[NemesisEvent] = []
         self.network = Network(rng, time.monotonic_ns, self._on_error)
         self.network.nodes = frozenset(self.nodes)
-        self.network.delay_ms = BASE_DELAY_MS
+        self.network.latency_ms, self.network.latency_dist = plan.latency_ms, plan.latency_dist
+        self.load_periods: list[tuple[float, float]] = []
+        """The start and end of each period in which the clients ran."""
+        self._reply_bytes = 0
+        self._request_timeout_s = max(self.workload.request_timeout_s, REQUEST_HOPS * plan.latency_ms / 1000)
+        self._concurrency = plan.concurrency or CLIENTS_PER_NODE * plan.nodes
         self._command = command
         self._directory = directory
         self._processes: dict[str, NodeProcess] = {}
+        self.stalls = StallMonitor(lambda: [process.pid for process in self._processes.values() if process.pid])
+        self._sampler = asyncio.create_task(self.stalls.run())
         for name, handler in create_services(rng).items():
             self.network.receivers[name] = partial(self._serve, name, handler)
         self._clients = [
-            Client(number, self.nodes[number % count], self.network, workload.reply_fields)
-            for number in range(CLIENTS_PER_NODE * count)
+            Client(number, self.nodes[number % plan.nodes], self.network, self.workload.reply_fields, self.stalls)
+            for number in range(max(self._concurrency, plan.nodes))  # Setup and final reads need one per node.
         ]
 
     # Nemesis API
@@ -182,14 +187,14 @@ class Harness:
         """
         for node in nodes:
             process = self._processes[node] = NodeProcess(node, self.network.handle_line, self._on_error)
-            self.network.receivers[node] = partial(_deliver, process)
             await process.start(self._command, self._directory / node, self._directory / f"{node}.log")
+            self.network.receivers[node] = partial(_deliver, process)
         init = {"type": "init", "node_ids": list(self.nodes)}
         await self._send_setup({node: {**init, "node_id": node} for node in nodes})
         self._record(NemesisAction.RESTART, *self.network.dead.intersection(nodes))
         self.network.dead.difference_update(nodes)
         if self.workload.has_topology:
-            neighbors = {node: [other for other in self.nodes if other != node] for node in self.nodes}
+            neighbors = build_topology(self.plan.topology, self.nodes)
             await self._send_setup({node: {"type": "topology", "topology": neighbors} for node in nodes})
 
     async def run_load(self, seconds: float, inject_fault: Callable[[], Awaitable[None]] | None = None) -> None:
@@ -197,23 +202,18 @@ class Harness:
 
         Args:
             seconds: The duration of the load.
-            inject_fault: Called halfway through the load.
+            inject_fault: Runs concurrently with the load.
 
         Raises:
             InvalidHistoryError: The history violates the workload's consistency model.
             InconclusiveError: The checker could not reach a verdict.
         """
         deadline = time.monotonic() + seconds
-        alive = [client for client in self._clients if client.node not in self.network.dead]
         async with asyncio.TaskGroup() as group:
-            for client in alive:
-                group.create_task(self._run_client(client, deadline))
+            group.create_task(self._run_clients(lambda: time.monotonic() >= deadline))
             if inject_fault is not None:
-                await asyncio.sleep(seconds / 2)
                 await inject_fault()
-        self.workload.check(self.calls)
-        for client in alive:
-            client.received_bytes = 0
+        await self._check()
 
     def partition(self, count: int) -> None:
         """Partition `count` nodes from the rest, including the busiest node, which is probably the leader."""
@@ -221,6 +221,11 @@ class Harness:
         others = self.rng.sample([node for node in self.nodes if node != busiest], count - 1)
         self.network.partitioned = frozenset([busiest, *others])
         self._record(NemesisAction.PARTITION, busiest, *others)
+
+    def reconnect(self) -> None:
+        """Remove all network faults."""
+        self._record(NemesisAction.RECONNECT, *self.network.partitioned)
+        self.network.partitioned, self.network.loss, self.network.jitter_ms = frozenset(), 0.0, 0.0
 
     async def kill(self, *nodes: str) -> None:
         """Crash nodes with SIGKILL."""
@@ -238,66 +243,68 @@ class Harness:
         Raises:
             InvalidHistoryError: No request succeeded in time, or the history is invalid.
         """
-        network = self.network
-        self._record(NemesisAction.RECONNECT, *network.partitioned)
-        network.partitioned, network.loss, network.delay_ms = frozenset(), 0.0, BASE_DELAY_MS
-        deadline, first_index = time.monotonic() + RECOVERY_TIMEOUT_S, len(self.calls)
-        while not any(call.is_ok or call.code in VALID_ERROR_CODES for call in self.calls[first_index:]):
-            if time.monotonic() > deadline:
-                last_reply = next((call.reply for call in reversed(self.calls) if call.reply is not None), None)
-                detail = (
-                    f"; the last reply was {quote_value(last_reply)}"
-                    if last_reply is not None and last_reply["type"] == "error"
-                    else ""
-                )
-                raise InvalidHistoryError(f"{context}, no request succeeded within {RECOVERY_TIMEOUT_S:g} s{detail}")
-            await self.run_load(POLL_INTERVAL_S)
+        self.reconnect()
+        start_s, first_index = time.monotonic(), len(self.calls)
+
+        def has_recovered() -> bool:
+            return any(map(_has_result, self.calls[first_index:]))
+
+        await self._run_clients(lambda: has_recovered() or self.stalls.time_left(start_s, RECOVERY_TIMEOUT_S) <= 0)
+        if not has_recovered():
+            detail = self._describe_failures(self.calls[first_index:])
+            text = f"{context}, no request succeeded within {RECOVERY_TIMEOUT_S:g} s; {detail}"
+            raise self._unless_overloaded(InvalidHistoryError(text), start_s)
         self.workload.start_audit()
-        while self.workload.is_auditing:
-            await self.run_load(POLL_INTERVAL_S)
+        while self.workload.is_auditing:  # The last replies may queue more reads.
+            await self._run_clients(lambda: not self.workload.is_auditing)
+        await self._check()
 
     async def wait_converged(self) -> None:
-        """Read every live node until two consecutive rounds are correct, if the workload has final reads.
+        """Check that the live nodes converge, if the workload has final reads.
 
         Raises:
             InvalidHistoryError: The nodes did not converge in time.
         """
         if not self.workload.has_final_reads:
             return
-        readers = {client.node: client for client in self._clients if client.node not in self.network.dead}
-        deadline, was_correct = time.monotonic() + CONVERGENCE_TIMEOUT_S, False
-        while True:
-            final_reads = await asyncio.gather(*(client.request({"type": "read"}) for client in readers.values()))
-            try:
-                if failed := [call for call in final_reads if not call.is_ok]:
-                    raise InvalidHistoryError(f"{failed[0].node} did not complete the final read", failed[:1])
-                self.workload.check_final_reads(self.calls, final_reads)
-                if was_correct:
+        start_s, was_correct = time.monotonic(), False
+        while self.stalls.time_left(start_s, CONVERGENCE_TIMEOUT_S) > 0:
+            if self.plan.polls_final_reads:
+                is_correct = await self._find_divergence() is None
+                if is_correct and was_correct:  # A counter can pass through the correct value.
                     return
-                was_correct = True
-            except InvalidHistoryError:
-                was_correct = False
-                if time.monotonic() > deadline:
-                    raise
-            for client in readers.values():
-                client.received_bytes = 0
+                was_correct = is_correct
             await asyncio.sleep(POLL_INTERVAL_S)
+        if error := await self._find_divergence():
+            raise self._unless_overloaded(error, start_s)
 
-    def check_request_types(self) -> None:
-        """Check that every request type with enough attempts has succeeded at least once.
+    def check_availability(self) -> None:
+        """Check that each type of request succeeded at least once, and that the required fraction of all did.
 
         Raises:
-            InvalidHistoryError: All requests of some type failed.
+            InvalidHistoryError: Too many requests failed.
+            InconclusiveError: The host's load or the small number of requests may explain the failures.
         """
         for kind in self.workload.reply_fields:
             requests = [call for call in self.calls if call.kind == kind]
-            if len(requests) >= SAMPLE_SIZE_MIN and not any(call.is_ok for call in requests):
-                replies = [call.reply for call in requests if call.reply is not None]
-                detail = f"the last reply was {quote_value(replies[-1])}" if replies else "there was no reply"
-                raise InvalidHistoryError(f"no {kind} request succeeded; {detail}")
+            if requests and not any(call.is_ok for call in requests):
+                text = f"no {kind} request succeeded; {self._describe_failures(requests)}"
+                if len(requests) >= SAMPLE_SIZE_MIN:
+                    raise self._unless_overloaded(InvalidHistoryError(text), self.load_periods[0][0])
+                if not any(map(_has_result, requests)):
+                    raise InconclusiveError(f"there were too few requests to judge, but {text}")
+        total = len(self.calls)
+        failed = [call for call in self.calls if not _has_result(call)]
+        if (total - len(failed)) / total < self.plan.availability:
+            text = f"{len(failed):,} of {total:,} requests failed, but {self.plan.availability * 100:g}% must succeed"
+            unexplained = [call for call in failed if not self._was_stalled(call)]
+            if (total - len(unexplained)) / total < self.plan.availability:
+                raise InvalidHistoryError(text, unexplained[:1])
+            raise _make_overload_error(text)
 
     async def close(self) -> None:
         """Kill all node processes."""
+        self._sampler.cancel()
         self.network.dead.update(self.nodes)
         await asyncio.gather(*(process.kill() for process in self._processes.values()))
 
@@ -306,9 +313,9 @@ class Harness:
     def _record(self, action: NemesisAction, *nodes: str) -> None:
         self.nemesis_events += [NemesisEvent(time.monotonic_ns(), node, action) for node in nodes]
 
-    def _on_error(self, text: str) -> None:
+    def _on_error(self, error: Exception) -> None:
         if not self.failure.done():
-            self.failure.set_result(text)
+            self.failure.set_result(error)
 
     def _serve(self, name: str, handler: Callable[[str, Json], Json], message: Message, _line: bytes) -> None:
         reply: dict[str, Any] = {**handler(message.src, message.body), "in_reply_to": message.body.get("msg_id")}
@@ -320,21 +327,90 @@ class Harness:
         calls = await asyncio.gather(*(by_node[node].request(body, INIT_TIMEOUT_S) for node, body in bodies.items()))
         for call in calls:
             if not call.is_ok:
-                detail = (
-                    f"; it replied with {quote_value(call.reply)}"
-                    if call.reply is not None
-                    else f" within {INIT_TIMEOUT_S:g} s"
-                )
-                raise NodeProtocolError(f"{call.node} did not acknowledge {call.kind}{detail}")
+                text, detail = f"{call.node} did not acknowledge {call.kind}", self._describe_failures([call])
+                if call.reply is not None:
+                    raise NodeProtocolError(f"{text}; {detail}")
+                error = NodeProtocolError(f"{text} within {INIT_TIMEOUT_S:g} s; {detail}")
+                raise self._unless_overloaded(error, call.start_ns / 1e9)
 
-    async def _run_client(self, client: Client, deadline: float) -> None:
-        while time.monotonic() < deadline and client.node not in self.network.dead:
-            call = await client.request(self.workload.generate())
-            self.calls.append(call)
-            self.workload.on_complete(call)
-            backoff_s = ERROR_BACKOFF_S if call.code is not None and call.code not in VALID_ERROR_CODES else 0
-            await asyncio.sleep(backoff_s + self.rng.uniform(*THINK_TIME_S))
+    async def _check(self) -> None:
+        """Check the history in a thread, so that the nodes' messages keep flowing."""
+        await asyncio.to_thread(self.workload.check, self.calls)
+
+    async def _run_clients(self, is_done: Callable[[], bool]) -> None:
+        """Send requests from random idle clients at the planned rate until `is_done`, and wait for the replies."""
+        idle = [client for client in self._clients if client.node not in self.network.dead][: self._concurrency]
+        idle_count = asyncio.Semaphore(len(idle))
+
+        async def use(client: Client) -> None:
+            if client.node in self.network.dead:
+                await asyncio.sleep(POLL_INTERVAL_S)
+            else:
+                await self._send_request(client)
+            idle.append(client)
+            idle_count.release()
+
+        start_s = next_s = time.monotonic()
+        async with asyncio.TaskGroup() as group:
+            while await idle_count.acquire() and not is_done():
+                group.create_task(use(idle.pop(self.rng.randrange(len(idle)))))
+                next_s = max(next_s, time.monotonic() - CATCH_UP_S) + self.rng.uniform(0, 2 / self.plan.rate)
+                await asyncio.sleep(next_s - time.monotonic())
+            self.load_periods.append((start_s, time.monotonic()))
+
+    async def _send_request(self, client: Client) -> None:
+        call = await client.request(self.workload.generate(), self._request_timeout_s)
+        self.calls.append(call)
+        self.workload.on_complete(call)
+        self._reply_bytes += len(msgspec.json.encode(call.reply))
+        if self._reply_bytes > REPLY_BYTES_MAX:
+            text = f"the replies exceed {REPLY_BYTES_MAX >> 20} MB; reduce --rate or --time-limit"
+            self._on_error(InconclusiveError(text))
+        if call.reply is not None and not _has_result(call):
+            await asyncio.sleep(ERROR_BACKOFF_S)
+
+    async def _find_divergence(self) -> InvalidHistoryError | None:
+        """Read every live node, and return the error if any result is not the expected final state."""
+
+        async def read(client: Client) -> Call:
+            for _ in range(FINAL_READ_ATTEMPTS):
+                call = await client.request({"type": "read"}, self._request_timeout_s)
+                if call.is_ok:
+                    break
+            return call
+
+        readers = {client.node: client for client in self._clients if client.node not in self.network.dead}
+        final_reads = await asyncio.gather(*map(read, readers.values()))
+        if failed := [call for call in final_reads if not call.is_ok]:
+            return InvalidHistoryError(f"{failed[0].node} did not complete the final read", failed[:1])
+        try:
+            self.workload.check_final_reads(self.calls, final_reads)
+        except InvalidHistoryError as error:
+            return error
+        return None
+
+    def _describe_failures(self, calls: Sequence[Call]) -> str:
+        if replies := [call.reply for call in calls if call.reply is not None]:
+            return f"the last reply was {quote_value(replies[-1])}"
+        return next(filter(None, (self._clients[call.client].ignored_message for call in calls)), "there was no reply")
+
+    def _was_stalled(self, call: Call) -> bool:
+        start_s = call.start_ns / 1e9
+        end_s = start_s + self._request_timeout_s if call.end_ns is None else call.end_ns / 1e9
+        return self.stalls.was_overloaded(start_s, end_s)
+
+    def _unless_overloaded(self, error: Exception, start_s: float) -> Exception:
+        """Return a timing-dependent error, or an `InconclusiveError` if the host was overloaded since `start_s`."""
+        return _make_overload_error(str(error)) if self.stalls.was_overloaded(start_s, time.monotonic()) else error
 
 
-def _deliver(process: NodeProcess, _message: Message, line: bytes) -> None:
-    process.send_line(line)
+def _make_overload_error(text: str) -> InconclusiveError:
+    return InconclusiveError(f"the host was overloaded ({text}). Retry on an idle host, or with a lower --rate")
+
+
+def _has_result(call: Call) -> bool:
+    return call.is_ok or call.code in VALID_ERROR_CODES
+
+
+def _deliver(process: NodeProcess, message: Message, _line: bytes) -> None:
+    process.send_line(msgspec.json.encode(message))

@@ -61,7 +61,7 @@ class InvalidHistoryError(Exception):
 
 
 class InconclusiveError(Exception):
-    """The checker could not determine whether the history is valid."""
+    """The test has no verdict, because the host was overloaded or the harness or checker reached a limit."""
 
 
 def extract_payload(body: Json) -> Json:

@@ -16,7 +16,7 @@ from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_loaded_history
 from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, InvalidHistoryError, Json
 from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED
-from paxos_twisted_lab.maelstrom.workloads import FIRST_VALUE, Workload
+from paxos_twisted_lab.maelstrom.workloads import DEFAULT_OPTIONS, FIRST_VALUE, Workload, WorkloadOptions
 
 BUDGET_STEPS: Final = 1_000_000
 """Step budget for each check, which amounts to a few seconds."""
@@ -48,9 +48,10 @@ class LinKv(Workload):
     description = "implement a linearizable key-value store"
     reply_fields: ClassVar = {"read": "value", "write": "", "cas": ""}
     nemeses = ("none", "delay", "loss", "partition", "crash")
+    request_timeout_s = 1.0
 
-    def __init__(self, rng: Random) -> None:
-        super().__init__(rng)
+    def __init__(self, rng: Random, options: WorkloadOptions = DEFAULT_OPTIONS) -> None:
+        super().__init__(rng, options)
         self._request_count = 0
         self._latest_values: dict[int, Any] = {}
         """The most recently observed value of each key."""
@@ -93,7 +94,7 @@ class LinKv(Workload):
         history = build_history(calls)
         verdict = check_loaded_history(LinKvModel(), history, BUDGET_STEPS)
         if verdict.outcome is Outcome.UNKNOWN:
-            raise InconclusiveError("the linearizability check is inconclusive: too many concurrent requests")
+            raise InconclusiveError("the linearizability check reached its limit: too many concurrent requests")
         if verdict.outcome is Outcome.VIOLATION:
             assert verdict.violation is not None
             key = verdict.violation.keys[0]

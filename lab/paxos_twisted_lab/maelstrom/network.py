@@ -10,20 +10,20 @@ from typing import Any, Final
 import msgspec
 
 from paxos_twisted.common.sanitize import escape_control_chars, quote_value
+from paxos_twisted_lab.maelstrom.history import InconclusiveError
 
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 """Size limit of the message log. The oldest messages are evicted first."""
 
 IN_FLIGHT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Limit on undelivered bytes. Exceeding it fails the test."""
+"""Limit on undelivered bytes. Exceeding it makes the test inconclusive."""
 
-MESSAGES_MAX: Final = 10_000
-"""Capacity of each node's token bucket for sending messages.
-
-The bucket refills with each client request and over time. Well-behaved programs use about a tenth of the allowance.
-"""
-MESSAGES_PER_REQUEST: Final = 30
-MESSAGES_PER_S: Final = 500
+LATENCY_DISTRIBUTIONS: Final[dict[str, Callable[[Random], float]]] = {
+    "constant": lambda _rng: 1.0,
+    "uniform": lambda rng: rng.uniform(0, 2),
+    "exponential": lambda rng: rng.expovariate(1),
+}
+"""Samplers with a mean of 1, by name."""
 
 OVERHEAD_BYTES: Final = 500
 """Estimated memory overhead per message."""
@@ -41,20 +41,14 @@ class NodeProtocolError(Exception):
     """A node failed to start, exited, violated the protocol or exceeded a resource limit."""
 
 
-class Body(msgspec.Struct):
-    """The reserved fields of a message body. Other fields are not validated [Maelstrom, doc/protocol.md]."""
-
-    type: str = ""
-    msg_id: int | None = None
-    in_reply_to: int | None = None
-
-
-class Message(msgspec.Struct):
+class Message(msgspec.Struct, omit_defaults=True):
     """A Maelstrom message envelope."""
 
     src: str
     dest: str
     body: dict[str, Any]
+    id: Any = None
+    """A serial number that the network assigns. Maelstrom does not document it, but programs can depend on it."""
 
 
 class SentMessage(msgspec.Struct):
@@ -81,32 +75,35 @@ Receiver = Callable[[Message, bytes], object]
 
 
 class Network:
-    """A fully connected network in which delays, loss and partitions affect only messages between nodes.
+    """A fully connected network. Clients have no latency, and faults affect only messages between nodes.
 
     Args:
         rng: The source of randomness for delays and loss.
         now_ns: A monotonic clock.
-        on_error: Called with a message when a node violates the protocol or a limit.
+        on_error: Called with the error when a node violates the protocol or a limit.
     """
 
-    def __init__(self, rng: Random, now_ns: Callable[[], int], on_error: Callable[[str], object]) -> None:
+    def __init__(self, rng: Random, now_ns: Callable[[], int], on_error: Callable[[Exception], object]) -> None:
         self._rng = rng
         self._now_ns = now_ns
         self._on_error = on_error
         self.receivers: dict[str, Receiver] = {}
         self.nodes: frozenset[str] = frozenset()
         """Names of the receivers that are nodes."""
-        self.delay_ms = (0.0, 0.0)
-        """Range of the random delay of messages between nodes. Unequal delays reorder messages."""
+        self.latency_ms = 0.0
+        """Mean latency of messages among nodes and services."""
+        self.latency_dist = "constant"
+        self.jitter_ms = 0.0
+        """Maximum additional delay of messages between nodes. Unequal delays reorder messages."""
         self.loss = 0.0
         """Fraction of the messages between nodes to drop."""
         self.partitioned: frozenset[str] = frozenset()
         """Nodes that are partitioned from all other nodes."""
         self.dead: set[str] = set()
         """Nodes that were killed and have not been reinitialized. They receive only `init` messages."""
-        self._requests = 0
-        self._buckets: dict[str, tuple[float, float]] = {}
-        """Token bucket of each node: its balance, and the value of `_total_tokens` at its last update."""
+        self.message_count = 0
+        self.server_message_count = 0
+        """The number of messages that were neither from nor to a client."""
         self.sent: deque[SentMessage] = deque()
         self._log_bytes = 0
         self._in_flight_bytes = 0
@@ -115,12 +112,11 @@ class Network:
         """Validate and route a line of a node's output.
 
         Raises:
-            NodeProtocolError: The line is malformed, names an unknown endpoint, or exceeds the rate limit.
+            NodeProtocolError: The line is malformed or names an unknown endpoint.
         """
         try:
             message = _decode(line)
-            msgspec.convert(message.body, Body)
-        except (msgspec.DecodeError, RecursionError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise NodeProtocolError(
                 f"{src} wrote an invalid message: {format_excerpt(line)} ({error}). Write only messages to "
                 "stdout, and use stderr for logging"
@@ -130,20 +126,10 @@ class Network:
                 raise NodeProtocolError(
                     f"{src} sent a message with the unknown address {quote_value(name)}: {format_excerpt(line)}"
                 )
-        tokens, last_total = self._buckets.get(src, (MESSAGES_MAX, self._total_tokens()))
-        tokens = min(tokens - 1 + self._total_tokens() - last_total, MESSAGES_MAX)
-        if tokens < 0:
-            raise NodeProtocolError(f"{src} exceeded the message rate limit with: {format_excerpt(line)}")
-        self._buckets[src] = tokens, self._total_tokens()
         self._route(src, message, line)
-
-    def _total_tokens(self) -> float:
-        """Return the cumulative number of tokens granted to each node. Only differences are meaningful."""
-        return self._requests * MESSAGES_PER_REQUEST + self._now_ns() / 1e9 * MESSAGES_PER_S
 
     def send(self, src: str, dest: str, body: dict[str, Any]) -> None:
         """Send a message from a client or service."""
-        self._requests += CLIENT.fullmatch(src) is not None
         message = Message(src, dest, body)
         self._route(src, message, msgspec.json.encode(message))
 
@@ -156,15 +142,22 @@ class Network:
         self._log_bytes += size
         while self._log_bytes > LOG_BYTES_MAX:
             self._log_bytes -= len(self.sent.popleft().line) + OVERHEAD_BYTES
+        message.id = self.message_count
+        self.message_count += 1
         delay_s = 0.0
+        if not (CLIENT.fullmatch(src) or CLIENT.fullmatch(dest)):
+            self.server_message_count += 1
+            delay_s = self.latency_ms * LATENCY_DISTRIBUTIONS[self.latency_dist](self._rng) / 1000
         if src in self.nodes and dest in self.nodes and src != dest:
-            delay_s = self._rng.uniform(*self.delay_ms) / 1000
+            delay_s += self._rng.uniform(0, self.jitter_ms) / 1000
             if self._rng.random() < self.loss:
                 entry.drop_reason = "lost"
                 return
         self._in_flight_bytes += size
         if self._in_flight_bytes > IN_FLIGHT_BYTES_MAX:
-            self._on_error(f"{src} is sending too much data: {self._in_flight_bytes >> 20} MB in flight")
+            self._on_error(
+                InconclusiveError(f"{src} is flooding the network: {self._in_flight_bytes >> 20} MB in flight")
+            )
             return
         asyncio.get_running_loop().call_later(delay_s, self._deliver, entry, message, size)
 
@@ -181,12 +174,12 @@ class Network:
             entry.delivered_ns = self._now_ns()
             try:
                 self.receivers[entry.dest](message, entry.line)
-            except NodeProtocolError as error:
-                self._on_error(str(error))
+            except (NodeProtocolError, InconclusiveError) as error:
+                self._on_error(error)
 
     def find_busiest_node(self) -> str:
         """Return the live node that sent the most peer messages recently, which is usually the leader."""
-        counts = dict.fromkeys(self.nodes, 0)
+        counts = dict.fromkeys(sorted(self.nodes), 0)
         for entry in list(self.sent)[-2000:]:
             if entry.src in counts and entry.dest in counts:
                 counts[entry.src] += 1

@@ -19,13 +19,14 @@ import psutil
 
 from paxos_twisted.common.portability import die_with_parent
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted_lab.maelstrom.history import InconclusiveError
 from paxos_twisted_lab.maelstrom.network import NodeProtocolError
 
 LINE_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum length of a message."""
 
 UNREAD_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Maximum stdin backlog. A node that exceeds it is considered hung."""
+"""Maximum stdin backlog. A node that exceeds it is hung or cannot keep up."""
 
 MEMORY_BYTES_MAX: Final = 1024 * 1024 * 1024
 
@@ -79,16 +80,23 @@ class NodeProcess:
     Args:
         node: The node's name.
         on_line: Called with the name and each line of stdout. It may raise `NodeProtocolError`.
-        on_error: Called with a message if the node exits, violates the protocol or exceeds a limit.
+        on_error: Called with the error if the node exits, violates the protocol or exceeds a limit.
     """
 
-    def __init__(self, node: str, on_line: Callable[[str, bytes], object], on_error: Callable[[str], object]) -> None:
+    def __init__(
+        self, node: str, on_line: Callable[[str, bytes], object], on_error: Callable[[Exception], object]
+    ) -> None:
         self.node = node
         self._on_line = on_line
         self._on_error = on_error
         self._process: asyncio.subprocess.Process | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._stderr_tail = b""
+
+    @property
+    def pid(self) -> int | None:
+        """The process ID, or None if the node is not running."""
+        return None if self._process is None else self._process.pid
 
     async def start(self, command: Sequence[str], directory: Path, log: Path) -> None:
         """Start the process.
@@ -100,6 +108,7 @@ class NodeProcess:
 
         Raises:
             NodeProtocolError: The process could not be started.
+            InconclusiveError: The host has run out of processes, memory or file descriptors.
         """
         directory.mkdir(parents=True, exist_ok=True)
         try:
@@ -115,6 +124,8 @@ class NodeProcess:
             )
         except (OSError, ValueError) as error:
             reason = _describe_spawn_error(error, Path(command[0]))
+            if isinstance(error, OSError) and error.errno in (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE):
+                raise InconclusiveError(f"the host lacks the resources to start {self.node}: {reason}") from None
             raise NodeProtocolError(f"cannot start {shlex.join(command)}: {reason}") from None
         self._process = process
         jobs = (self._read_stdout(process), self._read_stderr(process, log), self._monitor_memory(process))
@@ -124,7 +135,7 @@ class NodeProcess:
         """Write a line to the node's stdin.
 
         Raises:
-            NodeProtocolError: The node has too much unread input.
+            InconclusiveError: The node has too much unread input.
         """
         assert self._process is not None
         pipe = self._process.stdin
@@ -133,7 +144,7 @@ class NodeProcess:
             return  # The process has exited, which `_read_stdout` reports.
         unread = pipe.transport.get_write_buffer_size()
         if unread > UNREAD_BYTES_MAX:
-            raise NodeProtocolError(f"{self.node} is not reading stdin: {unread >> 20} MB are buffered")
+            raise InconclusiveError(f"{self.node} is not keeping up with stdin: {unread >> 20} MB are buffered")
         pipe.write(line + b"\n")
 
     async def kill(self) -> None:
@@ -161,11 +172,14 @@ class NodeProcess:
                     await asyncio.sleep(0)
                 if line.strip():
                     self._on_line(self.node, line.rstrip())
-            raise NodeProtocolError(await self._describe_exit(process))
+            text = await self._describe_exit(process)
+            if process.returncode != -signal.SIGKILL:
+                raise NodeProtocolError(text)
+            self._on_error(InconclusiveError(f"the host may be out of memory: {text}"))
         except ValueError:  # `readline` raises this when a line exceeds the limit.
-            self._on_error(f"{self.node} wrote a line longer than {LINE_BYTES_MAX >> 20} MB")
+            self._on_error(NodeProtocolError(f"{self.node} wrote a line longer than {LINE_BYTES_MAX >> 20} MB"))
         except NodeProtocolError as error:
-            self._on_error(str(error))
+            self._on_error(error)
 
     async def _describe_exit(self, process: asyncio.subprocess.Process) -> str:
         """Describe how the process exited, including the last line of its stderr."""
@@ -195,7 +209,9 @@ class NodeProcess:
             while True:
                 await asyncio.sleep(0.25)
                 if psutil.Process(process.pid).memory_info().rss > MEMORY_BYTES_MAX:
-                    self._on_error(f"{self.node} uses more than {MEMORY_BYTES_MAX >> 20:,} MB of memory")
+                    self._on_error(
+                        NodeProtocolError(f"{self.node} uses more than {MEMORY_BYTES_MAX >> 20:,} MB of memory")
+                    )
                     return
 
 

@@ -1,77 +1,96 @@
 """Maelstrom's built-in services: key-value stores and a timestamp oracle [Maelstrom, doc/services.md]."""
 
+import time
 from collections import deque
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from paxos_twisted.common.sanitize import quote_value
+from paxos_twisted_lab.maelstrom.history import Json
 
-KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, MALFORMED_REQUEST, NOT_SUPPORTED = 20, 22, 12, 10
+KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, NOT_SUPPORTED = 20, 22, 10
 
 STALE_VERSIONS_MAX: Final = 32
-"""Maximum number of writes by which a read from the sequential store may lag."""
+"""Maximum number of writes by which a client of the sequential store may lag."""
 
-Json = dict[str, Any]
+LWW_REPLICAS: Final = 5
+LWW_CLOCK_SKEW_NS: Final = 5_000_000
+LWW_CONVERGENCE_NS: Final = 1_000_000_000
+"""Time after the last write to a key at which all replicas agree on it."""
+
+ABSENT: Final = b""
+"""The state of a key that does not exist. Other states are encoded JSON values."""
 
 
-class KvService:
-    """A linearizable or sequentially consistent key-value store.
+class LinearizableKv:
+    """A key-value store in which every request sees the latest state."""
 
-    In sequential mode, reads may be stale, but each client's view only moves forward.
+    def __init__(self) -> None:
+        self._values: dict[bytes, bytes] = {}
+
+    def handle(self, _src: str, body: Json) -> Json:
+        """Execute a request and return the reply body."""
+        key = _encode_field(body, "key")
+        self._values[key], reply = _execute(self._values.get(key, ABSENT), body)
+        return reply
+
+
+class SequentialKv:
+    """A key-value store in which any request that changes nothing may execute in the past.
+
+    This includes a failed compare-and-set and a write of the same value. Each client's view only moves forward.
     """
 
-    def __init__(self, rng: Random, *, is_sequential: bool = False) -> None:
+    def __init__(self, rng: Random) -> None:
         self._rng = rng
-        self._is_sequential = is_sequential
         self._version = 0
-        """Version number of the latest write."""
         self._client_versions: dict[str, int] = {}
-        """The latest version that each client has observed."""
-        self._versions_by_key: dict[bytes, deque[tuple[int, Any]]] = {}
+        self._versions_by_key: dict[bytes, deque[tuple[int, bytes]]] = {}
         """Recent `(version, value)` pairs for each key."""
 
     def handle(self, src: str, body: Json) -> Json:
         """Execute a request and return the reply body."""
-        kind, required = body.get("type"), REQUIRED_FIELDS.get(str(body.get("type")))
-        if required is None:
-            return _error(
-                NOT_SUPPORTED,
-                f"unsupported request type {quote_value(kind)}; expected one of {', '.join(REQUIRED_FIELDS)}",
-            )
-        if missing := [name for name in required if name not in body]:
-            return _error(MALFORMED_REQUEST, f"{kind} requires {', '.join(missing)}")
         versions = self._versions_by_key.setdefault(
-            msgspec.json.encode(body["key"], order="deterministic"), deque(maxlen=STALE_VERSIONS_MAX + 1)
+            _encode_field(body, "key"), deque([(0, ABSENT)], maxlen=STALE_VERSIONS_MAX + 1)
         )
-        if kind == "read":
-            if self._is_sequential:
-                oldest = max(self._client_versions.get(src, 0), self._version - STALE_VERSIONS_MAX)
-                self._client_versions[src] = self._rng.randint(oldest, self._version)
-            values = [value for version, value in versions if version <= self._client_versions.get(src, self._version)]
-            return (
-                {"type": "read_ok", "value": values[-1]} if values else _error(KEY_DOES_NOT_EXIST, "key does not exist")
-            )
-        if self._is_sequential:
-            self._client_versions[src] = self._version  # Writes always operate on the latest state.
-        if kind == "cas" and not (not versions and body.get("create_if_not_exists")):
-            if not versions:
-                return _error(KEY_DOES_NOT_EXIST, "key does not exist")
-            if versions[-1][1] != body["from"]:
-                return _error(
-                    PRECONDITION_FAILED, f"the value is {quote_value(versions[-1][1])}, not {quote_value(body['from'])}"
-                )
-        self._version += 1
-        if self._is_sequential:
-            self._client_versions[src] = self._version
-        versions.append((self._version, body["to" if kind == "cas" else "value"]))
-        return {"type": f"{kind}_ok"}
+        oldest = max(self._client_versions.get(src, 0), self._version - STALE_VERSIONS_MAX)
+        view = self._rng.randint(oldest, self._version)
+        past_value = next(value for version, value in reversed(versions) if version <= view)
+        value, reply = _execute(past_value, body)
+        if value != past_value:
+            value, reply = _execute(versions[-1][1], body)
+            view = self._version = self._version + 1
+            versions.append((view, value))
+        self._client_versions[src] = view
+        return reply
 
 
-REQUIRED_FIELDS: Final = {"read": ("key",), "write": ("key", "value"), "cas": ("key", "from", "to")}
-"""Required fields by request type."""
+class LastWriteWinsKv:
+    """An eventually consistent key-value store. A random replica serves each request, and higher timestamps win."""
+
+    def __init__(self, rng: Random, now_ns: Callable[[], int] = time.monotonic_ns) -> None:
+        self._rng = rng
+        self._now_ns = now_ns
+        self._skews_ns = [rng.randrange(LWW_CLOCK_SKEW_NS) for _ in range(LWW_REPLICAS)]
+        self._replicas_by_key: dict[bytes, list[tuple[int, bytes]]] = {}
+        """The `(timestamp, value)` pair of each replica, for each key."""
+
+    def handle(self, _src: str, body: Json) -> Json:
+        """Gossip the key between two replicas, execute the request and return the reply body."""
+        replicas = self._replicas_by_key.setdefault(_encode_field(body, "key"), [(0, ABSENT)] * LWW_REPLICAS)
+        now_ns, newest = self._now_ns(), max(replicas)
+        if now_ns - newest[0] > LWW_CONVERGENCE_NS:
+            replicas[:] = [newest] * LWW_REPLICAS
+        first, second = self._rng.sample(range(LWW_REPLICAS), 2)
+        replicas[first] = replicas[second] = max(replicas[first], replicas[second])
+        index = self._rng.randrange(LWW_REPLICAS)
+        value, reply = _execute(replicas[index][1], body)
+        if reply["type"] in ("write_ok", "cas_ok"):
+            replicas[index] = max(now_ns + self._skews_ns[index], replicas[index][0] + 1), value
+        return reply
 
 
 class TimestampOracle:
@@ -80,20 +99,48 @@ class TimestampOracle:
     def __init__(self) -> None:
         self._next = 0
 
-    def handle(self, _src: str, _body: Json) -> Json:
+    def handle(self, _src: str, body: Json) -> Json:
         """Return a reply with the next timestamp."""
+        if body.get("type") != "ts":
+            return _reject_type(body, "ts")
         self._next += 1
         return {"type": "ts_ok", "ts": self._next - 1}
 
 
 def create_services(rng: Random) -> dict[str, Callable[[str, Json], Json]]:
-    """Create the request handlers by service name. `lww-kv` is linearizable, which is stronger than required."""
+    """Create the request handlers by service name."""
     return {
-        "lin-kv": KvService(rng).handle,
-        "seq-kv": KvService(rng, is_sequential=True).handle,
-        "lww-kv": KvService(rng).handle,
+        "lin-kv": LinearizableKv().handle,
+        "seq-kv": SequentialKv(rng).handle,
+        "lww-kv": LastWriteWinsKv(rng).handle,
         "lin-tso": TimestampOracle().handle,
     }
+
+
+def _execute(value: bytes, body: Json) -> tuple[bytes, Json]:
+    """Apply a request to the value of its key, and return the new value and the reply."""
+    match body.get("type"):
+        case "write":
+            return _encode_field(body, "value"), {"type": "write_ok"}
+        case "cas" if value == _encode_field(body, "from") or (value == ABSENT and body.get("create_if_not_exists")):
+            return _encode_field(body, "to"), {"type": "cas_ok"}
+        case "read" | "cas" if value == ABSENT:
+            return value, _error(KEY_DOES_NOT_EXIST, "key does not exist")
+        case "read":
+            return value, {"type": "read_ok", "value": msgspec.json.decode(value)}
+        case "cas":
+            text = f"current value {quote_value(msgspec.json.decode(value))} is not {quote_value(body.get('from'))}"
+            return value, _error(PRECONDITION_FAILED, text)
+    return value, _reject_type(body, "read, write or cas")
+
+
+def _encode_field(body: Json, name: str) -> bytes:
+    """Encode a field canonically. As in Maelstrom, an omitted field is null."""
+    return msgspec.json.encode(body.get(name), order="deterministic")
+
+
+def _reject_type(body: Json, expected: str) -> Json:
+    return _error(NOT_SUPPORTED, f"unsupported request type {quote_value(body.get('type'))}; expected {expected}")
 
 
 def _error(code: int, text: str) -> Json:

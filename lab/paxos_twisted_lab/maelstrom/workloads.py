@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from random import Random
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
@@ -16,6 +16,16 @@ FIRST_VALUE: Final = 10_001
 MISSING_SHOWN: Final = 3
 
 
+class WorkloadOptions(NamedTuple):
+    """Command-line options that only some workloads use."""
+
+    consistency_models: Sequence[str] = ()
+    """The models to check, out of `Workload.consistency_models`. If empty, the workload chooses."""
+
+
+DEFAULT_OPTIONS: Final = WorkloadOptions()
+
+
 class Workload(ABC):
     """A stateful request generator and history checker for one test case."""
 
@@ -25,14 +35,19 @@ class Workload(ABC):
     reply_fields: ClassVar[Mapping[str, str]]
     """The field that a reply must contain, or "" for none, by request type."""
     nemeses: ClassVar[Sequence[str]]
-    """The nemeses to run by default. See `paxos_twisted_lab.maelstrom.cases`."""
+    """The nemeses that `grade` runs by default. See `paxos_twisted_lab.maelstrom.cases`."""
     has_topology: ClassVar[bool] = False
     """Whether nodes receive a `topology` message at startup."""
     has_final_reads: ClassVar[bool] = False
     """Whether the test ends by reading every node until they converge."""
+    consistency_models: ClassVar[Sequence[str]] = ()
+    """The values that `--consistency-models` accepts."""
+    request_timeout_s: ClassVar[float] = 5.0
+    """Time after which a request has an unknown outcome."""
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, options: WorkloadOptions = DEFAULT_OPTIONS) -> None:
         self.rng = rng
+        self.options = options
 
     @abstractmethod
     def generate(self) -> Json:
@@ -64,6 +79,10 @@ class Workload(ABC):
         Raises:
             InvalidHistoryError: A node has not converged to the expected state. The harness may retry.
         """
+
+    def measure_stable_latencies(self, calls: Sequence[Call]) -> list[int]:
+        """Return, for each value, the nanoseconds from its acknowledgment to the last read that lacked it."""
+        return []
 
     @staticmethod
     def encode_history(calls: Sequence[Call]) -> bytes:
@@ -125,33 +144,50 @@ class Broadcast(Workload):
     has_topology = True
     has_final_reads = True
 
-    def __init__(self, rng: Random) -> None:
-        super().__init__(rng)
+    def __init__(self, rng: Random, options: WorkloadOptions = DEFAULT_OPTIONS) -> None:
+        super().__init__(rng, options)
         self._next_value = FIRST_VALUE
-        self._checked_count = 0
+        self._last_missed_ns: dict[int, int] = {}
+        """The start time of the last read that lacked each value."""
+        self._violation: InvalidHistoryError | None = None
 
     def generate(self) -> Json:
-        """Return a request that adds a new value or, rarely because the reply is large, a read."""
-        if self.rng.random() < 0.05:
+        """Return an addition or a read. Both are equally likely, as in Maelstrom, so message counts are comparable."""
+        if self.rng.random() < 0.5:
             return {"type": "read"}
         self._next_value += 1
         return {"type": self.add_type, self.value_field: self._next_value - 1}
 
+    def on_complete(self, call: Call) -> None:
+        """Inspect a read, then discard its values to save memory."""
+        if call.kind != "read" or call.reply is None or not call.is_ok:
+            return
+        sent_values = set(range(FIRST_VALUE, self._next_value))
+        try:
+            values = self._get_values(call)
+            self._reject_unsent(call, sent_values)
+        except InvalidHistoryError as error:
+            self._violation = self._violation or error
+            return
+        for value in sent_values.difference(values):
+            self._last_missed_ns[value] = max(self._last_missed_ns.get(value, 0), call.start_ns)
+        call.reply = {**call.reply, self.read_field: f"{len(values):,} values"}
+
     def check(self, calls: Sequence[Call]) -> None:
-        """Check that new reads contain only values that were sent, then discard their values to save memory."""
-        sent_values = {call.body[self.value_field] for call in calls if call.kind == self.add_type}
-        unchecked, self._checked_count = calls[self._checked_count :], len(calls)
-        for call in unchecked:
-            if call.kind == "read" and call.reply is not None and call.is_ok:
-                values = self._get_values(call)
-                if unexpected := [value for value in values if type(value) is not int or value not in sent_values]:
-                    raise InvalidHistoryError(
-                        f"{call.node} returned {quote_value(unexpected[0])}, which no client sent", [call]
-                    )
-                call.reply = {**call.reply, self.read_field: f"{len(values):,} values"}
+        """Check that reads contained only values that were sent."""
+        if self._violation is not None:
+            raise self._violation
+
+    def measure_stable_latencies(self, calls: Sequence[Call]) -> list[int]:
+        return [
+            max(self._last_missed_ns.get(call.body[self.value_field], 0) - call.end_ns, 0)
+            for call in calls
+            if call.kind == self.add_type and call.is_ok and call.end_ns is not None
+        ]
 
     def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:
-        """Check that every node has every acknowledged value."""
+        """Check that every node has every acknowledged value, and none that was never sent."""
+        sent_values = {call.body[self.value_field] for call in calls if call.kind == self.add_type}
         acknowledged = {
             call.body[self.value_field]: call for call in calls if call.kind == self.add_type and call.is_ok
         }
@@ -164,10 +200,18 @@ class Broadcast(Workload):
                 raise InvalidHistoryError(
                     f"{read.node} is missing {listed}{suffix}", [acknowledged[missing[0]], read], missing[:1]
                 )
+            self._reject_unsent(read, sent_values)
+
+    def _reject_unsent(self, read: Call, sent_values: set[int]) -> None:
+        for value in self._get_values(read):
+            if type(value) is not int or value not in sent_values:
+                raise InvalidHistoryError(f"{read.node} returned {quote_value(value)}, which no client sent", [read])
 
     def _get_values(self, call: Call) -> list[Any]:
         assert call.reply is not None
         values = call.reply[self.read_field]
+        if values is None:  # Go encodes a nil slice as null, which Maelstrom accepts.
+            return []
         if not isinstance(values, list):
             raise InvalidHistoryError(
                 f"{call.node} replied to a read with {quote_value(values)}; expected a list", [call]

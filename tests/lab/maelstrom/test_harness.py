@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from paxos_twisted.admin.consistency_check import Verdict
-from paxos_twisted_lab.maelstrom import harness, network, node_process
-from paxos_twisted_lab.maelstrom.cases import RunPlan, run_case
+from paxos_twisted_lab.maelstrom import harness, network, node_process, stalls
+from paxos_twisted_lab.maelstrom.cases import run_case
 from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError
 from paxos_twisted_lab.maelstrom.lin_kv import LinKv
 from paxos_twisted_lab.maelstrom.network import NodeProtocolError
 from paxos_twisted_lab.maelstrom.node_process import parse_command
-from paxos_twisted_lab.maelstrom.services import KvService
+from paxos_twisted_lab.maelstrom.plan import RunPlan
 from paxos_twisted_lab.maelstrom.workloads import Broadcast, Echo, PnCounter, UniqueIds, Workload
 from tests.cluster_tools import run
 from tests.lab.webui.browser import CHROMIUM, Browser
@@ -150,6 +150,7 @@ def test_broadcast_reads_must_include_acknowledged_and_exclude_unsent_values() -
             with pytest.raises(InvalidHistoryError, match="n3 is missing 7"):
                 workload.check_final_reads(calls, final_reads)
     phantom_read = make_call(3, 9, 9, {"type": "read"}, {"type": "read_ok", "messages": [9]})
+    workload.on_complete(phantom_read)
     assert counterexample_clients(workload, [*calls, phantom_read]) == [3]
 
 
@@ -163,17 +164,6 @@ def test_counter_may_include_indeterminate_adds(value: Any, is_valid: bool) -> N
     else:
         with pytest.raises(InvalidHistoryError, match="expected 3 to 5"):
             PnCounter(Random(1)).check_final_reads(calls, final_reads)
-
-
-def test_sequential_store_reads_are_stale_but_monotonic() -> None:
-    store = KvService(Random(1), is_sequential=True)
-    observed = []
-    for value in range(100):
-        store.handle("n1", {"type": "write", "key": 0, "value": value})
-        observed.append(store.handle("n2", {"type": "read", "key": 0}).get("value", -1))
-        assert store.handle("n1", {"type": "read", "key": 0})["value"] == value, "a client reads its own writes"
-    assert observed == sorted(observed)
-    assert observed != list(range(100))
 
 
 # Node processes
@@ -197,23 +187,22 @@ ECHO_LOOP = f"{INIT_REPLY}for line in sys.stdin: message = json.loads(line); b =
     [
         ("print('Hello')", r"wrote an invalid message: Hello \(.*Write only messages"),
         ("message['src'] = 'n9'\nsend(type='news')", 'unknown address "n9"'),
-        ("send(type='init_ok')", "without in_reply_to"),
-        ("send(type='init_ok', in_reply_to=5)", "never sent request 5"),
+        ("send(type='init_ok'); time.sleep(99)", "within 2 s; c. ignored .* in_reply_to is no request's msg_id"),
         ("send(type='welcome', in_reply_to=1)", "expected init_ok"),
         (INIT_REPLY + "{}['a']", r"n\d exited with code 1. Last line of stderr: KeyError: 'a'"),
         (INIT_REPLY + "import os; os.abort()", r"n\d was killed by SIGABRT"),
-        ("time.sleep(99)", "n1 did not acknowledge init within 2 s"),
+        ("time.sleep(99)", "n0 did not acknowledge init within 2 s"),
         ("while True: sys.stdout.write('x' * 65536)", "wrote a line longer than 4 MB"),
-        ("while True: send(type='news')", "without in_reply_to"),
+        (INIT_REPLY + "import os; os.kill(os.getpid(), 9)", "Inconclusive: the host may be out of memory"),
         (
-            "message['src'] = 'n1'\nwhile True: send(type='news')",
-            "exceeded the message rate limit|is not reading stdin",
+            "message['src'] = 'n1'\nwhile True: send(type='news', text='x' * 65536)",
+            "Inconclusive: n. is (flooding the network|not keeping up with stdin)",
         ),
-        ("while True: sys.stderr.write('x' * 65536)", "n1 did not acknowledge init within 2 s"),
+        ("while True: sys.stderr.write('x' * 65536)", "n0 did not acknowledge init within 2 s"),
         ("x = []\nwhile True: x.append(b'x' * 10**7)", "uses more than 100 MB of memory"),
         (
             ECHO_LOOP + "send(type='echo_ok', in_reply_to=b['msg_id'], echo='x' * 3_000_000)",
-            "exceeding 2 MB of replies",
+            "Inconclusive: the replies exceed 2 MB",
         ),
         (INIT_REPLY + "for line in sys.stdin: pass", "After startup, no request succeeded within 2 s"),
     ],
@@ -221,15 +210,16 @@ ECHO_LOOP = f"{INIT_REPLY}for line in sys.stdin: message = json.loads(line); b =
 def test_misbehaving_node_gets_specific_error(
     text: str, pattern: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(harness, "INIT_TIMEOUT_S", 2.0 if "2 s" in pattern else 60.0)
+    monkeypatch.setattr(harness, "INIT_TIMEOUT_S", 2.0 if "2 s" in pattern and "startup" not in pattern else 60.0)
     monkeypatch.setattr(harness, "RECOVERY_TIMEOUT_S", 2.0)
     monkeypatch.setattr(harness, "REPLY_BYTES_MAX", 2 * 2**20)
-    monkeypatch.setattr(network, "MESSAGES_MAX", 500)
+    monkeypatch.setattr(stalls, "OVERLOADED_FRACTION", float("inf"))
+    monkeypatch.setattr(Echo, "request_timeout_s", 1.0 if "2 s" in pattern else 60.0)
     monkeypatch.setattr(node_process, "MEMORY_BYTES_MAX", 100 * 2**20)
     file = tmp_path / "node.py"
     file.write_text(SCRIPT_PREAMBLE + text)
-    outcome = asyncio.run(run_case("none", [sys.executable, str(file)], RunPlan(Echo, (), 3, 1), tmp_path))
-    assert outcome.verdict is Verdict.VIOLATION
+    outcome = asyncio.run(run_case("none", [sys.executable, "-S", str(file)], RunPlan(Echo, (), 3, 1), tmp_path))
+    assert outcome.verdict is (Verdict.UNKNOWN if "Inconclusive" in pattern else Verdict.VIOLATION)
     assert re.search(pattern, outcome.text), outcome.text
 
 
@@ -253,8 +243,8 @@ def test_correct_and_buggy_stores_are_graded_in_one_run(tmp_path: Path) -> None:
         programs[str(EXAMPLES / "two_leaders.mjs")] = False
     if subprocess.run(["perl", "-MJSON::PP", "-e1"], check=False, capture_output=True).returncode == 0:
         programs[str(PROGRAMS / "lost_update.pl")] = False
-    options = ("-w", "lin-kv", "--nemesis", "partition", "--jobs", 4, "--json", "--dir", tmp_path)
-    result = run("paxoscluster", "maelstrom", *programs, *options)
+    options = ("-w", "lin-kv", "--nemesis", "partition", "--time-limit", 10, "--jobs", 4, "--json", "--dir", tmp_path)
+    result = run("paxoscluster", "maelstrom", "grade", *programs, *options)
     assert result.returncode == 3, result.stderr
     submissions = json.loads(result.stdout)["submissions"]
     assert {submission["program"]: submission["verdict"] == "ok" for submission in submissions} == programs, (
@@ -280,7 +270,7 @@ def test_correct_and_buggy_stores_are_graded_in_one_run(tmp_path: Path) -> None:
 @pytest.mark.integration
 def test_bundled_engines_pass_lin_kv() -> None:
     programs = [f"{sys.executable} {EXAMPLES / 'engine.py'} {engine}" for engine in ("epaxos", "primary-backup")]
-    result = run("paxoscluster", "maelstrom", *programs, "-w", "lin-kv", "--nemesis", "none", "--jobs", 2)
+    result = run("paxoscluster", "maelstrom", "grade", *programs, "-w", "lin-kv", "--nemesis", "none", "--jobs", 2)
     assert result.returncode == 0, result.stdout
 
 
