@@ -1,0 +1,135 @@
+"""Verdicts for correct and subtly wrong programs. Set MAELSTROM_SEEDS=10 to run the correct ones on ten seeds."""
+
+import asyncio
+import os
+import re
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from paxos_twisted.admin.consistency_check import Verdict
+from paxos_twisted_lab.commands.maelstrom import WORKLOADS
+from paxos_twisted_lab.maelstrom import harness, stalls
+from paxos_twisted_lab.maelstrom.cases import CaseResult, run_case
+from paxos_twisted_lab.maelstrom.plan import RunPlan
+
+pytestmark = pytest.mark.integration
+
+NODES = Path(__file__).parent / "programs" / "basic_nodes.py"
+
+CORRECT = [
+    ("echo", "EchoUnusually"),
+    ("unique-ids", "Ids"),
+    ("broadcast", "Set"),
+    ("g-set", "Set"),
+    ("g-counter", "StoredCounter"),
+    ("pn-counter", "Counter"),
+    ("lin-kv", "Proxy"),
+]
+
+WRONG = [
+    ("echo", "EchoTruncated", "echoed a different payload"),
+    ("echo", "EchoCachedByMessageId", "echoed a different payload"),
+    ("unique-ids", "IdsFromMessageId", "was generated twice"),
+    ("unique-ids", "IdsFromClock", "was generated twice"),
+    ("broadcast", "SetWithoutRelay", r"is missing \d+"),
+    ("broadcast", "SetWithoutRetry", r"is missing \d+"),
+    ("g-set", "SetWithoutRetry", r"is missing \d+"),
+    ("g-set", "SetWhereLargerWins", r"is missing \d+"),
+    ("g-counter", "StoredCounterWithoutCas", "additions were lost"),
+    ("g-counter", "CounterWithSharedTotals", "additions were lost"),
+    ("pn-counter", "CounterWithNetTotals", "has the final value .*; expected"),
+    ("pn-counter", "CounterWithSharedTotals", "has the final value .*; expected"),
+    ("lin-kv", "ProxyToSeqKv", "not linearizable"),
+    ("lin-kv", "ProxyToLwwKv", "not linearizable"),
+]
+
+
+@pytest.fixture(autouse=True)
+def _tolerate_busy_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("INIT_TIMEOUT_S", "RECOVERY_TIMEOUT_S", "CONVERGENCE_TIMEOUT_S"):
+        monkeypatch.setattr(harness, name, 60.0)
+    for workload in WORKLOADS.values():
+        monkeypatch.setattr(workload, "request_timeout_s", 60.0)
+
+
+async def run_node(directory: Path, workload: str, name: str, **fields: Any) -> CaseResult:
+    plan = RunPlan(WORKLOADS[workload], ("partition",), 3, 1, rate=80, time_limit_s=1.5)._replace(**fields)
+    return await run_case(plan.nemeses[0], [sys.executable, "-S", str(NODES), name], plan, directory / workload / name)
+
+
+async def find_failure(directory: Path, workload: str, name: str, **fields: Any) -> CaseResult:
+    """Run longer tests until one fails, because a busy host may send too few requests to trigger the bug."""
+    for seconds in (1, 2, 4, 8, 16):
+        result = await run_node(directory, workload, name, time_limit_s=seconds, seed=seconds, **fields)
+        if result.verdict is Verdict.VIOLATION:
+            break
+    return result
+
+
+def run_concurrently(*cases: Any) -> list[CaseResult]:
+    async def gather() -> list[CaseResult]:
+        return await asyncio.gather(*cases)
+
+    return asyncio.run(gather())
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("MAELSTROM_SEEDS", "1"))))
+def test_correct_programs_pass(seed: int, tmp_path: Path) -> None:
+    results = run_concurrently(*(run_node(tmp_path, *program, seed=seed, availability=1) for program in CORRECT))
+    for program, result in zip(CORRECT, results, strict=True):
+        assert result.verdict is Verdict.OK, (program, result.text)
+
+
+def test_wrong_programs_fail_with_an_explanation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(harness, "CONVERGENCE_TIMEOUT_S", 2.0)
+    monkeypatch.setattr(stalls, "OVERLOADED_FRACTION", float("inf"))
+    results = run_concurrently(*(find_failure(tmp_path, workload, name) for workload, name, _ in WRONG))
+    for (_, name, pattern), result in zip(WRONG, results, strict=True):
+        assert result.verdict is Verdict.VIOLATION, (name, result.text)
+        assert re.search(pattern, result.text), name
+        assert result.trace, name
+
+
+def test_total_availability_is_enforced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(WORKLOADS["unique-ids"], "request_timeout_s", 0.5)
+    monkeypatch.setattr(stalls, "OVERLOADED_FRACTION", float("inf"))
+    result = asyncio.run(find_failure(tmp_path, "unique-ids", "IdsFromFirstNode", availability=1))
+    assert result.verdict is Verdict.VIOLATION
+    assert "requests failed, but 100% must succeed" in result.text
+
+
+def test_statistics_reflect_messages_and_latency(tmp_path: Path) -> None:
+    result = asyncio.run(
+        run_node(tmp_path, "lin-kv", "Proxy", nodes=25, latency_ms=100, latency_dist="constant", time_limit_s=0.3)
+    )
+    assert result.statistics.server_msgs_per_op == 2
+    assert result.statistics.latency_ms["median"] >= 200
+
+
+def test_overload_excuses_late_convergence_but_not_unsafe_replies(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(harness, "CONVERGENCE_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(stalls, "SAMPLE_INTERVAL_S", 0.002)
+
+    async def stall() -> None:
+        loop = asyncio.get_running_loop()
+
+        def block() -> None:
+            time.sleep(0.02)
+            loop.call_soon(block)
+
+        block()
+
+    _, late, unsafe = run_concurrently(
+        stall(),
+        run_node(tmp_path, "broadcast", "Set", latency_ms=600_000, latency_dist="constant"),
+        find_failure(tmp_path, "echo", "EchoTruncated"),
+    )
+    assert late.verdict is Verdict.UNKNOWN
+    assert re.match(r"Inconclusive: the host was overloaded \(n\d is missing", late.text)
+    assert unsafe.verdict is Verdict.VIOLATION
