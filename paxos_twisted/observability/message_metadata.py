@@ -16,9 +16,11 @@ MESSAGE_FAMILIES: Final[Mapping[type, str]] = {
     **dict.fromkeys((paxos.PreVote, paxos.PreVoteReply, paxos.Resign, paxos.Reject), "election"),
     **dict.fromkeys((paxos.Prepare, paxos.Promise), "phase 1"),
     **dict.fromkeys((paxos.Accept, paxos.Learn, paxos.Decided), "phase 2"),
-    **dict.fromkeys((epaxos.Prepare, epaxos.PrepareReply, epaxos.Validate, epaxos.ValidateReply), "phase 1"),
-    **dict.fromkeys((epaxos.PreAccept, epaxos.PreAcceptReply), "phase 2"),
-    **dict.fromkeys((epaxos.Accept, epaxos.AcceptReply, epaxos.Commit), "phase 2"),
+    **dict.fromkeys((epaxos.Prepare, epaxos.PrepareReply, epaxos.Validate, epaxos.ValidateReply), "recovery"),
+    **dict.fromkeys((epaxos.Waiting, epaxos.Preempted), "recovery"),
+    **dict.fromkeys((epaxos.PreAccept, epaxos.PreAcceptReply), "pre-accept"),
+    **dict.fromkeys((epaxos.Accept, epaxos.AcceptReply), "slow path"),
+    epaxos.Commit: "commit",
     **dict.fromkeys(
         (backup.ViewPreVote, backup.ViewPreVoteReply, backup.NewView, backup.Deposed, backup.Resign), "election"
     ),
@@ -42,7 +44,7 @@ MESSAGE_CAUSES: Final[Mapping[type, tuple[type, ...]]] = {
 
 HEARTBEAT_TEXT: Final = "reports that it is alive"
 
-COMPACT_FAMILIES: Final = ("phase 2", "heartbeat")
+COMPACT_FAMILIES: Final = ("phase 2", "pre-accept", "slow path", "commit", "heartbeat")
 """High-volume families, whose messages are recorded as numeric fields and formatted only on display."""
 
 _PLACEHOLDER_REPLACEMENTS: Final = {

@@ -13,6 +13,7 @@ import msgspec
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.observability.instance_recorder import InstanceChange
 
 COLUMNS: Final = ("sent", "latency", "src", "dst", "kind", "slot", "count", "rnd", "a", "cause", "lost")
 
@@ -116,6 +117,8 @@ class Recording(msgspec.Struct):
     calls: list[RecordedCall] = []
     links: list[tuple[int, int, int, bool]] = []
     """Link changes, as (time, node, peer, whether the node receives from the peer)."""
+    instances: list[InstanceChange] = []
+    """Changes to EPaxos instances."""
     verdict: str = ""
     """The checker's verdict on an external program. Such recordings contain no roles and no log."""
     evidence: list[EvidenceCall] = []
@@ -177,6 +180,7 @@ class Recording(msgspec.Struct):
                 *_transpose([(vote.node, vote.slot, vote.count, vote.rnd) for vote in self.votes], 4),
             ],
             "states": [msgspec.structs.replace(state, role=roles.index(state.role)) for state in self.states],
+            "instances": self.instances,
             "events": self.events,
             "links": self.links,
             **({"verdict": self.verdict, "evidence": self.evidence, "names": self.names} if self.verdict else {}),

@@ -3,6 +3,7 @@
 import msgspec
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.observability.instance_recorder import InstanceChange
 from paxos_twisted.observability.message_metadata import MessageKind
 from paxos_twisted.observability.recording import RecordedEvent
 
@@ -38,6 +39,8 @@ class RecordingSegment(msgspec.Struct, frozen=True):
     """The number of connected clients."""
     gaps: list[tuple[int, int]] = []
     """In a downsampled recording, the (start, end) intervals whose messages and fast requests are omitted."""
+    instances: list[InstanceChange] = []
+    """Changes to EPaxos instances, which are recorded only while a viewer is polling."""
 
 
 class RecordingUpdate(msgspec.Struct, frozen=True):

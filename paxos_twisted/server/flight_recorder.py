@@ -12,13 +12,16 @@ from itertools import takewhile
 from operator import attrgetter
 from typing import Any, Final, cast
 
+from msgspec.structs import replace
 from twisted.logger import Logger
 
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, ClientId, NodeId
+from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.multipaxos.messages import Learn
 from paxos_twisted.observability.event_log import EventLog, NodeEvent
+from paxos_twisted.observability.instance_recorder import InstanceChange, InstanceRecorder
 from paxos_twisted.observability.message_metadata import (
     COMPACT_FAMILIES,
     MESSAGE_FAMILIES,
@@ -46,8 +49,14 @@ CALL_SAMPLE_INTERVAL_NS: Final = 10_000_000
 
 SECOND_NS: Final = 1_000_000_000
 
-RARE_FAMILIES: Final = ("election", "phase 1")
+RARE_FAMILIES: Final = ("election", "phase 1", "recovery")
 """Message families whose surrounding traffic is always included in a sample."""
+
+INSTANCE_CHANGES_MAX: Final = 1000
+"""Maximum number of changes to EPaxos instances in a segment. The oldest are dropped first."""
+
+INSTANCE_IDLE_NS: Final = 5 * SECOND_NS
+"""Time without a poll after which EPaxos instances are no longer recorded."""
 
 SAMPLED_CLIENTS: Final = 8
 """Approximate number of clients to record. Those with the lowest IDs are chosen, so all nodes agree."""
@@ -88,6 +97,7 @@ class FlightRecorder:
         self._messages: deque[tuple[int, NodeId | tuple[NodeId, ...], Any, int | None]]
         self._messages = deque(maxlen=MESSAGES_MAX)
         self._calls: deque[CallRow] = deque(maxlen=CALLS_MAX)
+        self._instance_changes: deque[InstanceChange] = deque(maxlen=INSTANCE_CHANGES_MAX)
         self._pending_calls: dict[int, list[int]] = {}  # Client ID -> sequence numbers that await a reply.
         self._next_call_sample_ns = 0
         self._links = links
@@ -190,9 +200,19 @@ class FlightRecorder:
         if len(rows) > ROWS_MAX:  # After a long pause in polling, most older rows are heartbeats.
             older_rows = [row for row in rows[:-ROWS_MAX] if MESSAGE_FAMILIES.get(type(row[2])) != "heartbeat"]
             rows = older_rows[-ROWS_MAX:] + rows[-ROWS_MAX:]
-        return self._build_segment(
+        segment = self._build_segment(
             start, self._segment_start, rows, _entries_since(start[0], self._calls)[-2 * ROWS_MAX :], []
         )
+        return replace(segment, instances=self._take_instance_changes(start[0]))
+
+    def _take_instance_changes(self, start_ns: int) -> list[InstanceChange]:
+        """Drain the changes to EPaxos instances, and start recording them if this is a viewer's first poll."""
+        engine, buffer = self._engine, self._instance_changes
+        if isinstance(engine, EPaxos) and engine.observer is None:
+            engine.set_observer(InstanceRecorder(engine, self._driver.state.epoch, time.monotonic_ns, buffer.append))
+        changes = [replace(change, t=(change.t - start_ns) // 1000) for change in buffer]
+        buffer.clear()
+        return changes
 
     def take_sample(self, *, peek: bool = False) -> RecordingSegment:
         """Return a downsampled segment that covers the time since the previous sample.
@@ -203,6 +223,9 @@ class FlightRecorder:
         start, end = self._sample_start, (time.monotonic_ns(), self._current_role())
         if not peek:
             self._sample_start = end
+        if isinstance(self._engine, EPaxos) and end[0] > self._segment_start[0] + INSTANCE_IDLE_NS:
+            self._engine.set_observer(None)
+            self._instance_changes.clear()
         suspicions = [entry.time_ns for entry in self._event_log.since(start[0]) if entry.event == "suspected"]
         rare_event_times = [*suspicions, *(time_ns for time_ns in self._rare_message_times if time_ns > start[0])]
         rows, gaps = sample_messages(_entries_since(start[0], self._messages), start[0], rare_event_times)

@@ -70,7 +70,14 @@ const EPAXOS_HELP = [
     "PreAccept, Accept, Commit",
     "The replica that receives a command becomes its command leader and collects its dependencies with PreAccept. If a fast quorum agrees, it commits on the fast path. Otherwise it takes the slow path, with an extra Accept round trip.",
   ],
-  ["Rows of boxes", "The number of commands that each replica has applied."],
+  [
+    "Instances",
+    "Each command leader has a row of instances, named replica.slot and counted from 0. Click one to see why it took the fast or slow path. A recording exported from a real cluster shows only how many commands each replica has applied.",
+  ],
+  [
+    "deps and seq",
+    "Two commands interfere if their order matters, such as two writes to one key. deps lists the latest dependency in each row, which implies the earlier ones. Dependencies execute first, and seq orders the instances of a cycle (a strongly connected component).",
+  ],
   KEYS,
 ] as const;
 const MAELSTROM_HELP = [

@@ -248,6 +248,8 @@ export class LiveRecorder {
         }
     }
     for (const [t, client, seq, slot] of segment.calls) add(t, 3, (t) => this.onCall(t, node, client, seq, slot));
+    for (const change of segment.instances ?? [])
+      add(change.t, 4, (t) => recording.addInstanceChange({ ...change, t }));
     for (const event of segment.events) add(event.t, 4, (t) => this.onEvent(source, { ...event, t }));
     for (const [from, to] of segment.gaps ?? []) recording.addGap(node, start + from / 1000, start + to / 1000);
     const adu = segment.decided.at(-1)![1],

@@ -2,9 +2,11 @@ import "./style.css";
 import { computed, effect, signal, untracked } from "@preact/signals";
 import { render, type JSX } from "preact";
 import { useEffect, useRef } from "preact/hooks";
+import { EPaxosPanel } from "./epaxos/panel";
 import { dark } from "./colors";
 import {
   FIRST_CLIENT_ID,
+  REPLICATION_FAMILIES,
   Recording,
   curlQuotes,
   describeMessage,
@@ -308,7 +310,7 @@ function Subtitle() {
       message.isLost ||
       family === "heartbeat" ||
       hiddenFamilies.value.has(family) ||
-      (family === "phase 2" && !isSlow)
+      (REPLICATION_FAMILIES.includes(family) && !isSlow)
     )
       continue;
     if (!latest || message.t >= latest.t) latest = message;
@@ -345,6 +347,7 @@ function selectLastCall(): void {
 }
 
 const FAMILIES = ["election", "phase 1", "phase 2", "heartbeat"];
+const EPAXOS_FAMILIES = ["pre-accept", "slow path", "commit", "recovery", "heartbeat"];
 const KIND_FILTERS_MAX = 8; // The maximum number of message type filters in a Maelstrom run.
 const hasFamily = (family: string) =>
   !!recording.value!.data.live || recording.value!.data.kinds.some((kind) => kind[1] === family);
@@ -376,8 +379,10 @@ function Filters() {
     next.delete(family) || next.add(family);
     hiddenFamilies.value = next;
   };
-  const { verdict, kinds } = recording.value!.data,
-    families = verdict ? kinds.slice(0, KIND_FILTERS_MAX).map(([kind]) => kind) : FAMILIES.filter(hasFamily);
+  const { verdict, kinds, leaderless } = recording.value!.data,
+    families = verdict
+      ? kinds.slice(0, KIND_FILTERS_MAX).map(([kind]) => kind)
+      : (leaderless ? EPAXOS_FAMILIES : FAMILIES).filter(hasFamily);
   return (
     <div class="filters" role="group" aria-label="Message filters">
       <span>Show</span>
@@ -665,34 +670,38 @@ function Page() {
           />
         </section>
       )}
-      <section class="logs">
-        <Canvas
-          name="log"
-          label={rec.data.verdict ? "Requests that support the verdict" : "The log of each node"}
-          draw={(ctx, w, h) =>
-            (rec.data.verdict ? drawEvidence : rec.data.proposals ? drawSlot : drawLog)(
-              ctx,
-              recording.value!,
-              t.value,
-              w,
-              h,
-            )
-          }
-        />
-        {rec.data.verdict ? null : rec.data.leaderless ? (
-          <p class="legend">
-            <i class="decided" />
-            applied. Replicas may order non-interfering commands differently.
-          </p>
-        ) : (
-          <p class="legend" hidden={!!rec.data.proposals}>
-            <i class="empty" />
-            empty <i class="voted" />
-            accepted <i class="decided" />
-            decided. A slot has the color of its proposer.
-          </p>
-        )}
-      </section>
+      {rec.data.leaderless && !rec.data.updates ? (
+        <EPaxosPanel />
+      ) : (
+        <section class="logs">
+          <Canvas
+            name="log"
+            label={rec.data.verdict ? "Requests that support the verdict" : "The log of each node"}
+            draw={(ctx, w, h) =>
+              (rec.data.verdict ? drawEvidence : rec.data.proposals ? drawSlot : drawLog)(
+                ctx,
+                recording.value!,
+                t.value,
+                w,
+                h,
+              )
+            }
+          />
+          {rec.data.verdict ? null : rec.data.leaderless ? (
+            <p class="legend">
+              <i class="decided" />
+              applied. Replicas may order non-interfering commands differently.
+            </p>
+          ) : (
+            <p class="legend" hidden={!!rec.data.proposals}>
+              <i class="empty" />
+              empty <i class="voted" />
+              accepted <i class="decided" />
+              decided. A slot has the color of its proposer.
+            </p>
+          )}
+        </section>
+      )}
       <aside>
         {isHelpOpen.value ? (
           <Help data={rec.data} />

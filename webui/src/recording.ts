@@ -1,5 +1,6 @@
 // The recording data model and point-in-time queries on it, independent of the engine and of rendering.
 // Times are in milliseconds. A saved recording is immutable; a live one grows (see live.ts).
+import type { InstanceChange } from "./epaxos/model";
 
 /** See `paxos_twisted.observability.recording_segment.RecordingSegment`. */
 export interface RecordingSegment {
@@ -12,6 +13,7 @@ export interface RecordingSegment {
   decided: [t: number, adu: number][];
   events: Event[];
   calls: [t: number, client: string, seq: number, slot: number | null][];
+  instances?: InstanceChange[];
   waiting: string[];
   replies: number;
   clients: number;
@@ -54,6 +56,7 @@ export interface RecordingData {
   votes: number[][];
   states: number[][];
   events: Event[];
+  instances: InstanceChange[];
   calls: Call[];
   links: [t: number, node: number, peer: number, canReceive: boolean][];
   /** Counterexamples only: the disabled rule, the failing slot and its proposals. */
@@ -139,6 +142,9 @@ const DOWN: State = { t: 0, role: "down", leader: 0, rnd: -1 };
 const UNKNOWN: State = { ...DOWN, role: "unknown" }; // A real node for which there is no data.
 const VOTES_SCANNED_MAX = 400; // Bounds the search for a slot's votes.
 const EVENTS_MAX = 300; // Applies to live recordings.
+const INSTANCE_CHANGES_MAX = 100_000; // Applies to live recordings.
+/** The message families that are sent for every command. */
+export const REPLICATION_FAMILIES = ["phase 2", "pre-accept", "slow path", "commit"];
 export const CLIENT_IDLE_MS = 3_000; // How long an idle client stays visible in a live recording.
 
 const prefixSums = (deltas: number[]) => {
@@ -261,6 +267,9 @@ export class Recording {
   addGap(node: number, t: number, to: number): void {
     insertSorted(this.gaps, { t, to, node });
   }
+  addInstanceChange(change: InstanceChange): void {
+    insertSorted(this.data.instances, change);
+  }
   addEvent(event: Event): void {
     insertSorted(this.data.events, event);
   }
@@ -284,6 +293,7 @@ export class Recording {
     };
     drop([this.messages, ...this.byClient], detailsUntil, 0);
     drop([...this.votes.values(), ...this.progress.values()], detailsUntil, 1);
+    this.data.instances.splice(0, this.data.instances.length - INSTANCE_CHANGES_MAX);
     drop([this.replies], t, 0);
     drop([...this.states.values(), ...this.links.values()], t, 1);
     this.data.events.splice(0, this.data.events.length - EVENTS_MAX);
@@ -376,7 +386,7 @@ export class Recording {
   findProposal(call: Call): Message | undefined {
     for (const message of this.between(call.t, call.to ?? call.t))
       if (
-        (message.kind[4] ?? (message.kind[1] === "phase 2" && !this.data.leaderless)) &&
+        (message.kind[4] ?? message.kind[1] === "phase 2") &&
         message.slot <= call.slot &&
         call.slot < message.slot + message.count
       )

@@ -1,5 +1,12 @@
 // The sequence diagram: one lane per node and one line per message, with time running to the right.
-import { FIRST_CLIENT_ID, isUnavailable, type Call, type Recording, type Message } from "./recording";
+import {
+  FIRST_CLIENT_ID,
+  REPLICATION_FAMILIES,
+  isUnavailable,
+  type Call,
+  type Recording,
+  type Message,
+} from "./recording";
 import { palette } from "./colors";
 
 const FONT = "'Inter Variable', system-ui, sans-serif";
@@ -13,7 +20,7 @@ export interface Hit {
   y1: number;
 }
 
-const HIGH_VOLUME_FAMILIES = new Set(["phase 2", "heartbeat"]);
+const HIGH_VOLUME_FAMILIES = new Set([...REPLICATION_FAMILIES, "heartbeat"]);
 
 /** Format t as a time of day, with the precision that a grid step requires. */
 export function formatClockTime(recording: Recording, t: number, step: number): string {

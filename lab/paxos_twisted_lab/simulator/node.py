@@ -170,6 +170,8 @@ class SimNode:
                 self.node, description, Transition.NEW_EPOCH if is_epoch_transition else Transition.STARTED
             )
         self.state, self.engine = state, engine
+        if env.recorder is not None:
+            env.recorder.on_started(engine, state, self.epoch)
         self.local_node = LocalNode(
             node=self.node,
             members=members,

@@ -10,9 +10,12 @@ import msgspec
 from paxos_twisted.checker.history import History
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import Engine
+from paxos_twisted.consensus.epaxos.instance import Instance
+from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.multipaxos import messages as paxos
 from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
 from paxos_twisted.consensus.records import AppendRecord, Record, VoteRecord
+from paxos_twisted.observability.instance_recorder import InstanceRecorder
 from paxos_twisted.observability.message_metadata import HEARTBEAT_TEXT, MESSAGE_CAUSES, MESSAGE_FAMILIES
 from paxos_twisted.observability.recording import (
     RecordedCall,
@@ -176,6 +179,18 @@ class Recorder:
         self._recording.links.append((self._now, dst, src, is_up))
 
     # Nodes
+
+    def on_started(self, engine: Engine, state: ReplicatedState, epoch: int) -> None:
+        """Start recording the instances of a new EPaxos engine."""
+
+        def describe(instance: Instance) -> str:
+            commands = state.decoder.decode(wrap_in_array(instance.body, instance.count))
+            return describe_commands(state.application, commands, instance.count).replace('"', "")
+
+        if isinstance(engine, EPaxos):
+            engine.set_observer(
+                InstanceRecorder(engine, epoch, lambda: self._now, self._recording.instances.append, describe)
+            )
 
     def on_durable(self, node: NodeId, records: Sequence[Record]) -> None:
         """Record the votes among newly durable records."""

@@ -28,6 +28,7 @@ from paxos_twisted.consensus.epaxos.messages import (
     Validate,
     ValidateReply,
 )
+from paxos_twisted.consensus.epaxos.observer import InstanceObserver
 from paxos_twisted.protocol.command import NOOP
 
 Decided = Commit
@@ -53,6 +54,7 @@ class Acceptor:
         self.footprints = footprints
         self.dirty: dict[Instance, None] = {}
         """Ordered set of the instances with unwritten changes. The journal writes and clears it."""
+        self.observer: InstanceObserver | None = None
         self.now_ms = 0
         self.unexecuted_bytes = 0
         """Total size of the known, unexecuted commands. `ExecutionTracker` decrements it."""
@@ -154,6 +156,8 @@ class Acceptor:
         if message.ballot > instance.bal:
             instance.bal = message.ballot
             self.dirty[instance] = None
+            if self.observer is not None:
+                self.observer.on_changed(instance)
         body, count = instance.value
         no_deps = (-1,) * self.instances.n
         return PrepareReply(
@@ -269,6 +273,8 @@ class Acceptor:
             log.highest = max(log.highest, slot)
         self._add_to_index(instance)
         self.dirty.pop(instance, None)
+        if self.observer is not None:
+            self.observer.on_changed(instance)
 
     def make_commit(self, instance: Instance) -> Commit:
         """Build the Commit message for a committed instance."""
@@ -281,6 +287,8 @@ class Acceptor:
             log = self.instances.logs[replica]
             log.highest = max(log.highest, slot)
         self._add_to_index(instance)
+        if self.observer is not None:
+            self.observer.on_changed(instance)
 
     def _add_to_index(self, instance: Instance) -> None:
         self.index.add(instance.replica, instance.slot, max(instance.seq, instance.init_seq), instance.access)

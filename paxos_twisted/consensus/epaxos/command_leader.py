@@ -11,6 +11,7 @@ from paxos_twisted.consensus.epaxos.instance import Instance
 from paxos_twisted.consensus.epaxos.interference import AccessSet
 from paxos_twisted.consensus.epaxos.journal import Journal
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, Accept, AcceptReply, PreAccept, PreAcceptReply
+from paxos_twisted.consensus.epaxos.observer import InstanceObserver
 from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.proposal import Proposal, ProposalStep
 from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
@@ -57,6 +58,7 @@ class CommandLeader:
         self.quorum_selector = quorum_selector
         self.settings = settings
         self._on_decided = on_decided
+        self.observer: InstanceObserver | None = None
         self.proposals: dict[Slot, Proposal] = {}
         """Active proposals by slot."""
         # Slots are never reused, even across restarts. [rule 59]
@@ -129,7 +131,10 @@ class CommandLeader:
         if instance.bal != 0:
             del self.proposals[instance.slot]  # A recovery has preempted ballot 0.
             return
-        match proposal.next_step(self.acceptor.now_ms):
+        step = proposal.next_step(self.acceptor.now_ms)
+        if self.observer is not None:
+            self.observer.on_step(proposal, step)
+        match step:
             case ProposalStep.COMMIT_FAST:
                 # A fast-path commit must be durable before it is announced. Otherwise, this replica could acknowledge
                 # the commands, crash, and then report the instance as uncommitted to a recovery, which would replace it

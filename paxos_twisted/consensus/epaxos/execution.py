@@ -11,6 +11,7 @@ from typing import Any
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.epaxos.instance import Instance, InstanceId, InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED
+from paxos_twisted.consensus.epaxos.observer import InstanceObserver
 
 
 class Executor:
@@ -26,6 +27,7 @@ class Executor:
         """The number of committed instances that are not yet executed."""
         self.component_sizes: list[int] = []
         """Sizes of the components executed since the caller last cleared this list."""
+        self.observer: InstanceObserver | None = None
         self._ready: list[Instance] = []
 
     def on_committed(self, instance: Instance) -> None:
@@ -124,6 +126,8 @@ class Executor:
             instance.status = EXECUTED
             self.instances.logs[instance.replica].mark_executed(instance.slot)
             executed.append(instance)
+        if self.observer is not None:
+            self.observer.on_executed(component)
 
 
 def _pop_component(stack: list[Instance], on_stack: set[InstanceId], root: Instance) -> list[Instance]:

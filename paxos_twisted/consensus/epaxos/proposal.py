@@ -6,6 +6,7 @@
              └──> a majority replies, but no fast quorum ──> Accept ──> majority ──> committed (slow)
 """
 
+from collections.abc import Mapping
 from enum import Enum
 
 from paxos_twisted.common.types import NodeId
@@ -85,6 +86,11 @@ class Proposal:
         """Record an accept vote in ballot 0."""
         if self.is_accepting:
             self._accepts.add(sender)
+
+    @property
+    def pre_accepts(self) -> Mapping[NodeId, tuple[Deps, int]]:
+        """The `(deps, seq)` that each peer has reported."""
+        return self._pre_accepts
 
     def has_pre_accepted(self, node: NodeId) -> bool:
         """Return whether `node` has pre-accepted the instance, and therefore has its commands."""

@@ -47,6 +47,7 @@ from paxos_twisted.consensus.epaxos.messages import (
     ValidateReply,
     Waiting,
 )
+from paxos_twisted.consensus.epaxos.observer import InstanceObserver
 from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.overdue import OverdueTracker
 from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
@@ -135,6 +136,7 @@ class EPaxos(BaseReplica):
         self.recovering = RecoveringState(node, self.peers, rng.getrandbits(53)) if lost_votes else None
         """The corruption recovery state while the replica abstains because of lost votes, and None otherwise."""
 
+        self.observer: InstanceObserver | None = None
         self._serve_from_ms = 0
         self._was_serving = False
 
@@ -450,6 +452,12 @@ class EPaxos(BaseReplica):
 
     # Diagnostics
 
+    def set_observer(self, observer: InstanceObserver | None) -> None:
+        """Report all changes to instances to `observer`, or stop reporting if it is None."""
+        self.observer = self.acceptor.observer = self.command_leader.observer = self.executor.observer = observer
+        if self.observer is not None:
+            self.observer.on_reset()
+
     @property
     def local_instances_pending(self) -> int:
         """The number of local instances that are started but not yet executed."""
@@ -622,6 +630,8 @@ class EPaxos(BaseReplica):
         self.awaiting_snapshot.clear()
         self.journal.drop_executed_commits()
         self.executor.reset()
+        if self.observer is not None:
+            self.observer.on_reset()
 
     def _discard_instance(self, instance: Instance) -> None:
         """Stop tracking an instance that a snapshot covers. Its clients get their replies when they retry."""
