@@ -14,6 +14,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.instance_recorder import InstanceChange
+from paxos_twisted.observability.protocol_state import ProtocolState
 
 COLUMNS: Final = ("sent", "latency", "src", "dst", "kind", "slot", "count", "rnd", "a", "cause", "lost")
 
@@ -119,6 +120,10 @@ class Recording(msgspec.Struct):
     """Link changes, as (time, node, peer, whether the node receives from the peer)."""
     instances: list[InstanceChange] = []
     """Changes to EPaxos instances."""
+    protocol: list[tuple[int, int, ProtocolState]] = []
+    """Changes of protocol variables, as (time, node, state)."""
+    values: list[str] = []
+    """Descriptions of the commands that `protocol` refers to."""
     verdict: str = ""
     """The checker's verdict on an external program. Such recordings contain no roles and no log."""
     evidence: list[EvidenceCall] = []
@@ -181,6 +186,8 @@ class Recording(msgspec.Struct):
             ],
             "states": [msgspec.structs.replace(state, role=roles.index(state.role)) for state in self.states],
             "instances": self.instances,
+            "protocol": self.protocol,
+            "values": self.values,
             "events": self.events,
             "links": self.links,
             **({"verdict": self.verdict, "evidence": self.evidence, "names": self.names} if self.verdict else {}),

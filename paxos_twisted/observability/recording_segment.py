@@ -5,6 +5,7 @@ import msgspec
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.observability.instance_recorder import InstanceChange
 from paxos_twisted.observability.message_metadata import MessageKind
+from paxos_twisted.observability.protocol_state import ProtocolState
 from paxos_twisted.observability.recording import RecordedEvent
 
 
@@ -41,6 +42,8 @@ class RecordingSegment(msgspec.Struct, frozen=True):
     """In a downsampled recording, the (start, end) intervals whose messages and fast requests are omitted."""
     instances: list[InstanceChange] = []
     """Changes to EPaxos instances, which are recorded only while a viewer is polling."""
+    protocol: list[tuple[int, ProtocolState]] = []
+    """Rows of (time, state), recorded only while a viewer is polling."""
 
 
 class RecordingUpdate(msgspec.Struct, frozen=True):

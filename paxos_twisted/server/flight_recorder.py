@@ -36,6 +36,7 @@ from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.peers.faults import format_rule
 from paxos_twisted.server.peers.manager import PeerManager
 from paxos_twisted.server.recording_sampler import ROWS_MAX, CallRow, Gap, sample_calls, sample_messages
+from paxos_twisted.server.state_recorder import StateRecorder
 from paxos_twisted.statemachine.users import RANDOM_MASK
 
 MESSAGES_MAX: Final = 20_000
@@ -101,6 +102,7 @@ class FlightRecorder:
         self._pending_calls: dict[int, list[int]] = {}  # Client ID -> sequence numbers that await a reply.
         self._next_call_sample_ns = 0
         self._links = links
+        self._states = StateRecorder(self._engine, links)
         self._install_hooks(links)
         components.clients.pending.observe(self)
 
@@ -203,7 +205,10 @@ class FlightRecorder:
         segment = self._build_segment(
             start, self._segment_start, rows, _entries_since(start[0], self._calls)[-2 * ROWS_MAX :], []
         )
-        return replace(segment, instances=self._take_instance_changes(start[0]))
+        protocol = [
+            ((time_ns - start[0]) // 1000, state) for time_ns, state in self._states.poll(self._segment_start[0])
+        ]
+        return replace(segment, protocol=protocol, instances=self._take_instance_changes(start[0]))
 
     def _take_instance_changes(self, start_ns: int) -> list[InstanceChange]:
         """Drain the changes to EPaxos instances, and start recording them if this is a viewer's first poll."""
@@ -221,6 +226,7 @@ class FlightRecorder:
             peek: If true, the next sample covers this interval again.
         """
         start, end = self._sample_start, (time.monotonic_ns(), self._current_role())
+        self._states.stop_if_idle(end[0])
         if not peek:
             self._sample_start = end
         if isinstance(self._engine, EPaxos) and end[0] > self._segment_start[0] + INSTANCE_IDLE_NS:

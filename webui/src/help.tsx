@@ -25,7 +25,11 @@ const KEYS = [
 const MULTI_PAXOS_HELP = [
   [
     "Circles",
-    "Each circle is a replica that acts as proposer, acceptor and learner. The filled circle is the leader; the others are followers.",
+    "Each circle is a replica that acts as proposer, acceptor and learner. The filled circle is the leader; the others are followers. Click a node to inspect its variables.",
+  ],
+  [
+    "Quorums",
+    "The panel below the messages fills a circle for each promise or vote. It lists the last vote (vrnd and vval) in each promise, and the value that the leader must therefore propose.",
   ],
   CLIENTS,
   LINES,
@@ -48,7 +52,10 @@ const MULTI_PAXOS_HELP = [
   KEYS,
 ] as const;
 const PRIMARY_BACKUP_HELP = [
-  ["Circles", "Each circle is a replica. The filled circle is the primary; the others are backups."],
+  [
+    "Circles",
+    "Each circle is a replica. The filled circle is the primary; the others are backups. Click a node to inspect its view and log.",
+  ],
   CLIENTS,
   LINES,
   [

@@ -218,6 +218,7 @@ export class LiveRecorder {
         recording.setState(node, { t, role, leader, rnd });
         if (leader > 0 && !recording.data.leaderless) this.inferLeader(t, leader, rnd);
       });
+    for (const [t, state] of segment.protocol ?? []) add(t, 4, (t) => recording.setProtocolState(node, t, state));
     for (const [t, adu] of segment.decided) add(t, 0, (t) => recording.setAdu(node, t, adu));
     for (const [t, others, kindIndex, ...fields] of segment.messages) {
       const kind = segment.kinds[kindIndex]!,

@@ -18,6 +18,8 @@ import {
 import { ENGINES, Gallery, type GalleryEntry } from "./gallery";
 import { Help, isHelpOpen, toggleHelp } from "./help";
 import { drawSequenceDiagram, formatClockTime } from "./sequence";
+import { InspectButtons, Inspector, toggleInspector } from "./inspector";
+import { Quorums } from "./quorums";
 import { LiveRecorder } from "./live";
 import { drawLog, drawEvidence, drawSlot } from "./log";
 import { NodeActions } from "./actions";
@@ -33,6 +35,7 @@ import {
   isFollowingLive,
   seek,
   hiddenFamilies,
+  inspectedNode,
   causallyRelated,
   live,
   playing,
@@ -93,7 +96,7 @@ function routeViews(): void {
     const [, name, ...rest] = route.value,
       view = VIEWS[name ?? views[0]!]!;
     return untracked(() => {
-      recording.value = live.value = selected.value = null;
+      recording.value = live.value = selected.value = inspectedNode.value = null;
       playing.value = isFollowingLive.value = false;
       return view.open(rest);
     });
@@ -572,7 +575,8 @@ function Page() {
       </main>
     );
   if (!rec) return <p class="loading">{live.value ? "Connecting to the nodes …" : "Loading the replay …"}</p>;
-  const selectTarget = (target: Message | Call | undefined) => {
+  const selectTarget = (target: Message | Call | number | undefined) => {
+    if (typeof target === "number") return toggleInspector(target);
     isHelpOpen.value = false;
     selected.value = (target && "client" in target ? rec.findProposal(target) : target) ?? null;
     if (target) seek(t.value);
@@ -616,18 +620,20 @@ function Page() {
               causallyRelated.value,
               hiddenFamilies.value,
               speed.value * (rec.data.live ? 0.2 : 0.05),
+              inspectedNode.value,
             );
           }}
           onPoint={(x, y, _, drag) =>
             !drag &&
             selectTarget(
               dots
-                .map((dot) => [Math.hypot(dot.x - x, dot.y - y), dot.message] as const)
-                .filter(([distance]) => distance < 16)
-                .sort((a, b) => a[0] - b[0])[0]?.[1],
+                .map((dot) => [Math.hypot(dot.x - x, dot.y - y), dot] as const)
+                .filter(([distance, dot]) => distance < dot.radius)
+                .sort((a, b) => a[0] - b[0])[0]?.[1].target,
             )
           }
         />
+        <InspectButtons />
         <TextSummary />
         <Subtitle />
       </section>
@@ -668,6 +674,7 @@ function Page() {
               )
             }
           />
+          <Quorums />
         </section>
       )}
       {rec.data.leaderless && !rec.data.updates ? (
@@ -703,6 +710,7 @@ function Page() {
         </section>
       )}
       <aside>
+        <Inspector />
         {isHelpOpen.value ? (
           <Help data={rec.data} />
         ) : selected.value ? (
@@ -797,7 +805,7 @@ addEventListener("keydown", (event) => {
     selectMessage(selected.value.effects[0]);
   }
   if (event.key === "Escape") {
-    selected.value = null;
+    selected.value = inspectedNode.value = null;
     isHelpOpen.value = false;
   }
 });

@@ -1,6 +1,7 @@
 // The recording data model and point-in-time queries on it, independent of the engine and of rendering.
 // Times are in milliseconds. A saved recording is immutable; a live one grows (see live.ts).
 import type { InstanceChange } from "./epaxos/model";
+import type { ProtocolState } from "./protocol";
 
 /** See `paxos_twisted.observability.recording_segment.RecordingSegment`. */
 export interface RecordingSegment {
@@ -17,6 +18,7 @@ export interface RecordingSegment {
   waiting: string[];
   replies: number;
   clients: number;
+  protocol?: [t: number, state: ProtocolState][];
   gaps?: [from: number, to: number][];
 }
 
@@ -55,6 +57,8 @@ export interface RecordingData {
   >;
   votes: number[][];
   states: number[][];
+  protocol: [t: number, node: number, state: ProtocolState][];
+  values: string[];
   events: Event[];
   instances: InstanceChange[];
   calls: Call[];
@@ -141,6 +145,7 @@ const ROUND_STRIDE = 1000; // A round belongs to the node with ID round % ROUND_
 const DOWN: State = { t: 0, role: "down", leader: 0, rnd: -1 };
 const UNKNOWN: State = { ...DOWN, role: "unknown" }; // A real node for which there is no data.
 const VOTES_SCANNED_MAX = 400; // Bounds the search for a slot's votes.
+const SAMPLE_LIFETIME_MS = 5_000; // A running node with no newer sample was not being polled.
 const EVENTS_MAX = 300; // Applies to live recordings.
 const INSTANCE_CHANGES_MAX = 100_000; // Applies to live recordings.
 /** The message families that are sent for every command. */
@@ -186,6 +191,7 @@ export class Recording {
   private readonly votes = new Map<number, Vote[]>();
   private readonly byClient: Call[][] = [];
   private readonly states = new Map<number, State[]>(); // The role changes of each node.
+  private readonly protocol = new Map<string, { t: number; state: ProtocolState }[]>(); // Keyed by "type node".
   private readonly progress = new Map<number, { t: number; adu: number }[]>();
   private readonly links = new Map<string, { t: number; canReceive: boolean }[]>(); // Keyed by "node peer".
 
@@ -222,6 +228,7 @@ export class Recording {
       this.setState(node, { t, role: data.roles[role]!, leader, rnd });
       this.setAdu(node, t, adu);
     }
+    for (const [t, node, state] of data.protocol) this.setProtocolState(node, t, state);
     for (const [t, node, peer, canReceive] of data.links) this.link(node, peer, t, canReceive);
     for (const call of data.calls) this.call(call);
     this.updateSlowThreshold();
@@ -247,6 +254,11 @@ export class Recording {
     if (previous?.role !== state.role || previous.leader !== state.leader || previous.rnd !== state.rnd)
       insertSorted(history, state);
     if (state.role === "leader") this.leaders.set(state.rnd, node);
+  }
+
+  setProtocolState(node: number, t: number, state: ProtocolState): void {
+    const key = `${state.type} ${node}`;
+    insertSorted(this.protocol.get(key) ?? this.protocol.set(key, []).get(key)!, { t, state });
   }
 
   /** Record that the node knows all slots up to `adu` to be decided. */
@@ -295,7 +307,7 @@ export class Recording {
     drop([...this.votes.values(), ...this.progress.values()], detailsUntil, 1);
     this.data.instances.splice(0, this.data.instances.length - INSTANCE_CHANGES_MAX);
     drop([this.replies], t, 0);
-    drop([...this.states.values(), ...this.links.values()], t, 1);
+    drop([...this.states.values(), ...this.links.values(), ...this.protocol.values()], t, 1);
     this.data.events.splice(0, this.data.events.length - EVENTS_MAX);
     for (const message of this.messages) if (message.cause && message.cause.t <= detailsUntil) message.cause = null;
     this.data.start = Math.max(this.data.start, t);
@@ -306,6 +318,26 @@ export class Recording {
   state(node: number, t: number): State {
     const history = this.states.get(node)!;
     return history[lastIndexAt(history, t)] ?? (this.data.live ? UNKNOWN : DOWN);
+  }
+
+  /** Whether the node inspector and the quorum panel support the engine. */
+  get hasProtocolState(): boolean {
+    return !this.data.verdict && ["multipaxos", "primary-backup"].includes(this.data.engine);
+  }
+
+  /** Return a node's latest sample of a type, if there is one. */
+  protocolState<T extends ProtocolState["type"]>(type: T, node: number, t: number) {
+    const history = this.protocol.get(`${type} ${node}`) ?? [],
+      sample = history[lastIndexAt(history, t)];
+    if (
+      this.data.live &&
+      type !== "phase1" &&
+      sample &&
+      t - sample.t > SAMPLE_LIFETIME_MS &&
+      !isUnavailable(this.state(node, t).role)
+    )
+      return undefined;
+    return sample?.state as Extract<ProtocolState, { type: T }> | undefined;
   }
 
   /** Return true unless the link from the peer to the node is known to be down. */

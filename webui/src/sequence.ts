@@ -8,6 +8,7 @@ import {
   type Message,
 } from "./recording";
 import { palette } from "./colors";
+import { drawLabels, type MessageLine } from "./labels";
 
 const FONT = "'Inter Variable', system-ui, sans-serif";
 
@@ -53,9 +54,8 @@ export function drawSequenceDiagram(
     const rows = Math.min(clients, 8),
       clientHeight = 16 + rows * 9;
     if (end >= FIRST_CLIENT_ID) return top + 12 + ((end - FIRST_CLIENT_ID) % 8) * 9;
-    return (
-      top + clientHeight + 34 + (nodes.indexOf(end) * (h - top - clientHeight - 62)) / Math.max(nodes.length - 1, 1)
-    );
+    const first = top + clientHeight + (h < 320 ? 6 : 34);
+    return first + (nodes.indexOf(end) * (h - first - 14)) / Math.max(nodes.length - 1, 1);
   };
   const now = x(t);
   ctx.save();
@@ -135,6 +135,7 @@ export function drawSequenceDiagram(
     }
   ctx.globalAlpha = 1;
 
+  const lines: MessageLine[] = [];
   const lastDrawnX = new Map<string, number>(); // Used to thin out high-volume streams.
   for (const message of recording.between(Math.max(from, start), t)) {
     const { src, dst, isLost, arrivedAt } = message,
@@ -180,6 +181,7 @@ export function drawSequenceDiagram(
       }
     }
     hits.push({ target: message, x0, y0, x1, y1: yy });
+    if (!selected || selected.has(message)) lines.push({ message, x0, y0, x1, y1: yy });
   }
   ctx.globalAlpha = 1;
 
@@ -202,6 +204,7 @@ export function drawSequenceDiagram(
   ctx.moveTo(Math.round(now) + 0.5, top - 6);
   ctx.lineTo(Math.round(now) + 0.5, h);
   ctx.stroke();
+  drawLabels(ctx, lines, left, w);
   ctx.restore();
 
   ctx.textAlign = "left";

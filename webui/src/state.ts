@@ -10,6 +10,7 @@ export const speed = signal(Number(query.get("speed") ?? 20)); // Recorded milli
 export const playing = signal(false);
 export const backwards = signal(false); // The playback direction.
 export const selected = signal<Message | null>(null);
+export const inspectedNode = signal<number | null>(null);
 export const hiddenFamilies = signal<Set<string>>(new Set(["heartbeat"]));
 export const live = signal<LiveRecorder | null>(null);
 export const isFollowingLive = signal(false); // Whether playback tracks the present.
@@ -18,7 +19,6 @@ export const causallyRelated = computed(() => (selected.value ? causalChain(sele
 /** Display a live recording as soon as its first data arrives. */
 export function showLive(recorder: LiveRecorder): void {
   live.value = recorder;
-  hiddenFamilies.value = new Set(); // Show heartbeats, so that an idle cluster is visibly alive.
   followLive();
 }
 

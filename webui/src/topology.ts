@@ -21,6 +21,14 @@ export function describeRole(recording: Recording, node: number, t: number): str
   return ROLE_DESCRIPTIONS[role] ?? (verdict ? "runs" : leader && !leaderless ? "follows" : "waits");
 }
 
+/** A clickable message or node. */
+interface Hit {
+  target: Message | number;
+  x: number;
+  y: number;
+  radius: number;
+}
+
 type Point = [x: number, y: number];
 const FONT = "'Inter Variable', system-ui, sans-serif";
 
@@ -33,7 +41,8 @@ export function drawTopology(
   selected: Set<Message> | null,
   hiddenFamilies: Set<string>,
   minTransitMs: number,
-): { message: Message; x: number; y: number }[] {
+  inspectedNode: number | null,
+): Hit[] {
   const colors = palette(),
     { nodes, clients } = recording.data;
   ctx.clearRect(0, 0, w, h);
@@ -74,7 +83,7 @@ export function drawTopology(
       }
   ctx.setLineDash([]);
 
-  const hits: { message: Message; x: number; y: number }[] = [],
+  const hits: Hit[] = [],
     labels = new Map<string, Point & { n?: number }>();
   const newest = new Map<string, number>();
   for (const message of recording.between(t - minTransitMs, t)) {
@@ -132,7 +141,7 @@ export function drawTopology(
     ctx.beginPath();
     ctx.arc(x, y, isHeartbeat ? 1.8 : 4.5, 0, 7);
     ctx.fill();
-    hits.push({ message, x, y });
+    hits.push({ target: message, x, y, radius: 16 });
     if (!isHeartbeat && progress > 0.15 && progress < 0.85) labels.set(stream, [x, y]);
   }
   ctx.globalAlpha = 1;
@@ -187,16 +196,30 @@ export function drawTopology(
     ctx.setLineDash(down ? [3, 5] : []);
     ctx.stroke();
     ctx.setLineDash([]);
+    hits.push({ target: node, x, y, radius: r });
+    if (node === inspectedNode) {
+      ctx.lineWidth = 1;
+      ctx.beginPath();
+      ctx.arc(x, y, r + 4.5, 0, 7);
+      ctx.stroke();
+    }
     ctx.fillStyle = isFilled ? colors.card : down ? colors.fault : color;
     const label = recording.data.names?.[node] ?? `${node}`;
     ctx.font = `600 ${Math.round(r * (label.length > 2 ? 0.45 : 0.8))}px ${FONT}`;
     ctx.textAlign = "center";
     ctx.textBaseline = "middle";
-    ctx.fillText(label, x, y + 1);
+    const isBackup = recording.data.engine === "primary-backup",
+      rnd = (isBackup ? state.rnd : recording.protocolState("paxos", node, t)?.rnd) ?? -1;
+    ctx.fillText(label, x, rnd < 0 ? y + 1 : y - r * 0.2);
+    if (rnd >= 0) {
+      ctx.font = `500 10px ${FONT}`;
+      if (!isFilled) ctx.fillStyle = colors.mutedText;
+      ctx.fillText(`${isBackup ? "view" : "rnd"} ${rnd}`, x, y + r * 0.36, r * 1.6);
+    }
     ctx.font = `500 12px ${FONT}`;
     ctx.fillStyle = down || recording.isPartitioned(node, t) ? colors.fault : colors.mutedText;
     const activity = describeRole(recording, node, t),
-      caption = activity === "leads" && w >= 320 ? `leads in round ${state.rnd}` : activity;
+      caption = activity === "leads" && w >= 320 ? `leads in ${isBackup ? "view" : "round"} ${state.rnd}` : activity;
     const half = ctx.measureText(caption).width / 2;
     ctx.fillText(
       caption,

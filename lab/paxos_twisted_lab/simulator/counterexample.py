@@ -143,6 +143,12 @@ def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
     ]
     states = {(compress(state.time_ms), state.node): state for state in recording.states if state.time_ms <= end_ms}
     recording.states = [replace(state, time_ms=time_ms) for (time_ms, _), state in states.items()]
+    protocol = {
+        (compress(time_ms), node, type(state)): state
+        for time_ms, node, state in recording.protocol
+        if time_ms <= end_ms
+    }
+    recording.protocol = [(time_ms, node, state) for (time_ms, node, _), state in protocol.items()]
     recording.events = [
         RecordedEvent(
             compress(step[-1].time_ms),

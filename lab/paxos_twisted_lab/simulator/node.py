@@ -503,6 +503,8 @@ class SimNode:
             else:
                 self._is_turn_end_scheduled = True
                 self._scheduler.after(int(roll * 1.2), partial(self._end_scheduled_turn, self.incarnation))
+        if self._env.recorder is not None:
+            self._env.recorder.sample_protocol(self.node)
 
     def _end_scheduled_turn(self, incarnation: int) -> None:
         if incarnation != self.incarnation or self.driver is None:

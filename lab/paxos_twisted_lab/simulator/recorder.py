@@ -1,6 +1,7 @@
 """Recording of simulation runs for replay in the web UI."""
 
 from bisect import insort
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final, Protocol
@@ -17,6 +18,7 @@ from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
 from paxos_twisted.consensus.records import AppendRecord, Record, VoteRecord
 from paxos_twisted.observability.instance_recorder import InstanceRecorder
 from paxos_twisted.observability.message_metadata import HEARTBEAT_TEXT, MESSAGE_CAUSES, MESSAGE_FAMILIES
+from paxos_twisted.observability.protocol_state import ProtocolSampler
 from paxos_twisted.observability.recording import (
     RecordedCall,
     RecordedEvent,
@@ -91,6 +93,9 @@ class Recorder:
         # Maps (node, type, slot) to the index of the latest message received.
         self._last_received: dict[tuple[int, type, int], int] = {}
         self._states: dict[int, RecordedState] = {}
+        self._samplers: dict[int, ProtocolSampler] = defaultdict(lambda: ProtocolSampler(self._index_value))
+        self._value_indexes: dict[tuple[bytes, int], int] = {}
+        self._decoding_state = ReplicatedState(spec.workload.make_application(), 1)
 
     @property
     def _now(self) -> int:
@@ -217,6 +222,29 @@ class Recorder:
             ):  # fmt: skip
                 self._states[node] = current
                 self._recording.states.append(current)
+                self.sample_protocol(node)
+
+    def sample_protocol(self, node: NodeId) -> None:
+        """Record the protocol variables of a running node if they have changed."""
+        host = self._hosts.get(node)
+        if host is not None and host.engine is not None:
+            self._recording.protocol.extend(
+                (self._now, node, state) for state in self._samplers[node].sample(host.engine)
+            )
+
+    def _index_value(self, body: bytes, count: int, position: int) -> int:
+        if (body, position) not in self._value_indexes:
+            self._value_indexes[body, position] = len(self._recording.values)
+            self._recording.values.append(self._describe_value(body, count, position))
+        return self._value_indexes[body, position]
+
+    def _describe_value(self, body: bytes, count: int = 1, position: int = 0) -> str:
+        state = self._decoding_state
+        try:
+            command = state.decoder.decode(wrap_in_array(body, count))[position]
+        except msgspec.DecodeError:
+            return "a malformed command"
+        return describe_commands(state.application, [command], 1).strip('"')
 
     def add_event(self, time_ms: int, node: int, kind: str, text: str) -> None:
         """Insert an external event in chronological order."""
@@ -227,16 +255,16 @@ class Recorder:
         checker = self._membership.invariants
         if not isinstance(checker, MultiPaxosInvariants):
             return []
-        application = self._workload.make_application()
-        state = ReplicatedState(application, 1)
         return [
-            (slot, rnd, describe_commands(application, state.decoder.decode(wrap_in_array(value, 1)), 1).strip('"'))
+            (slot, rnd, self._describe_value(value))
             for (proposed_slot, rnd), value in checker.proposed.items()
             if proposed_slot == slot
         ]
 
     def get_recording(self) -> Recording:
         """Return the recording up to the current virtual time."""
+        for node in self._hosts:  # A violation can interrupt a node before its state is sampled.
+            self.sample_protocol(node)
         recording = self._recording
         recording.end_ms = self._now
         client_indexes: dict[int, int] = {}

@@ -353,7 +353,7 @@ class Game:
         proposals = []
         for (slot, rnd), value in sorted(checker.proposed.items()):
             command = msgspec.msgpack.decode(value, type=Command[BankOp] | None)
-            text = "no-op" if command is None else f"{command.op.amount} from {names[command.client]}"
+            text = "no-op" if command is None else f"deposit {command.op.amount} ({names[command.client]})"
             proposals.append((slot, rnd, text))
         return proposals
 

@@ -56,7 +56,8 @@ class Proposer:
         """The number of bound slots that were filled with no-ops."""
         self.skipped_slots: frozenset[Slot] = frozenset()
         """Slots to skip so that the next leader finds gaps, for fault injection. Cleared after use."""
-        self._promises: dict[NodeId, Promise] = {}
+        self.promises: dict[NodeId, Promise] = {}
+        """The promises counted in `crnd`. The engine clears them once the slots that they bound are decided."""
         self._bound_accepts: deque[Accept] = deque()
         self._queue = BatchQueue(alpha, limits.run_bytes, honor_avoid_split=True)
         self._next_slot: Slot = NO_SLOT
@@ -90,7 +91,7 @@ class Proposer:
     def reset_phase1(self) -> None:
         """Discard the results of phase 1."""
         self.phase1_done = False
-        self._promises.clear()
+        self.promises.clear()
         self._bound_accepts.clear()
 
     def handle_promise(self, promise: Promise) -> list[Accept] | None:
@@ -101,19 +102,18 @@ class Proposer:
             its highest-round vote, or a no-op if it has none. The list is empty if there are no votes. None is returned
             unless this promise completes the first quorum of the current round.
         """
-        if promise.rnd != self.crnd or self.phase1_done or promise.sender in self._promises:
+        if promise.rnd != self.crnd or self.phase1_done or promise.sender in self.promises:
             return None
         if promise.first > self.adu + 1:
             # The acceptor has compacted slots that this node lacks. They must not be mistaken for empty slots.
             self.catch_up_target = max(self.catch_up_target, promise.first - 1)
             return None
-        self._promises[promise.sender] = promise
-        if len(self._promises) < self.quorum_size:
+        self.promises[promise.sender] = promise
+        if len(self.promises) < self.quorum_size:
             return None
         self.phase1_done = True
         accepts = self._bind_values()
         self._bound_accepts = deque(accepts)
-        self._promises.clear()
         self.bound_to = accepts[-1].slot + accepts[-1].count - 1 if accepts else self.adu
         self._next_slot = self.bound_to + 1
         self.in_flight.clear()
@@ -122,7 +122,7 @@ class Proposer:
 
     def _bind_values(self) -> list[Accept]:
         highest_votes: RunMap[Vote] = RunMap()
-        for promise in self._promises.values():
+        for promise in self.promises.values():
             for vote in promise.votes:
                 self._merge_vote(highest_votes, vote)
         accepts: list[Accept] = []

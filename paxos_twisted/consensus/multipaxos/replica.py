@@ -845,6 +845,7 @@ class MultiPaxos(LogReplica):
             self._resend_ms = self.settings.phase2_ms
         if self._is_reproposing and adu >= self.proposer.bound_to:
             self._is_reproposing = False
+            self.proposer.promises.clear()
             self.outbox.output.events.append(ReproposalFinished(self.proposer.crnd))
         self._propose_queued()
 
