@@ -61,7 +61,7 @@ class _ProxyServer(ThreadingHTTPServer):
         self._apis = {str(node): api for node, api in apis.items() if api.address is not None}
         recording = Recording(config.shared.cluster, config.shared.engine, config.shared.application, config.members, 0)
         node_urls = {node: f"/{self.key}/{node}" if api.address else "" for node, api in apis.items()}
-        self._html = recording.render_live_html(node_urls, has_buttons=True).encode()
+        self._html = recording.render_live_html(node_urls, config.grafana_url, has_buttons=True).encode()
 
     def route(self, method: str, path: str) -> tuple[int, str, bytes]:
         """Return the status, content type and body for the UI itself, a node's recording or an action.

@@ -160,6 +160,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """Additional host names and IP addresses for node certificates."""
     http_anonymous_read: bool = False
     """Whether read-only HTTP endpoints are accessible without authentication."""
+    grafana_url: str | None = None
+    """The URL of the Grafana server that the web UI links to."""
     bench_metrics_port: int | None = None
     """The port on which benchmark clients export metrics. Nodes ignore it."""
     warnings: tuple[str, ...] = ()
@@ -386,6 +388,7 @@ def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationRe
         tls_enabled=file.security == "tls",
         tls_extra_names=tuple(file.tls_extra_names or ()),
         http_anonymous_read=file.http_anonymous_read,
+        grafana_url=file.grafana_url,
         bench_metrics_port=file.bench_metrics_port,
         warnings=tuple(report.warnings),
     )

@@ -45,6 +45,8 @@ def render_effective(config: Config, node_id: int | None = None) -> str:
         "tls_extra_names": config.tls_extra_names,
         "http_anonymous_read": config.http_anonymous_read,
     }
+    if config.grafana_url is not None:
+        keys["grafana_url"] = config.grafana_url
     if config.bench_metrics_port is not None:
         keys["bench_metrics_port"] = config.bench_metrics_port
     lines = [f"{name}: {as_yaml(value)}" for name, value in keys.items()]

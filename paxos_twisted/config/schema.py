@@ -176,6 +176,14 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         Meta(ge=1, le=STATE_QUOTA_MIB_MAX),
         "Initial size limit for the application state, in MiB. Above it, only reads and deletes are accepted.",
     ] = int(LIMITS.state_quota_mib)
+    grafana_url: (
+        Annotated[
+            str,
+            Meta(pattern=r"^https?://[^\s<>]+$", description="an http:// or https:// URL"),
+            "URL of the Grafana server that the web UI links to.",
+        ]
+        | None
+    ) = None
     bench_metrics_port: (
         Annotated[
             int,
@@ -392,7 +400,7 @@ def _parse_string(value: YamlValue, constraints: Meta) -> str:
     if any(not char.isprintable() for char in value):
         raise ValueError(f"{quote_value(value)} contains unprintable characters")
     if constraints.pattern and not re.fullmatch(constraints.pattern, value):
-        raise ValueError(f"{quote_value(value)} is not a valid name; use {constraints.description}")
+        raise ValueError(f"{quote_value(value)} is invalid; use {constraints.description}")
     return value
 
 

@@ -134,9 +134,11 @@ class Recording(msgspec.Struct):
         """Render a self-contained HTML page that replays this recording offline."""
         return render_player(self.pack())
 
-    def render_live_html(self, nodes: Mapping[NodeId, str], *, has_buttons: bool = False) -> str:
+    def render_live_html(
+        self, nodes: Mapping[NodeId, str], grafana_url: str | None, *, has_buttons: bool = False
+    ) -> str:
         """Render a player that polls each node for updates at its URL in `nodes`."""
-        return render_player({**self.pack(), "live": nodes, "buttons": has_buttons})
+        return render_player({**self.pack(), "live": nodes, "grafana": grafana_url, "buttons": has_buttons})
 
     def pack(self) -> dict[str, Any]:
         """Convert the recording to the columnar format that the player reads."""

@@ -46,6 +46,15 @@ class RecordingSegment(msgspec.Struct, frozen=True):
     """Rows of (time, state), recorded only while a viewer is polling."""
 
 
+class NodeHealth(msgspec.Struct, frozen=True):
+    """A node's version and storage usage, for the web UI's node table."""
+
+    version: str
+    is_disk_full: bool
+    disk_bytes: int
+    disk_free_bytes: int
+
+
 class RecordingUpdate(msgspec.Struct, frozen=True):
     """A flight recorder's response to a poll."""
 
@@ -58,3 +67,5 @@ class RecordingUpdate(msgspec.Struct, frozen=True):
     """The message fault injected on this node, or "". See `paxos_twisted.admin.ui_actions`."""
     event_history: list[RecordedEvent] = []
     """All events that the node retains, with Unix timestamps in microseconds."""
+    health: NodeHealth | None = None
+    """The node's current health, or None during log recovery."""

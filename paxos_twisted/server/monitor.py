@@ -8,12 +8,15 @@ from typing import Any
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
 
+from paxos_twisted import __version__
 from paxos_twisted.common.nonblocking_output import count_dropped_lines
 from paxos_twisted.common.types import NO_ROUND, NodeId
 from paxos_twisted.config.config import Config
+from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.metric_types import NodeLabels
 from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.observability.recording_segment import NodeHealth
 from paxos_twisted.observability.registry import new_registry
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.assemble import NodeComponents, peer_message_type
@@ -44,7 +47,7 @@ class MonitorService(Service):
         self.metrics = _make_metrics(config, node, self.registry, operation_labels(application))
         self.metrics.collector.before_scrape.append(self.refresh_metrics)
         self.events = EventReporter(node, self.metrics, time.monotonic, time.time_ns)
-        self.live_ui = LiveUi(config, clock)
+        self.live_ui = LiveUi(config, clock, self._get_node_health)
         self._health = HealthMonitor(self.metrics, time.monotonic())
         self._storage = storage
         self._identity = identity
@@ -66,6 +69,13 @@ class MonitorService(Service):
         self._health.on_tick(time.monotonic(), components)
         self.events.on_tick()
         self.live_ui.on_tick()
+
+    def _get_node_health(self) -> NodeHealth | None:
+        if self._components is None:
+            return None
+        status, store = self._components.driver.status, self._storage.store.metrics
+        is_full = status.disk_state is DiskState.FULL or not status.has_free_space
+        return NodeHealth(__version__, is_full, store.size_bytes + store.wal_bytes, store.free_bytes)
 
     def refresh_metrics(self) -> None:
         """Update the metrics that are polled instead of maintained incrementally."""

@@ -124,7 +124,7 @@ INVALID_CONFIGS = [
     (
         "a cluster name with a slash",
         HEADER.replace("demo", "a/b") + SINGLE_NODE,
-        "cluster.yml:1: cluster: \"a/b\" is not a valid name; use up to 63 letters, digits, '.', '_' and '-', "
+        "cluster.yml:1: cluster: \"a/b\" is invalid; use up to 63 letters, digits, '.', '_' and '-', "
         "starting with a letter or digit",
     ),
     (
@@ -617,10 +617,12 @@ def test_generator_rejects_invalid_arguments(arguments: dict[str, object]) -> No
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
 def test_effective_config_round_trips(engine: str) -> None:
     settings = "failure_detector: {timeout: 61s, timeout_increment: 1250ms}\nbench_metrics_port: 9200\n"
+    settings += "grafana_url: http://monitor:3000\n"
     config = parse(make_config(1, engine=engine, directory="it's: #odd", extra_config=settings))
     reloaded = parse(render_effective(config, 1), "/elsewhere/cluster.yml")
     assert (reloaded.shared, reloaded.nodes, reloaded.profile) == (config.shared, config.nodes, config.profile)
     assert reloaded.bench_metrics_port == 9200
+    assert reloaded.grafana_url == "http://monitor:3000"
     assert ("leader_election:" in render_effective(config)) == (engine == "multipaxos")
     assert config.shared.digest() in render_effective(config)
     rendered = yaml.safe_load(render_effective(config))

@@ -18,6 +18,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
+from paxos_twisted import __version__
 from paxos_twisted.admin.admin_client import NodeStatus, NodeUnreachableError, find_leader
 from paxos_twisted.cli.watch import TraceMerger, TracePrinter
 from paxos_twisted.common.types import NodeId
@@ -200,15 +201,20 @@ def test_live_ui_survives_crash_of_serving_node(faultable_cluster: LocalCluster,
         page.wait(
             f"document.querySelector('h1').innerText.startsWith('Node {successor} leads. Node {leader} is down.')"
         )
+        rows = "document.querySelector('.node-table tbody').innerText"
+        page.wait(rf"/{leader}\sdown/.test({rows})")
+        page.wait(rf"/{successor}\sleader\s{re.escape(__version__)}\s0\s[\d.]+ .iB\s+[\d.]+ .iB free/.test({rows})")
         # Seek back to the crash by clicking its event.
         event_buttons = "[...document.querySelectorAll('.events button')]"
         crash_button = f"{event_buttons}.findLast(one => one.innerText.includes('Node {leader} is down.'))"
         page.wait(f"!!{crash_button}")
         page.run(f"{crash_button}.click()")
         page.wait("document.querySelector('h1').innerText.startsWith('There is no leader.')")
+        page.wait(r"/^Paused, [1-9]\d* s behind/.test(document.querySelector('.playback-notice').innerText)")
         recording = tmp_path / "recording.html"
         paxosctl(faultable_cluster, "export-recording", recording)
         page.press("End")
+        page.wait("!document.querySelector('.playback-notice')")
         page.wait(f"document.querySelector('h1').innerText.startsWith('Node {successor} leads.')")
         faultable_cluster.start(leader)
         page.wait("document.querySelector('h1').innerText.includes('All nodes are up.')")
@@ -299,6 +305,9 @@ def test_transfer_applies_once_when_leader_is_killed_from_ui(faultable_cluster: 
             page.open(f"{address}/cluster")
             page.wait("!!document.querySelector('.lanes')")
             assert page.run("errors") == []
+            page.open("about:blank")
+            page.open(address)
+            assert page.wait("document.querySelector('nav [aria-current]')?.innerText") == "Cluster"
     finally:
         server.kill()
         server.communicate()

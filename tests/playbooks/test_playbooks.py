@@ -115,7 +115,7 @@ def test_role_variables_match_config_schema() -> None:
     template = (ANSIBLE / "roles/cluster/templates/cluster.yml.j2").read_text()
     shared = load_module(ANSIBLE / "filter_plugins/paxos.py").SHARED_KEYS
     tuning = "alpha", "read_mode", "snapshot_interval_slots", "failure_detector", "timeouts", "multipaxos", "epaxos"
-    local = "http_anonymous_read", "tls_extra_names", "bench_metrics_port"
+    local = "http_anonymous_read", "grafana_url", "tls_extra_names", "bench_metrics_port"
     assert {*shared, *tuning, *local} == section_keys(ClusterFile).keys()
     for key_path, key in iter_keys(ClusterFile):
         name, _, subkey = key_path.partition(".")

@@ -54,7 +54,7 @@ class FakeSegment(msgspec.Struct):
 
 def test_live_ui_recovers_from_backward_clock_step(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock()
-    live_ui = LiveUi(Mock(), clock)
+    live_ui = LiveUi(Mock(), clock, lambda: None)
     live_ui.recorder = Mock(
         take_segment=lambda: FakeSegment(to_wall_time_ns(0) // 1000), all_events=list, fault_rules=list
     )

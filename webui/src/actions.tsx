@@ -7,7 +7,7 @@ import type { View } from "./view";
 import { connect } from "./server";
 import { recording, live, t, showLive } from "./state";
 
-const SERVER_UNREACHABLE =
+export const SERVER_UNREACHABLE =
   "Cannot reach the web UI server. Start it with paxoscluster ui, and open the address that it prints.";
 const RECONNECT_MS = 1000;
 
@@ -61,11 +61,12 @@ export function openCluster(): () => void {
   return () => {
     clearTimeout(reconnectTimer);
     server.close();
+    errorMessage.value = "";
     closeRecording();
   };
 }
 
-type Action = readonly [action: string, label: string];
+export type Action = readonly [action: string, label: string];
 const NETWORK_ACTIONS: Action[] = [
     ["partition", "Partition"],
     ["slow", "Slow"],
@@ -79,7 +80,7 @@ const FAULT_DESCRIPTIONS: Record<string, string> = {
   busy: "in progress …",
 };
 
-function ActionRows(props: {
+export function ActionRows(props: {
   faults: Record<string, string>;
   actionsFor: (node: number) => Action[];
   perform: (action: string, node: number) => void;

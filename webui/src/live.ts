@@ -7,6 +7,7 @@ import {
   CLIENT_IDLE_MS,
   type Call,
   type Event,
+  type NodeHealth,
   type RecordingData,
   type RecordingSegment,
   type RecordingUpdate,
@@ -66,6 +67,8 @@ export class LiveRecorder {
   readonly recording: Recording;
   /** The injected message fault of each node. */
   readonly faults = signal<Record<string, string>>({});
+  /** The latest health report of each node. */
+  readonly health = new Map<number, NodeHealth>();
   private readonly sources: Source[];
   private readonly startedAt = performance.now();
   private rows: { t: number; order: number; apply: (t: number) => void }[] = [];
@@ -180,6 +183,7 @@ export class LiveRecorder {
   }
 
   private onUpdate(source: Source, update: RecordingUpdate): void {
+    if (update.health) this.health.set(source.node, update.health);
     if (update.fault !== this.faults.peek()[source.node])
       this.faults.value = { ...this.faults.peek(), [source.node]: update.fault };
     const toLocalTime = (date: number) => date / 1000 - source.offset!,

@@ -23,6 +23,7 @@ import { Quorums } from "./quorums";
 import { LiveRecorder } from "./live";
 import { drawLog, drawEvidence, drawSlot } from "./log";
 import { NodeActions } from "./actions";
+import { NodeTable, PlaybackNotice } from "./status";
 import { VIEWS } from "./views";
 import { link, route } from "./server";
 import { describeRole, drawTopology } from "./topology";
@@ -42,6 +43,7 @@ import {
   query,
   speed,
   t,
+  showCounterexample,
   showLive,
 } from "./state";
 import { drawTimeline } from "./timeline";
@@ -51,11 +53,13 @@ dark.addEventListener("change", () => themeVersion.value++);
 
 let entries: GalleryEntry[] | null = null; // Set if this page is the gallery.
 let views: string[] = []; // Set if this page is served by `paxoscluster ui`.
+let homeView = ""; // The view to open if the URL names none.
 
 function open(): void {
   const startedAt = performance.now();
   let data = JSON.parse(document.getElementById("recording")!.textContent!) as RecordingData & {
     views?: string[];
+    home?: string;
     gallery?: GalleryEntry[];
   };
   if (data.gallery) {
@@ -67,16 +71,14 @@ function open(): void {
   }
   if (data.views) {
     views = data.views;
+    homeView = data.home!;
     return routeViews();
   }
   if (data.live && !data.updates) return showLive(new LiveRecorder(data));
   const loaded = data.updates ? LiveRecorder.fromCapture(data) : new Recording(data);
   const faults = loaded.data.events.filter((event) => event.kind === "fault" && event.t >= loaded.data.start),
     fault = data.updates ? faults.at(-1) : faults[0];
-  if (loaded.data.rule) {
-    speed.value = 2;
-    playing.value = true;
-  } // Play slowly enough to read each step.
+  if (loaded.data.rule) showCounterexample(loaded);
   t.value = query.has("t")
     ? Math.min(loaded.data.end, loaded.data.start + Number(query.get("t")))
     : loaded.data.evidence?.length
@@ -90,11 +92,13 @@ function open(): void {
   });
 }
 
+const currentView = () => views.find((name) => name === route.value[1]) ?? homeView;
+
 /** Open the view that the URL names, and switch views when it changes. */
 function routeViews(): void {
   effect(() => {
-    const [, name, ...rest] = route.value,
-      view = VIEWS[name ?? views[0]!]!;
+    const rest = route.value.slice(2),
+      view = VIEWS[currentView()]!;
     return untracked(() => {
       recording.value = live.value = selected.value = inspectedNode.value = null;
       playing.value = isFollowingLive.value = false;
@@ -489,8 +493,8 @@ function adjacentEventTime(direction: 1 | -1): number {
 const step = (direction: 1 | -1) => seek(adjacentEventTime(direction));
 
 function togglePlayback(): void {
-  const { start, end } = recording.value!.data;
-  playing.value ? seek(t.value) : seek(t.value < end || live.value ? t.value : start, true);
+  const { start, end, growing } = recording.value!.data;
+  playing.value ? seek(t.value) : seek(t.value < end || live.value || growing ? t.value : start, true);
 }
 
 function toggleReverse(): void {
@@ -544,7 +548,7 @@ function Controls() {
 const ViewLinks = () => (
   <>
     {views.map((name) => (
-      <a href={link(name)} aria-current={name === (route.value[1] ?? views[0]) ? "page" : undefined}>
+      <a href={link(name)} aria-current={name === currentView() ? "page" : undefined}>
         {VIEWS[name]!.title}
       </a>
     ))}
@@ -562,16 +566,19 @@ let dots: ReturnType<typeof drawTopology> = [],
 
 function Page() {
   const rec = recording.value;
-  const view = views.length ? VIEWS[route.value[1] ?? views[0]!]! : null;
-  if (entries && !rec) return <Gallery entries={entries} />;
-  if (!rec && view)
+  const view = views.length ? VIEWS[currentView()]! : null;
+  if (!rec && (view || entries))
     return (
       <main class="start">
         <nav>
           <strong>Paxos-Twisted</strong>
           <ViewLinks />
         </nav>
-        <view.Landing />
+        {view ? (
+          <view.Landing />
+        ) : (
+          <Gallery entries={entries!} linkTo={(entry) => entry.recording && `#${entry.name}`} />
+        )}
       </main>
     );
   if (!rec) return <p class="loading">{live.value ? "Connecting to the nodes …" : "Loading the replay …"}</p>;
@@ -600,7 +607,7 @@ function Page() {
             <>
               {rec.data.rule ? "Production engine with one rule disabled" : rec.data.title} · {rec.data.nodes.length}{" "}
               nodes, {ENGINES[rec.data.engine] ?? rec.data.engine}, {rec.data.application} ·{" "}
-              {live.value ? "live" : rec.data.live ? "recorded" : "simulated"}
+              {live.value ? (isFollowingLive.value ? "live" : "replay") : rec.data.live ? "recorded" : "simulated"}
             </>
           )}
         </span>
@@ -718,6 +725,7 @@ function Page() {
         ) : (
           <>
             {view ? <view.Sidebar /> : rec.data.buttons && <NodeActions />}
+            <NodeTable />
             <EventList />
           </>
         )}
@@ -726,6 +734,7 @@ function Page() {
         {announcement}
       </p>
       <footer>
+        <PlaybackNotice />
         <Controls />
         <Canvas
           name="line"
@@ -751,6 +760,9 @@ function distanceToSegment(a: { x0: number; y0: number; x1: number; y1: number }
 
 const clampTime = (time: number) => Math.max(recording.value!.data.start, Math.min(recording.value!.data.end, time));
 
+const hasPlaybackEnded = ({ data }: Recording) =>
+  backwards.value ? t.value === data.start : t.value === data.end && !data.growing;
+
 const REDUCED_MOTION_STEP_MS = 2000;
 let lastFrameAt = 0,
   lastStepAt = 0;
@@ -770,11 +782,11 @@ function tick(now: number): void {
     if (now - lastStepAt > REDUCED_MOTION_STEP_MS) {
       t.value = adjacentEventTime(backwards.value ? -1 : 1);
       lastStepAt = now;
-      if (t.value === (backwards.value ? rec.data.start : rec.data.end)) seek(t.value);
+      if (hasPlaybackEnded(rec)) seek(t.value);
     }
   } else if (rec && playing.value && !isFollowingLive.value) {
     t.value = clampTime(t.value + ((now - lastFrameAt) / 1000) * (backwards.value ? -speed.value : speed.value));
-    if (t.value === (backwards.value ? rec.data.start : rec.data.end)) seek(t.value);
+    if (hasPlaybackEnded(rec)) seek(t.value);
   }
   lastFrameAt = now;
   requestAnimationFrame(tick);

@@ -10,6 +10,8 @@ interface LessonState {
   recording: RecordingData;
   title: string;
   text: string[];
+  terms: Record<string, string>;
+  references: string[];
   tasks: [instruction: string, explanation: string][];
   completed: number;
   violation: string;
@@ -129,6 +131,29 @@ function Tasks(props: { completed: number; next: string | null }) {
   );
 }
 
+/** The lesson's terms and sources. The definitions unfold as a summary when the lesson is complete. */
+function Background({ isOpen }: { isOpen: boolean }) {
+  const { terms, references } = lessonState.value!,
+    names = Object.keys(terms);
+  return (
+    <div class="background">
+      {names.length > 0 && (
+        <details open={isOpen}>
+          <summary>Terms: {names.join(", ")}</summary>
+          {names.map((name) => (
+            <p>
+              <dfn>{name}</dfn>: {terms[name]}
+            </p>
+          ))}
+        </details>
+      )}
+      {references.map((reference) => (
+        <cite>{reference}</cite>
+      ))}
+    </div>
+  );
+}
+
 function Sidebar(props: { view: string }) {
   const {
       recording: { held = [] },
@@ -211,6 +236,7 @@ function Sidebar(props: { view: string }) {
       <button class="more" onClick={() => server!.send({ start: route.value[2] })}>
         Reset
       </button>
+      <Background isOpen={completed === tasks.length} />
     </div>
   );
 }

@@ -22,7 +22,15 @@ export interface RecordingSegment {
   gaps?: [from: number, to: number][];
 }
 
+export interface NodeHealth {
+  version: string;
+  is_disk_full: boolean;
+  disk_bytes: number;
+  disk_free_bytes: number;
+}
+
 export interface RecordingUpdate {
+  health?: NodeHealth | null;
   now: number;
   complete_until: number;
   fault: string;
@@ -80,6 +88,10 @@ export interface RecordingData {
   live?: Record<string, string>;
   /** Whether those URLs also accept fault injection actions. */
   buttons?: boolean;
+  /** The URL of the cluster's Grafana server. */
+  grafana?: string | null;
+  /** Whether a running simulation extends this recording, so that playback waits at its end. */
+  growing?: boolean;
   /** Exported recordings only: each node's clock offset in µs and its flight recorder data. */
   updates?: Record<string, [clockOffset: number, updates: RecordingUpdate]>;
   /** Nodes that went down after their data was captured. */
@@ -295,7 +307,7 @@ export class Recording {
     const median = latencies[latencies.length >> 1] ?? 10;
     this.slowThresholdMs = this.data.live
       ? Math.max(20, 3 * median)
-      : Math.max(this.data.from === undefined ? 10 : 60, 1.8 * median); // Real latencies vary more.
+      : Math.max(this.data.from === undefined && !this.data.growing ? 10 : 60, 1.8 * median); // Real latencies vary more.
   }
 
   /** Discard everything before t, and messages, requests and votes before `detailsUntil`. */

@@ -22,6 +22,13 @@ export function showLive(recorder: LiveRecorder): void {
   followLive();
 }
 
+/** Play a counterexample from its start, slowly enough to read each step. */
+export function showCounterexample(counterexample: Recording): void {
+  seek(counterexample.data.start, true);
+  speed.value = 2;
+  recording.value = counterexample;
+}
+
 export function followLive(): void {
   backwards.value = false;
   isFollowingLive.value = playing.value = true;

@@ -3,5 +3,7 @@ import type { View } from "./view";
 import { bank } from "./bank";
 import { cluster } from "./actions";
 import { lessons, play } from "./play";
+import { gallery } from "./gallery";
+import { simulation } from "./simulation";
 
-export const VIEWS: Record<string, View> = { cluster, bank, lessons, play };
+export const VIEWS: Record<string, View> = { cluster, bank, simulation, lessons, play, gallery };

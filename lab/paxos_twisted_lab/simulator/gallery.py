@@ -1,14 +1,30 @@
-"""An HTML gallery with a recorded counterexample for each safety rule."""
+"""An HTML gallery with a recorded counterexample for each safety rule.
 
+When run as a program, this module prints the entry of one mutant as JSON for the web UI.
+"""
+
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
 
 from paxos_twisted.observability.recording import render_player
+from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter
 from paxos_twisted_lab.simulator.counterexample import count_sentences, find_counterexample, pack_counterexample
 from paxos_twisted_lab.simulator.mutants import MUTANTS
+from paxos_twisted_lab.simulator.mutation import Mutant
 from paxos_twisted_lab.simulator.swarm import make_worker_pool
+
+CORE_RULES = (
+    "phase1-minority",
+    "phase1-binds-nothing",
+    "any-vrnd",
+    "accept-below-promise",
+    "learner-minority",
+    "restart-loses-votes",
+)
+"""The mutants of the core Multi-Paxos rules. Each has a short counterexample that is suitable for teaching."""
 
 
 class GalleryEntry(msgspec.Struct):
@@ -17,9 +33,27 @@ class GalleryEntry(msgspec.Struct):
     engine: str
     name: str
     rule: str
-    recording: dict[str, Any] | None
-    """The packed recording, or None if no cluster run exposes the mutant and only a scripted exchange does."""
+    description: str
+    """The injected bug or its consequence, or ""."""
+    is_core: bool
+    recording: dict[str, Any] | None = None
+    """The packed recording, or None if it has not been generated or no cluster run exposes the mutant."""
     sentences: int = 0
+
+
+def sort_mutants() -> list[Mutant]:
+    """Return all mutants, starting with the core rules and then the other Multi-Paxos rules."""
+    return sorted(
+        MUTANTS.values(), key=lambda mutant: (mutant.name not in CORE_RULES, mutant.engine != MultiPaxosAdapter.name)
+    )
+
+
+def describe_mutant(mutant: Mutant) -> GalleryEntry:
+    """Return a mutant's entry without searching for a counterexample."""
+    description = (
+        " ".join(["Injected bug:", *mutant.patch.__doc__.split()]) if mutant.patch.__doc__ else mutant.consequence
+    )
+    return GalleryEntry(mutant.engine, mutant.name, mutant.rule, description, mutant.name in CORE_RULES)
 
 
 def build_entries(names: Iterable[str], jobs: int) -> Iterator[GalleryEntry]:
@@ -35,10 +69,12 @@ def render_gallery(entries: Sequence[GalleryEntry]) -> str:
 
 def _build_entry(name: str) -> GalleryEntry:
     mutant = MUTANTS[name]
-    counterexample = find_counterexample(mutant)
-    if counterexample is None:
-        return GalleryEntry(mutant.engine, name, mutant.rule, None)
-    recording = pack_counterexample(counterexample)
-    return GalleryEntry(
-        mutant.engine, name, mutant.rule, recording, count_sentences(event.text for event in recording["events"])
-    )
+    entry = describe_mutant(mutant)
+    if counterexample := find_counterexample(mutant):
+        entry.recording = pack_counterexample(counterexample)
+        entry.sentences = count_sentences(event.text for event in entry.recording["events"])
+    return entry
+
+
+if __name__ == "__main__":
+    sys.stdout.buffer.write(msgspec.json.encode(_build_entry(sys.argv[1])))

@@ -20,7 +20,6 @@ from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.observability.recording import render_player
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter
 from paxos_twisted_lab.simulator.counterexample import (
     Counterexample,
     find_counterexample,
@@ -28,7 +27,7 @@ from paxos_twisted_lab.simulator.counterexample import (
     record_counterexample,
 )
 from paxos_twisted_lab.simulator.custom_roles import load_custom_roles, summarize_crash
-from paxos_twisted_lab.simulator.gallery import build_entries, render_gallery
+from paxos_twisted_lab.simulator.gallery import CORE_RULES, build_entries, render_gallery, sort_mutants
 from paxos_twisted_lab.simulator.mutants import MUTANTS, find_failing_run
 from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, make_mutant_plan, run_mutated
 from paxos_twisted_lab.simulator.scenario import run_scenario
@@ -41,16 +40,6 @@ EXIT_VIOLATION = 3
 
 CUSTOM_ROLE_RUNS = 100
 """The number of runs that custom roles must pass, which takes about 30 seconds."""
-
-CORE_RULES = (
-    "phase1-minority",
-    "phase1-binds-nothing",
-    "any-vrnd",
-    "accept-below-promise",
-    "learner-minority",
-    "restart-loses-votes",
-)
-"""The mutants of the core Multi-Paxos rules. Each has a short counterexample that is suitable for teaching."""
 
 
 def _add_config_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -301,7 +290,7 @@ def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, record_pat
     if record_path is not None and len(names) != 1:
         raise click.UsageError("--record requires exactly one rule")
     missed = 0
-    for mutant in _sort_mutants():
+    for mutant in sort_mutants():
         if (engine is not None and mutant.engine != engine) or (names and mutant.name not in names):
             continue
         if not (names or is_all):
@@ -365,7 +354,7 @@ def gallery(file: Path, engine: str | None, jobs: int) -> None:
     For each safety rule, it replays the shortest run found that fails without the rule. The full gallery takes about
     five minutes of CPU time.
     """
-    names = [mutant.name for mutant in _sort_mutants() if engine in (None, mutant.engine)]
+    names = [mutant.name for mutant in sort_mutants() if engine in (None, mutant.engine)]
     entries = []
     for entry in build_entries(names, jobs):
         entries.append(entry)
@@ -373,13 +362,6 @@ def gallery(file: Path, engine: str | None, jobs: int) -> None:
         click.echo(f"{entry.name:38} {summary}")
     file.write_text(render_gallery(entries), encoding="utf-8")
     click.echo(f"Wrote {file}. Open it in a browser.")
-
-
-def _sort_mutants() -> list[Mutant]:
-    """Return all mutants, starting with the core rules and then the other Multi-Paxos rules."""
-    return sorted(
-        MUTANTS.values(), key=lambda mutant: (mutant.name not in CORE_RULES, mutant.engine != MultiPaxosAdapter.name)
-    )
 
 
 def _print_counterexample(counterexample: Counterexample, record_path: Path | None) -> None:

@@ -54,6 +54,14 @@ class ClusterView:
         return _ClusterSession(LocalBackend(open_cluster(self._directory)), self._faults, send)
 
 
+def is_cluster_running(directory: Path) -> bool:
+    """Return whether `directory` contains a valid cluster with at least one node process."""
+    try:
+        return bool(LocalCluster(directory, die_with_parent=False).alive())
+    except (ClusterError, ConfigError):
+        return False
+
+
 def open_cluster(directory: Path) -> LocalCluster:
     """Open the local cluster in `directory`.
 
@@ -91,7 +99,8 @@ class _ClusterSession:
         self._agent = Agent(backend.clock, pool=self._pool)
         shared = backend.config.shared
         recording = Recording(shared.cluster, shared.engine, shared.application, self._members, 0)
-        send({"recording": recording.pack() | {"live": {node: str(node) for node in self._members}}})
+        nodes = {node: str(node) for node in self._members}
+        send({"recording": recording.pack() | {"live": nodes, "grafana": backend.config.grafana_url}})
         self._spawn(self._load_fault_rules())
 
     def on_message(self, message: Any) -> None:

@@ -173,7 +173,7 @@ class Game:
             raise ValueError("This game has reached its length limit. Press Reset to start again.")
         with self._apply_mutant():
             try:
-                self._dispatch(verb, target)
+                self.dispatch(verb, target)
                 self._advance(STEP_MS if verb in ("deliver", "drop") else MESSAGE_WAIT_MS)
             except InvariantError as error:
                 invariant, self.violated_slots = error.violation.invariant, error.violation.slots
@@ -188,7 +188,8 @@ class Game:
                 raise ValueError("A node failed an internal consistency check and stopped.") from error
         self._record_replies()
 
-    def _dispatch(self, verb: str, target: str) -> None:
+    def dispatch(self, verb: str, target: str) -> None:
+        """Start an action of `perform` without waiting for its effects."""
         cluster, network = self.cluster, self.cluster.network
         if verb == "deliver":
             held = self._pop_held(target)
@@ -243,10 +244,10 @@ class Game:
 
     def _set_partitioned(self, node: NodeId, *, is_partitioned: bool) -> None:
         network = self.cluster.network
+        (self._partitioned.add if is_partitioned else self._partitioned.discard)(node)
         for src, dst in network.links:
             if node in (src, dst):
-                (network.cut if is_partitioned else network.heal)(src, dst)
-        (self._partitioned.add if is_partitioned else self._partitioned.discard)(node)
+                (network.cut if self._partitioned & {src, dst} else network.heal)(src, dst)
         text = f"Node {node} is partitioned from its peers." if is_partitioned else f"Node {node} is reconnected."
         self._record_event("fault" if is_partitioned else "recovery", text, node)
 

@@ -61,6 +61,10 @@ class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The introductory paragraphs."""
     actions: list[str]
     """The enabled subset of `ACTIONS`."""
+    terms: dict[str, str] = {}
+    """The terms that the lesson introduces, with their definitions."""
+    references: list[str] = []
+    """Citations of the papers that cover the topic."""
     tasks: list[Task] = []
     cluster: GameConfig = GameConfig()
     rule: str = ""

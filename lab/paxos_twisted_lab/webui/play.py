@@ -73,6 +73,8 @@ class LessonSession(ViewSession):
                 "recording": recording,
                 "title": lesson.title,
                 "text": lesson.text,
+                "terms": lesson.terms,
+                "references": lesson.references,
                 "tasks": [(task.instruction, task.explanation) for task in lesson.tasks],
                 "completed": attempt.completed,
                 "violation": game.violation,

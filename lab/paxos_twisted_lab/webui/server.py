@@ -5,7 +5,7 @@ A view is a named factory that creates a session for each connection::
     def open_game(send: Send) -> ViewSession:
         return GameSession(send)
 
-    make_site({"play": open_game}, key)
+    make_site({"play": open_game}, key, lambda: "play")
 
 The browser side is `connect("play", onMessage)` in `webui/src/server.ts`.
 
@@ -59,9 +59,15 @@ View = Callable[[Send], ViewSession]
 """A session factory. If it raises ValueError, the error text is sent to the browser and the connection is closed."""
 
 
-def make_site(views: Mapping[str, View], key: str) -> Site:
-    """Create the site that serves the application and the WebSocket endpoints of `views`."""
-    root = _IndexResource(render_player({"views": list(views)}).encode())
+def make_site(views: Mapping[str, View], key: str, choose_home: Callable[[], str]) -> Site:
+    """Create the site that serves the application and the WebSocket endpoints of `views`.
+
+    Args:
+        views: The views by name, in navigation order.
+        key: The access key.
+        choose_home: Returns the view to open if the URL names none. It is called on each page load.
+    """
+    root = _IndexResource(lambda: render_player({"views": list(views), "home": choose_home()}))
     access = _AccessCheck(key)
     for name, view in views.items():
         root.putChild(name.encode(), _ViewResource(access, view))
@@ -74,9 +80,9 @@ def make_site(views: Mapping[str, View], key: str) -> Site:
 class _IndexResource(Resource):
     """The application's HTML page."""
 
-    def __init__(self, page: bytes) -> None:
+    def __init__(self, render_page: Callable[[], str]) -> None:
         super().__init__()
-        self._page = page
+        self._render_page = render_page
         self.putChild(b"", self)
 
     def render_GET(self, request: Request) -> bytes:
@@ -87,7 +93,7 @@ class _IndexResource(Resource):
             "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; font-src data:; "
             "connect-src 'self'; frame-ancestors 'none'",
         )
-        return self._page
+        return self._render_page().encode()
 
 
 class _AccessCheck:

@@ -7,6 +7,7 @@ samples of the last minute are kept for later inspection.
 
 import time
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -18,7 +19,7 @@ from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.recording import LIVE_UI_CSP, Recording
-from paxos_twisted.observability.recording_segment import RecordingSegment
+from paxos_twisted.observability.recording_segment import NodeHealth, RecordingSegment
 from paxos_twisted.server.flight_recorder import FlightRecorder
 from paxos_twisted.server.web.http import HttpEndpoint, HttpResponse
 
@@ -37,11 +38,12 @@ TIMESTAMP_DIGITS_MAX: Final = 19
 class LiveUi:
     """The live UI's endpoints and segment caches."""
 
-    def __init__(self, config: Config, clock: IReactorTime) -> None:
+    def __init__(self, config: Config, clock: IReactorTime, get_health: Callable[[], NodeHealth | None]) -> None:
         self.recorder: FlightRecorder | None = None
         """The flight recorder, or None during log recovery."""
         self.config = config
         self._clock = clock
+        self._get_health = get_health
         self._segments: deque[tuple[int, bytes]] = deque()  # (end time in microseconds, JSON)
         self._cached_bytes = 0
         self._last_segment_at = 0.0
@@ -72,7 +74,7 @@ class LiveUi:
         return HttpResponse(
             200,
             "text/html; charset=utf-8",
-            recording.render_live_html(nodes).encode(),
+            recording.render_live_html(nodes, self.config.grafana_url).encode(),
             (("Content-Security-Policy", policy),),
         )
 
@@ -111,10 +113,11 @@ class LiveUi:
         now_us, segments = to_wall_time_ns(time.monotonic_ns()) // 1000, b",".join(encoded_segments)
         events = msgspec.json.encode(self.recorder.all_events() if include_events and self.recorder is not None else [])
         fault = msgspec.json.encode("" if self.recorder is None else action_for_rules(self.recorder.fault_rules()))
-        body = b'{"now":%d,"complete_until":%d,"fault":%s,"event_history":%s,"segments":[%s]}' % (
+        body = b'{"now":%d,"complete_until":%d,"fault":%s,"health":%s,"event_history":%s,"segments":[%s]}' % (
             now_us,
             end_us,
             fault,
+            msgspec.json.encode(self._get_health()),
             events,
             segments,
         )

@@ -47,6 +47,12 @@ def test_game_solution_fails_with_rule_enabled(name: str) -> None:
     assert not attempt.completed
 
 
+def test_every_lesson_defines_terms_and_cites_a_paper() -> None:
+    for name, lesson in load_lessons([LESSONS_DIR]).items():
+        assert lesson.terms, name
+        assert re.search(r"\(\d{4}\)", " ".join(lesson.references)), name
+
+
 def test_recording_shows_fenced_and_partitioned_nodes() -> None:
     disk, backup = LessonAttempt(ALL_LESSONS["08-stable-storage"]), LessonAttempt(ALL_LESSONS["09-split-brain"])
     disk.solve_task()

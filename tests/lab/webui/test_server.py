@@ -7,6 +7,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from paxos_twisted_lab.simulator.gallery import CORE_RULES
 from tests.cluster_tools import start
 from tests.lab.webui.browser import Browser
 
@@ -14,9 +15,9 @@ pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(scope="module")
-def url() -> Iterator[str]:
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Start a web UI server and yield its URL, including the access key."""
-    with start("paxoscluster", "ui", "--port", 0) as server:
+    with start("paxoscluster", "ui", "--port", 0, "--dir", tmp_path_factory.mktemp("no-cluster")) as server:
         assert server.stdout is not None
         try:
             yield server.stdout.readline().split()[0]
@@ -33,6 +34,37 @@ def test_foreign_origin_or_wrong_key_is_rejected(url: str, key: str, origin: str
     )
     with pytest.raises(HTTPError, match="403"):
         urlopen(request, timeout=60)
+
+
+@pytest.mark.requires("chromium")
+def test_ui_opens_on_running_simulation_without_cluster(url: str, tmp_path: Path) -> None:
+    with Browser(tmp_path) as page:
+        page.open(url)
+        first_end = page.wait("window.page?.recording?.value?.data.end")
+        page.run("page.speed.value = 100")
+        page.wait(f"page.t.value > {first_end}")
+        page.press(" ")
+        page.wait("document.querySelector('.playback-notice')?.innerText === 'Paused'")
+        page.run("""document.querySelector('[aria-label="Kill node 3"]').click()""")
+        page.wait("/^Node [12] leads. Node 3 is down/.test(document.querySelector('h1').innerText)")
+        assert page.run("!document.querySelector('.playback-notice')")
+        page.run("""document.querySelector('.engines [href$="/epaxos"]').click()""")
+        page.wait("document.querySelector('h1')?.innerText.startsWith('Every node serves.')")
+
+
+@pytest.mark.requires("chromium")
+def test_gallery_is_searchable_and_generates_replays(url: str, tmp_path: Path) -> None:
+    names = "[...document.querySelectorAll('.gallery [open] a small')].map(item => item.innerText)"
+    with Browser(tmp_path) as page:
+        page.open(f"{url}/gallery/bogus")
+        page.wait("document.body?.innerText.includes('There is no rule named')")
+        page.run("""document.querySelector('nav [href$="/gallery"]').click()""")
+        assert set(page.wait(names)) == set(CORE_RULES)
+        page.run("document.querySelector('.gallery input').focus()")
+        page.call("Input.insertText", text="Quorum phase1-min")
+        page.wait(f"{names}.join() === 'phase1-minority'")
+        page.run("document.querySelector('.gallery a').click()")
+        assert "violates agreement" in page.wait("document.querySelector('.events .violation')?.innerText", 240)
 
 
 @pytest.mark.requires("chromium")
@@ -62,6 +94,8 @@ def test_lesson_and_game_can_be_completed_in_browser(url: str, tmp_path: Path) -
         assert page.run("document.querySelector('h1').innerText").startswith("There is no leader.")
         press("Restart: node 1")
         assert "Lesson complete." in read_sidebar()
+        assert "quorum: A set of acceptors" in read_sidebar()
+        assert "Paxos Made Simple" in read_sidebar()
         page.press("ArrowRight")
         assert page.run("page.t.value === page.recording.value.data.end")
         page.run("""document.querySelector('[aria-label="Play backwards"]').click()""")

@@ -72,6 +72,9 @@ argument_specs:
       cluster_http_anonymous_read:
         type: bool
         description: Whether read-only HTTP endpoints are accessible without authentication. The default is false.
+      cluster_grafana_url:
+        type: str
+        description: URL of the Grafana server that the web UI links to.
       cluster_security:
         type: str
         choices: [tls, plaintext]

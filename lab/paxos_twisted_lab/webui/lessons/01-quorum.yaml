@@ -7,6 +7,12 @@ text:
     One node is the leader. It acts as the proposer: it receives deposits from clients and sends them to all nodes,
     which act as acceptors. When is a deposit safe?
 actions: [request, kill]
+terms:
+  proposer: The role that asks the acceptors to vote for a value.
+  acceptor: The role that votes for values and remembers its votes.
+  quorum: A set of acceptors that is large enough to choose a value, here a majority. Any two quorums intersect.
+references:
+  - Lamport, Paxos Made Simple (2001), sections 2.1 and 2.2.
 tasks:
   - instruction: Send a deposit to the leader by pressing Send request next to it.
     goal: {replies: 1}

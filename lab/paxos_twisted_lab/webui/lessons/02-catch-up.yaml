@@ -5,6 +5,13 @@ text:
     Each node stores the deposits in a replicated log, drawn as a row of boxes. Each box is a slot. An acceptor votes
     for a deposit by writing it to a slot.
 actions: [request, kill]
+terms:
+  slot: A position in the log. Each slot is a separate instance of consensus.
+  chosen: A value is chosen once a quorum has voted for it in the same round.
+  learner: The role that finds out which values are chosen.
+  adu: All decided up to. The last slot of the decided prefix of the log, which Raft calls the commit index.
+references:
+  - Lamport, Paxos Made Simple (2001), sections 2.3 and 3.
 tasks:
   - instruction: Kill a follower, then send two requests.
     goal: {down: 1, replies: 2}

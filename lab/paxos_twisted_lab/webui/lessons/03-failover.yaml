@@ -6,6 +6,13 @@ text:
   - The timeline at the bottom shows the rate of replies. A gap in it is an outage.
 cluster: {clients: 3}
 actions: [kill, pause]
+terms:
+  leader: The distinguished proposer. Paxos needs one for liveness, but not for safety.
+  failure detector: The component that suspects nodes of having crashed. It can be wrong.
+  liveness: The property that a value is eventually chosen.
+references:
+  - Lamport, Paxos Made Simple (2001), section 2.4.
+  - Chandra and Toueg, Unreliable Failure Detectors for Reliable Distributed Systems (1996).
 tasks:
   - instruction: Kill the leader.
     goal: {down: 1, event: elected}

@@ -8,6 +8,15 @@ text:
     You control the network: each message waits until you deliver or drop it.
 cluster: {manual_delivery: true}
 actions: [request, kill]
+terms:
+  round: A numbered attempt by one proposer, also called a ballot or proposal number.
+  crnd: The current round of a proposer.
+  rnd: The highest round that an acceptor has promised.
+  vrnd, vval: The round and value of the last vote that an acceptor cast in a slot.
+  pre-vote: A poll for support before phase 1. It is not part of Paxos, and is delivered automatically here.
+references:
+  - Lamport, Paxos Made Simple (2001), section 2.2.
+  - Lamport, Fast Paxos (2006), section 2.2, for the variable names.
 tasks:
   - instruction: Send a request to the leader, and deliver one of its two Accepts.
     goal: {waiting: 1, delivered: Accept}

@@ -7,6 +7,11 @@ text:
     You control the network: each message waits until you deliver or drop it.
 cluster: {manual_delivery: true}
 actions: [request, kill]
+terms:
+  session: The replicated record of the sequence numbers and results of one client.
+  idempotent: Having the same effect whether it is performed once or repeatedly.
+references:
+  - "Ongaro, Consensus: Bridging Theory and Practice (2014), section 6.3."
 tasks:
   - instruction: Send a request to the leader, deliver one Accept, and kill the leader.
     goal: {down: 1, waiting: 1}

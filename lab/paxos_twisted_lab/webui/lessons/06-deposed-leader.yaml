@@ -5,6 +5,12 @@ text:
     it has been replaced. Can its proposals violate safety?
 cluster: {manual_delivery: true}
 actions: [request, pause]
+terms:
+  ballot: Another name for a round. Raft calls it a term.
+  promise: The commitment of an acceptor not to vote in any lower round.
+  safety: The property that at most one value is chosen in a slot, however messages are delayed.
+references:
+  - Lamport, Paxos Made Simple (2001), sections 2.2 and 2.4.
 tasks:
   - instruction: Send a request to the leader, deliver nothing, and pause the leader.
     goal: {waiting: 1, event: paused}

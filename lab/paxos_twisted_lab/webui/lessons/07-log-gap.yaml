@@ -5,6 +5,14 @@ text:
     it crashes when only a later slot has reached another acceptor?
 cluster: {manual_delivery: true, settings: {alpha: 4}}
 actions: [request, kill]
+terms:
+  Multi-Paxos: Paxos for a sequence of slots, in which one phase 1 covers all future slots.
+  alpha: The number of slots by which a leader may run ahead of the decided prefix.
+  no-op: A command that leaves the state unchanged.
+  linearizability: Each request appears to take effect at one instant between its invocation and its reply.
+references:
+  - Lamport, Paxos Made Simple (2001), section 3.
+  - "Herlihy and Wing, Linearizability: A Correctness Condition for Concurrent Objects (1990)."
 tasks:
   - instruction: >-
       Send a request to the leader and drop both Accepts. Then send another request and deliver one of its Accepts.

@@ -4,6 +4,13 @@ text:
     Paxos assumes that acceptors keep their promises and votes in stable storage. After a disk replacement, a node
     restarts with its old ID but no state. Why can it not simply rejoin?
 actions: [request, kill, wipe, admit]
+terms:
+  stable storage: Storage that survives a crash. An acceptor writes to it before it replies.
+  reconfiguration: A change to the set of acceptors, which is itself decided in the log.
+  epoch: The period between two reconfigurations.
+references:
+  - Lamport, Paxos Made Simple (2001), section 2.5.
+  - Chandra, Griesemer and Redstone, Paxos Made Live (2007), section 5.1.
 tasks:
   - instruction: Send a request to the leader. Then wipe a follower's disk and restart that node.
     goal: {event: fenced}

@@ -5,6 +5,13 @@ text:
     consulting a quorum. What happens in a network partition?
 cluster: {engine: primary-backup, settings: {mode: no-partitions}}
 actions: [request, partition]
+terms:
+  view: A numbered period in which one replica is the primary and the others are backups.
+  view change: The protocol that installs a new primary.
+  split brain: A state in which two primaries accept writes independently.
+references:
+  - Budhiraja, Marzullo, Schneider and Toueg, The Primary-Backup Approach (1993).
+  - Liskov and Cowling, Viewstamped Replication Revisited (2012), section 4.2.
 tasks:
   - instruction: Partition the primary (the leader) from its peers. Clients can still reach it.
     goal: {event: elected}

@@ -7,6 +7,14 @@ text:
     See Moraru, Andersen and Kaminsky, "There Is More Consensus in Egalitarian Parliaments" (SOSP 2013), section 4.
 cluster: {engine: epaxos, nodes: 5}
 actions: [request, kill, request all]
+terms:
+  instance: A slot that belongs to one replica, the command leader.
+  interference: Two commands interfere if their order affects the state or a result.
+  dependency: An instance with an interfering command, which must commit before this one can execute.
+  fast path: A commit after one round trip, when a fast quorum reports the same dependencies.
+  slow path: A commit after an additional Accept round trip to a majority.
+references:
+  - Moraru, Andersen and Kaminsky, There Is More Consensus in Egalitarian Parliaments (2013), section 4.
 tasks:
   - instruction: Send a request to any node.
     goal: {replies: 1}

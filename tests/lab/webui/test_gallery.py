@@ -1,0 +1,52 @@
+"""Tests of how the gallery view schedules searches. `test_server.py` runs a real one."""
+# mypy: disallow-untyped-calls=False
+
+from typing import Any
+from unittest.mock import Mock
+
+from twisted.internet.error import ProcessDone, ProcessTerminated
+from twisted.python.failure import Failure
+
+from paxos_twisted_lab.simulator.gallery import CORE_RULES
+from paxos_twisted_lab.webui.gallery import SEARCHES_MAX, GallerySession, ReplayCache
+
+
+class GalleryHarness:
+    """A gallery whose child processes finish when the test says so."""
+
+    def __init__(self) -> None:
+        self.searches: list[Any] = []
+        self.sent: list[Any] = []
+        self._replays = ReplayCache(self)
+
+    def spawnProcess(self, protocol: Any, *_: Any, **__: Any) -> None:
+        protocol.makeConnection(Mock())
+        self.searches.append(protocol)
+
+    def open(self, name: str) -> GallerySession:
+        session = GallerySession(self._replays, self.sent.append)
+        session.on_message({"open": name})
+        return session
+
+
+def test_leaving_kills_the_search_and_starts_a_waiting_one() -> None:
+    gallery = GalleryHarness()
+    sessions = [gallery.open(name) for name in CORE_RULES]
+    assert len(gallery.searches) == SEARCHES_MAX
+    sessions[0].close()
+    gallery.searches[0].transport.signalProcess.assert_called_once_with("KILL")
+    gallery.searches[0].processEnded(Failure(ProcessTerminated(signal=9)))
+    assert len(gallery.searches) == SEARCHES_MAX + 1
+    assert all("index" in message for message in gallery.sent)
+
+
+def test_only_successful_searches_are_cached() -> None:
+    gallery = GalleryHarness()
+    gallery.open("any-vrnd")
+    gallery.searches[0].processEnded(Failure(ProcessTerminated(1)))
+    assert "exit code 1" in gallery.sent[-1]["error"]
+    gallery.open("any-vrnd")
+    gallery.searches[1].outReceived(b"{}")
+    gallery.searches[1].processEnded(Failure(ProcessDone(0)))
+    gallery.open("any-vrnd")
+    assert (len(gallery.searches), bytes(gallery.sent[-1]["entry"])) == (2, b"{}")
