@@ -216,6 +216,8 @@ class FlightRecorder:
         if isinstance(engine, EPaxos) and engine.observer is None:
             engine.set_observer(InstanceRecorder(engine, self._driver.state.epoch, time.monotonic_ns, buffer.append))
         changes = [replace(change, t=(change.t - start_ns) // 1000) for change in buffer]
+        if len(changes) == INSTANCE_CHANGES_MAX:  # Changes were dropped, so the viewer's earlier state is stale.
+            changes[0] = replace(changes[0], instance=None)
         buffer.clear()
         return changes
 

@@ -64,9 +64,9 @@ _reply_decoder = msgspec.msgpack.Decoder(
 )
 
 
-def make_test_config(directory: Path, extra_config: str = RELAXED_CONFIG) -> Config:
+def make_test_config(directory: Path, extra_config: str = RELAXED_CONFIG, engine: str = "multipaxos") -> Config:
     ports = allocate_ports(3)
-    lines = ["cluster: demo", "engine: multipaxos", "application: bank", "security: plaintext", extra_config, "nodes:"]
+    lines = ["cluster: demo", f"engine: {engine}", "application: bank", "security: plaintext", extra_config, "nodes:"]
     lines += [f"  - {{id: {i}, address: '{HOST}:{port}', data_dir: data-{i}}}" for i, port in enumerate(ports, 1)]
     return parse("\n".join(lines) + "\n", str(directory / "cluster.yml"))
 
@@ -250,6 +250,24 @@ def test_flight_recorder_drops_abandoned_calls(cluster: InProcessCluster) -> Non
     client.deposit(5000)
     client.read_result()
     assert recorder.take_segment().waiting == []
+
+
+def test_epaxos_instances_are_recorded_only_while_polled(
+    cluster: InProcessCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.config = make_test_config(tmp_path, engine="epaxos")
+    cluster.start(1, init=True)
+    node = cluster.nodes[1]
+    cluster.pump(lambda: node.monitor.live_ui.recorder)
+    recorder, components = node.monitor.live_ui.recorder, node.replica.components
+    assert recorder is not None and components is not None
+    engine: Any = components.driver.engine
+    is_observed = [engine.observer is not None]
+    monkeypatch.setattr("paxos_twisted.server.flight_recorder.INSTANCE_IDLE_NS", -1)
+    for take in (recorder.take_segment, recorder.take_sample):
+        take()
+        is_observed.append(engine.observer is not None)
+    assert is_observed == [False, True, False]
 
 
 def test_samples_retain_election_for_one_minute_under_load(cluster: InProcessCluster) -> None:

@@ -9,7 +9,8 @@ import { describeRole } from "./topology";
 const RECENT_SLOTS = 4;
 
 export function toggleInspector(node: number): void {
-  if (recording.value!.hasProtocolState) inspectedNode.value = inspectedNode.value === node ? null : node;
+  if (recording.value!.hasProtocolState || recording.value!.data.leaderless)
+    inspectedNode.value = inspectedNode.value === node ? null : node;
 }
 
 /** The keyboard equivalent of clicking a node. */

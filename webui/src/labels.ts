@@ -1,6 +1,6 @@
 // Labels for the messages of the sequence diagram, placed wherever they do not overlap.
 import { palette } from "./colors";
-import type { Message } from "./recording";
+import { getInstanceName, type Message } from "./recording";
 
 export interface MessageLine {
   message: Message;
@@ -13,12 +13,18 @@ export interface MessageLine {
 const HEIGHT = 13;
 const POSITIONS = [0.5, 0.25, 0.75, 0.37, 0.63, 0.13, 0.87]; // Fractions of a line's length, in order of preference.
 const PIXELS_PER_LINE_MIN = 12; // In denser traffic, a label could belong to any of several lines.
-const PRIORITIES: Record<string, number> = { "phase 1": 0, election: 1, heartbeat: 3 };
+const PRIORITIES: Record<string, number> = { "phase 1": 0, recovery: 0, election: 1, heartbeat: 3 };
 const ROUTINE_PRIORITY = 2;
 const priority = ({ message }: MessageLine) => PRIORITIES[message.kind[1]] ?? ROUTINE_PRIORITY;
 
 /** Return the alternative labels of a message, longest first. */
-function labelsFor({ kind: [name, family], rnd }: Message): string[] {
+function labelsFor(message: Message): string[] {
+  const {
+      kind: [name, family],
+      rnd,
+    } = message,
+    instance = getInstanceName(message);
+  if (instance) return [`${name} ${instance}`, name];
   return family === "phase 1" && rnd >= 0 ? [`${name} ${rnd}`, name] : [name];
 }
 

@@ -2,7 +2,7 @@ import "./style.css";
 import { computed, effect, signal, untracked } from "@preact/signals";
 import { render, type JSX } from "preact";
 import { useEffect, useRef } from "preact/hooks";
-import { EPaxosPanel } from "./epaxos/panel";
+import { EPaxosPanel, instanceMessages, selectedInstance } from "./epaxos/panel";
 import { dark } from "./colors";
 import {
   FIRST_CLIENT_ID,
@@ -624,7 +624,7 @@ function Page() {
               t.value,
               w,
               h,
-              causallyRelated.value,
+              causallyRelated.value ?? instanceMessages.value,
               hiddenFamilies.value,
               speed.value * (rec.data.live ? 0.2 : 0.05),
               inspectedNode.value,
@@ -667,7 +667,7 @@ function Page() {
                 rec.data.rule ? rec.data.end * 1.06 : (w < 500 ? 36 : 64) * Math.max(1, speed.value / 20),
                 w,
                 h,
-                causallyRelated.value,
+                causallyRelated.value ?? instanceMessages.value,
                 hiddenFamilies.value,
               );
             }}
@@ -684,7 +684,9 @@ function Page() {
           <Quorums />
         </section>
       )}
-      {rec.data.leaderless && !rec.data.updates ? (
+      {rec.data.leaderless &&
+      !rec.data.updates &&
+      (!rec.data.rule || rec.data.instances.some((change) => change.instance)) ? (
         <EPaxosPanel />
       ) : (
         <section class="logs">
@@ -817,6 +819,7 @@ addEventListener("keydown", (event) => {
     selectMessage(selected.value.effects[0]);
   }
   if (event.key === "Escape") {
+    selectedInstance.value = "";
     selected.value = inspectedNode.value = null;
     isHelpOpen.value = false;
   }

@@ -485,6 +485,9 @@ export function causalChain(message: Message): Set<Message> {
 
 export const curlQuotes = (text: string) => text.replace(/"([^"]*)"/g, "“$1”");
 
+/** Return the name of the EPaxos instance that a message refers to, if any. */
+export const getInstanceName = (message: Message) => /.*instance (\d+\.\d+)/.exec(describeMessage(message))?.[1];
+
 export function describeMessage({ kind, slot, count, rnd, a }: Message): string {
   const fields: Record<string, unknown> = {
     slot,

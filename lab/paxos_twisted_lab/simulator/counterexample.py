@@ -135,8 +135,12 @@ def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
         for message in messages.values()
     ]
     recording.votes = [replace(vote, time_ms=compress(vote.time_ms)) for vote in votes]
+    mentioned = {(line.replica, line.slot) for line in lines}
     recording.instances = [
-        replace(change, t=compress(change.t)) for change in recording.instances if change.t <= end_ms
+        replace(change, t=compress(change.t))
+        for change in recording.instances
+        if change.t <= end_ms
+        and (change.instance is None or (change.instance.replica, change.instance.slot) in mentioned)
     ]
     recording.links = [
         (compress(time_ms), node, peer, is_up) for time_ms, node, peer, is_up in recording.links if time_ms <= end_ms

@@ -9,11 +9,14 @@ import pytest
 
 from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.observability.recording import Recording
+from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
 from paxos_twisted_lab.webui.game import Game, GameConfig
+from tests.cluster_tools import check_output
 from tests.lab.webui.browser import Browser
+from tests.relaxed_timeouts import RELAXED_CONFIG
 
 pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium")]
 
@@ -125,3 +128,24 @@ def test_recovery_is_distinguished_from_slow_path(page: Browser, tmp_path: Path)
     )
     show(page, tmp_path, recording, time_ms)
     assert re.search(r"(?s)needed recovery.*a no-op replaces it", explain(page, f"{noop.replica}.{noop.slot}"))
+
+
+def test_selecting_an_instance_labels_its_messages(page: Browser, tmp_path: Path) -> None:
+    show(page, tmp_path, play(5, "request all"))
+    page.run("window.drawn = []; document.querySelector('.time').getContext('2d').fillText = text => drawn.push(text)")
+    explain(page, "2.0")
+    page.wait("drawn.includes('PreAccept 2.0')")
+
+
+def test_live_cluster_shows_path_without_client_data(page: Browser, tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path / "cluster", engine="epaxos", extra_config=RELAXED_CONFIG) as cluster:
+        cluster.start()
+        cluster.wait_ready(timeout_s=120)
+        page.open(f"http://{cluster.apis[cluster.members[0]].address}/live")
+        page.wait(
+            "location.protocol === 'http:' && "
+            "new Set(window.page?.recording?.value?.data.instances.map(item => item.node)).size === 3"
+        )
+        check_output("bankclient", "--config", cluster.config_path, "deposit", 5, 7)
+        page.wait("/took the .* path 1 command/.test(document.querySelector('.path')?.innerText)")
+        assert "deposit" not in page.run("JSON.stringify(page.recording.value.data.instances)")

@@ -1,4 +1,5 @@
 // The dependency graph of one node, as an arc diagram whose vertices are in execution order.
+import { recording } from "../state";
 import { COMMITTED, STATUSES, dependsOn, nameDeps, sliceAround, type Instance, type InstanceSpace } from "./model";
 
 const VERTICES_MAX = 7;
@@ -48,6 +49,7 @@ export function DependencyGraph(props: {
     if (local(focus).status < COMMITTED) return `${focus.name} cannot execute until it commits here.`;
     if (local(focus).status === COMMITTED)
       return `${focus.name} waits for ${findBlocker(space, node, focus, pending) ?? "its dependencies"} to commit here.`;
+    if (recording.value!.data.rule) return ""; // A counterexample omits instances and may break the ordering rules.
     const size = componentOf(focus).length;
     return size > 1
       ? `${focus.name} is in a cycle of ${size} (shaded), which executes by seq, then by instance number.`
@@ -118,7 +120,8 @@ export function DependencyGraph(props: {
         ))}
       </svg>
       <p>
-        <span class="note">Arrows point to dependencies. Execution runs left to right.</span> {explainOrder()}
+        <span class="note">Arrows point to dependencies. Solid boxes executed from left to right.</span>{" "}
+        {explainOrder()}
       </p>
     </div>
   );

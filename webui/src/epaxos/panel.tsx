@@ -1,29 +1,36 @@
 // The EPaxos panel, which replaces the log: the instance grid, and the path and dependencies of one instance.
 import "./panel.css";
 import { computed, signal } from "@preact/signals";
-import { lastIndexAt } from "../recording";
-import { playing, recording, seek, t } from "../state";
+import { getInstanceName, lastIndexAt } from "../recording";
+import { inspectedNode, playing, recording, seek, t } from "../state";
 import { DependencyGraph } from "./graph";
 import { STATUSES, getPath, replay, sliceAround, type Instance } from "./model";
 import { PathDetails } from "./path";
 
 const COLUMNS = 4;
 
-const selectedName = signal("");
-const viewpoint = signal(0); // The node whose state is shown, or 0 for the most advanced state on any node.
-recording.subscribe((rec) => {
-  selectedName.value = "";
-  if (!rec) viewpoint.value = 0;
+export const selectedInstance = signal("");
+recording.subscribe(() => {
+  selectedInstance.value = "";
 });
 playing.subscribe((isPlaying) => {
-  if (isPlaying && recording.peek()?.data.live) selectedName.value = "";
+  if (isPlaying && recording.peek()?.data.live) selectedInstance.value = "";
 });
 
 const lastChange = computed(() => lastIndexAt(recording.value?.data.instances ?? [], t.value));
 const space = computed(() => replay(recording.value?.data.instances ?? [], lastChange.value));
 
+const isSelectionVisible = computed(() => space.value.instances.has(selectedInstance.value));
+
+/** The messages of the selected instance, which the diagrams highlight. */
+export const instanceMessages = computed(() =>
+  isSelectionVisible.value
+    ? new Set(recording.value!.messages.filter((message) => getInstanceName(message) === selectedInstance.value))
+    : null,
+);
+
 function select(instance: Instance): void {
-  selectedName.value = instance.name;
+  selectedInstance.value = selectedInstance.value === instance.name ? "" : instance.name;
   seek(t.value);
 }
 
@@ -31,7 +38,7 @@ function select(instance: Instance): void {
 function chooseFocus(all: Instance[]): Instance | undefined {
   const { nodes, from = -Infinity } = recording.value!.data;
   return (
-    all.find((instance) => instance.name === selectedName.value) ??
+    all.find((instance) => instance.name === selectedInstance.value) ??
     all.slice(-nodes.length).findLast((instance) => instance.startedAt >= from && getPath(instance) === "slow") ??
     all.at(-1)
   );
@@ -44,7 +51,8 @@ function GridRow({ node, all, focus }: { node: number; all: Instance[]; focus?: 
     <div class={`row n${node}`}>
       <b>node {node}</b>
       {visible.map((instance) => {
-        const status = STATUSES[(viewpoint.value ? instance.byNode.get(viewpoint.value) : instance.state)?.status ?? 0],
+        const status =
+            STATUSES[(inspectedNode.value ? instance.byNode.get(inspectedNode.value) : instance.state)?.status ?? 0],
           path = getPath(instance);
         return (
           <button
@@ -79,7 +87,10 @@ export function EPaxosPanel() {
         <h3>
           <label>
             Instances known to{" "}
-            <select value={viewpoint.value} onChange={(event) => (viewpoint.value = Number(event.currentTarget.value))}>
+            <select
+              value={inspectedNode.value ?? 0}
+              onChange={(event) => (inspectedNode.value = Number(event.currentTarget.value) || null)}
+            >
               <option value={0}>any node</option>
               {nodes.map((node) => (
                 <option value={node}>node {node}</option>
@@ -103,7 +114,7 @@ export function EPaxosPanel() {
           <PathDetails instance={focus} />
           <DependencyGraph
             space={space.value}
-            node={viewpoint.value || findExecutor(focus)}
+            node={inspectedNode.value || findExecutor(focus)}
             focus={focus}
             onSelect={select}
           />

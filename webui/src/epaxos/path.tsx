@@ -27,10 +27,10 @@ function explainPath(instance: Instance): string {
     return (
       `Node ${recording.value!.proposer(ballot)} saw no commit in time, so it started recovery in ballot ${ballot}. ` +
       (state.is_noop
-        ? "The command cannot have committed, so a no-op replaces it."
+        ? "It concluded that the command had not committed, so a no-op replaces it."
         : "Recovery never uses the fast path.")
     );
-  if (!proposal)
+  if (!proposal || (proposal.step === "wait" && state.status >= COMMITTED))
     return state.status < COMMITTED
       ? "No replies have been recorded yet."
       : "Its PreAccept phase is not available in this recording.";
@@ -40,6 +40,7 @@ function explainPath(instance: Instance): string {
     matching = 1 + replied.length - changed.length;
   const count = `The fast path needs ${quorum} votes for the unchanged proposal`;
   if (step === "wait") return `${count} and has ${matching} so far.`;
+  if (step === "fast" && matching < quorum) return `${count}, but the injected bug let it commit with ${matching}.`;
   if (step === "fast") return `${count} and got ${matching}, so one round trip is enough.`;
   const reasons = changed.map((node) => explainReply(instance, node)),
     responsive = 1 + replied.length + awaited.length;
@@ -112,7 +113,7 @@ export function PathDetails({ instance }: { instance: Instance }) {
         <tbody>
           <tr class="note">
             <th>{proposal && "PreAccept votes"}</th>
-            <th>deps</th>
+            <th>deps (latest per row)</th>
             <th>seq</th>
           </tr>
           {proposal && <Votes instance={instance} />}
