@@ -292,7 +292,7 @@ class Harness:
                 if len(requests) >= SAMPLE_SIZE_MIN:
                     raise self._unless_overloaded(InvalidHistoryError(text), self.load_periods[0][0])
                 if not any(map(_has_result, requests)):
-                    raise InconclusiveError(f"there were too few requests to judge, but {text}")
+                    raise InconclusiveError(f"there were too few requests for a verdict, but {text}")
         total = len(self.calls)
         failed = [call for call in self.calls if not _has_result(call)]
         if (total - len(failed)) / total < self.plan.availability:

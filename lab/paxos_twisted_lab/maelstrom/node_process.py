@@ -159,6 +159,9 @@ class NodeProcess:
             while self._process.returncode is None:
                 await asyncio.sleep(0.002)
             self._process._transport.close()  # type: ignore[attr-defined]
+            assert self._process.stdin is not None
+            with contextlib.suppress(OSError):  # Unread input causes an error, which asyncio would otherwise log.
+                await asyncio.wait_for(self._process.stdin.wait_closed(), 1)
             self._process = None
 
     async def _read_stdout(self, process: asyncio.subprocess.Process) -> None:
