@@ -31,6 +31,12 @@ from paxos_twisted.common.sanitize import escape_control_chars
 Json = dict[str, object]
 
 
+class UnspecifiedCompareFailed(CompareFailed, frozen=True):
+    """A failed comparison in a history that does not record whether the key existed. The store never returns this."""
+
+    existed: bool = True
+
+
 class _Base64(msgspec.Struct, forbid_unknown_fields=True):
     base64: str
 
@@ -99,6 +105,8 @@ def result_to_json(result: KvResult) -> Json:
             return {"value": value_to_json(value)}
         case Deleted(existed):
             return {"existed": existed}
+        case UnspecifiedCompareFailed():
+            return {"done": False}
         case CompareFailed(existed):
             return {"done": False, "existed": existed}
         case Page(pairs, more):
@@ -151,8 +159,8 @@ def decode_result(raw: bytes) -> KvResult:
         return Value(_decode_value(fields.value))
     if fields.existed is not None:
         return Deleted(fields.existed) if fields.done is None else CompareFailed(fields.existed)
-    if fields.done:
-        return Stored()
+    if fields.done is not None:
+        return Stored() if fields.done else UnspecifiedCompareFailed()
     raise msgspec.ValidationError("a result must have one of the fields error, value, done, existed, pairs, total")
 
 

@@ -10,7 +10,14 @@ from types import UnionType
 from typing import Final, cast
 
 from paxos_twisted.apps.kv.error_messages import format_kv_error
-from paxos_twisted.apps.kv.json import decode_op, decode_result, format_bytes, op_to_json, result_to_json
+from paxos_twisted.apps.kv.json import (
+    UnspecifiedCompareFailed,
+    decode_op,
+    decode_result,
+    format_bytes,
+    op_to_json,
+    result_to_json,
+)
 from paxos_twisted.apps.kv.limits import KV_COUNTER_MAX, KV_COUNTER_MIN, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from paxos_twisted.apps.kv.state_machine import (
     CompareAndSet,
@@ -106,6 +113,8 @@ class KvModel(CheckerModel[KvOp, KvResult]):
         if current is ANY:
             return self._step_from_any(state, op, result)
         after, actual = _execute(cast(bytes | None, current), op)
+        if isinstance(result, UnspecifiedCompareFailed):
+            return state if isinstance(actual, CompareFailed) else None
         return None if result is not None and actual != result else (after,)
 
     def is_read(self, op: KvOp, result: KvResult | None) -> bool:
@@ -202,6 +211,8 @@ class KvModel(CheckerModel[KvOp, KvResult]):
                 return str(total)
             case Deleted(existed):
                 return "deleted" if existed else "did not exist"
+            case UnspecifiedCompareFailed():
+                return "not set"
             case CompareFailed(existed):
                 return "not set: value differs" if existed else "not set: key not found"
             case Page(pairs, more):
