@@ -1,6 +1,7 @@
 """`paxosctl check-history`: check recorded client histories for linearizability."""
 
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -12,6 +13,8 @@ from paxos_twisted.apps.model import CheckerModel, Op, Result
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError, read_history
+from paxos_twisted.checker.jepsen.model import RegisterModel
+from paxos_twisted.checker.jepsen.reader import read_jepsen_history
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
 from paxos_twisted.checker.result_validation import check_results
 from paxos_twisted.checker.verdict import Outcome, Verdict
@@ -19,6 +22,8 @@ from paxos_twisted.checker.verdict import Outcome, Verdict
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4}
 
 INITIAL_STATE_HINT = "the history is linearizable if the cluster was not initially empty; try --initial-state any"
+
+_EDN_START = re.compile(rb"[\s\[(]*(;|#|\{\s*:)")
 
 
 class CheckedHistory(NamedTuple):
@@ -54,6 +59,30 @@ def check_files(
     model = APPLICATIONS[model_name].make_model(fresh=fresh)
     history = read_history(paths, model)
     return CheckedHistory(check_loaded_history(model, history, max_steps), history, model)
+
+
+def _load_history(
+    paths: Sequence[Path], model_name: str | None
+) -> tuple[History[Any, Any], Callable[..., CheckerModel[Any, Any]]]:
+    """Read JSON Lines or EDN, and return the history with a factory for its model."""
+    edn_path = next(filter(_is_edn, paths), None)
+    if edn_path is None:
+        make_model = APPLICATIONS[model_name or detect_model(paths)].make_model
+        return read_history(paths, make_model()), make_model
+    if len(paths) > 1:
+        raise HistoryError(f"{edn_path} is a Jepsen history, which cannot be merged; check one file at a time")
+    if model_name is not None:
+        raise HistoryError(f"{edn_path} is a Jepsen history, which has a built-in model; omit --model")
+    return read_jepsen_history(edn_path), RegisterModel
+
+
+def _is_edn(path: Path) -> bool:
+    if path.suffix == ".edn":
+        return True
+    if not path.is_file():  # Inspecting a pipe would consume its data.
+        return False
+    with path.open("rb") as file:
+        return _EDN_START.match(file.read(4096)) is not None
 
 
 def detect_model(paths: Sequence[Path | str]) -> str:
@@ -143,22 +172,24 @@ def check_history_command(
 ) -> None:
     """Check that a history is linearizable.
 
-    FILES are client histories recorded with --history, all on the same host. See docs/linearizability.md.
+    FILES are client histories recorded with --history, all on the same host, or one Jepsen history in EDN.
+    See docs/linearizability.md.
 
     \b
     Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown.
     """  # noqa: D301 - Click interprets \b
     try:
-        model_name = model_name or detect_model(files)
-        checked = check_files(files, model_name, max_steps, fresh=initial_state == "empty")
-        if (
-            initial_state == "empty"
-            and checked.verdict.outcome is Outcome.VIOLATION
-            and check_history(files, model_name, max_steps, fresh=False).outcome is Outcome.OK
-        ):
-            checked.history.warnings.append(INITIAL_STATE_HINT)
+        history, make_model = _load_history(files, model_name)
     except (HistoryError, OSError) as error:
         raise click.UsageError(str(error)) from error
+    model = make_model(fresh=initial_state == "empty")
+    checked = CheckedHistory(check_loaded_history(model, history, max_steps), history, model)
+    if (
+        initial_state == "empty"
+        and checked.verdict.outcome is Outcome.VIOLATION
+        and check_loaded_history(make_model(fresh=False), history, max_steps).outcome is Outcome.OK
+    ):
+        history.warnings.append(INITIAL_STATE_HINT)
     click.echo(_format_json(checked) if output == "json" else _format_table(checked))
     context.exit(EXIT_CODES[checked.verdict.outcome])
 

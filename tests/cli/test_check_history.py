@@ -190,3 +190,35 @@ def test_chat_and_auction_models_are_detected(tmp_path: Path) -> None:
             recorded.invoke(0, 5, 1, op, 1)
             path.write_bytes(b"".join(write_history(recorded, app.make_model())))
             assert detect_model([path]) == name
+
+
+@pytest.mark.parametrize(
+    ("key", "expected", "code"), [("x", "2", 0), ("x", None, 0), ("y", "1", 0), ("x", "1", 3), ("y", None, 3)]
+)
+def test_failed_cas_may_omit_whether_the_key_existed(tmp_path: Path, key: str, expected: str | None, code: int) -> None:
+    events = [
+        {"type": "invoke", "op": {"kind": "put", "key": "x", "value": "1"}},
+        {"type": "ok", "result": {"done": True}},
+        {"type": "invoke", "op": {"kind": "cas", "key": key, "expected": expected, "value": "3"}},
+        {"type": "ok", "result": {"done": False}},
+    ]
+    path = tmp_path / "history.jsonl"
+    path.write_text("".join(json.dumps({"process": 0, **event}) + "\n" for event in events))
+    assert invoke(path).exit_code == code
+
+
+@pytest.mark.parametrize("name", ["history.edn", "history.txt"])
+def test_jepsen_history_is_detected_and_explained(tmp_path: Path, name: str) -> None:
+    path = tmp_path / name
+    path.write_text(
+        "[{:process 0 :type :invoke :f :read :value [:x nil]}\n{:process 0 :type :ok :f :read :value [:x 1]}]"
+    )
+    result = invoke(path)
+    assert result.exit_code == 3
+    assert "read at key :x -> 1 [request 1 of client 0, lines 1 and 2]" in result.stdout
+    assert "key :x is nil" in result.stdout
+    assert "try --initial-state any" in result.stdout
+    assert json.loads(invoke(path, "--json").stdout)["violation"] == {"client": 0, "seq": 1, "keys": [":x"], "line": 2}
+    assert invoke(path, "--initial-state", "any").exit_code == 0
+    assert "cannot be merged" in invoke(path, path).stderr
+    assert "omit --model" in invoke(path, "--model", "kv").stderr

@@ -1,0 +1,1 @@
+"""Support for the EDN histories that Jepsen, Knossos and Maelstrom write."""
