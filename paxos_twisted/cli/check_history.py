@@ -14,7 +14,6 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError, read_history
 from paxos_twisted.checker.jepsen.model import RegisterModel
-from paxos_twisted.checker.jepsen.reader import read_jepsen_history
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
 from paxos_twisted.checker.result_validation import check_results
 from paxos_twisted.checker.verdict import Outcome, Verdict
@@ -73,6 +72,9 @@ def _load_history(
         raise HistoryError(f"{edn_path} is a Jepsen history, which cannot be merged; check one file at a time")
     if model_name is not None:
         raise HistoryError(f"{edn_path} is a Jepsen history, which has a built-in model; omit --model")
+    # Importing the EDN parser would slow down the start of every other command.
+    from paxos_twisted.checker.jepsen.reader import read_jepsen_history  # noqa: PLC0415
+
     return read_jepsen_history(edn_path), RegisterModel
 
 

@@ -150,6 +150,8 @@ def test_layouts_preserve_line_numbers(path: Path, layout: str, newline: str) ->
         ("{:a 1/0}", "invalid EDN"),
         ("\xff", "not valid UTF-8"),
         ("{:a " + "[" * 70, "nested more than"),
+        ("{:a ^:b c}", "metadata"),
+        pytest.param("0x" + "f" * 5000, "more than 4096 bits", id="huge integer"),
         ("17", "expected an operation map, got 17"),
         ("{:type :ok}", ":process must be"),
         ("{:type :ok :process 0}", "has no :f"),

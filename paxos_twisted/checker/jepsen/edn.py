@@ -15,6 +15,9 @@ from ply import yacc
 DEPTH_MAX = 64
 """Maximum nesting depth of an entry, which keeps hashing and formatting within Python's recursion limit."""
 
+HEX_BITS_MAX = 4096
+"""Maximum size of a hexadecimal integer. Python parses any size, but limits the conversion to decimal."""
+
 _CLOSING_BRACKETS = {"VECTOR_START": "]", "LIST_START": ")", "MAP_START": "}", "SET_START": "}"}
 _CLOSING_TOKENS = {"VECTOR_END", "LIST_END", "MAP_OR_SET_END"}
 
@@ -73,6 +76,10 @@ def _tokenize(text: str) -> Iterator[Any]:
         for token in lexer:
             line += text.count("\n", position, token.lexpos)
             position, token.lineno = token.lexpos, line
+            if token.type == "CARET":
+                raise EntryError(line, "Clojure metadata (^) is not valid EDN")
+            if token.type == "HEX_INTEGER" and token.value.bit_length() > HEX_BITS_MAX:
+                raise EntryError(line, f"a hexadecimal integer has more than {HEX_BITS_MAX} bits")
             if token.type != "TAG":
                 yield token
     except (ValueError, ArithmeticError) as error:
