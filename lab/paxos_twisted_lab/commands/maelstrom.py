@@ -21,10 +21,12 @@ from paxos_twisted.cli.tables import VERDICT_STYLES
 from paxos_twisted_lab.commands.runner import EXIT_CODE_BY_VERDICT, working_directory
 from paxos_twisted_lab.maelstrom.cases import NEMESES, CaseResult, describe_nemesis, run_cases
 from paxos_twisted_lab.maelstrom.diagram import render_counterexample
+from paxos_twisted_lab.maelstrom.kafka import Kafka
 from paxos_twisted_lab.maelstrom.lin_kv import LinKv
 from paxos_twisted_lab.maelstrom.network import LATENCY_DISTRIBUTIONS
 from paxos_twisted_lab.maelstrom.plan import RunPlan
 from paxos_twisted_lab.maelstrom.topology import TOPOLOGIES
+from paxos_twisted_lab.maelstrom.txn import TxnRwRegister
 from paxos_twisted_lab.maelstrom.workloads import (
     Broadcast,
     Echo,
@@ -38,7 +40,17 @@ from paxos_twisted_lab.maelstrom.workloads import (
 
 WORKLOADS: Final[dict[str, type[Workload]]] = {
     workload_class.name: workload_class
-    for workload_class in (Echo, UniqueIds, Broadcast, GrowOnlySet, GrowOnlyCounter, PnCounter, LinKv)
+    for workload_class in (
+        Echo,
+        UniqueIds,
+        Broadcast,
+        GrowOnlySet,
+        GrowOnlyCounter,
+        PnCounter,
+        LinKv,
+        Kafka,
+        TxnRwRegister,
+    )
 }
 
 NODES_MAX: Final = 64

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from paxos_twisted.common.sanitize import quote_value
+from paxos_twisted_lab.maelstrom.diagram import truncate
 from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, InvalidHistoryError, Json
 from paxos_twisted_lab.maelstrom.network import Message, Network, NodeProtocolError, format_excerpt
 from paxos_twisted_lab.maelstrom.node_process import NodeProcess
@@ -19,6 +20,7 @@ from paxos_twisted_lab.maelstrom.plan import RunPlan
 from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, create_services
 from paxos_twisted_lab.maelstrom.stalls import StallMonitor
 from paxos_twisted_lab.maelstrom.topology import build_topology
+from paxos_twisted_lab.maelstrom.workloads import QueueWorkload, Workload
 
 CLIENTS_PER_NODE: Final = 2
 
@@ -36,6 +38,8 @@ CATCH_UP_S: Final = 0.1
 
 ERROR_BACKOFF_S: Final = 0.1
 
+ERROR_CHARS_MAX: Final = 300
+
 CONVERGENCE_TIMEOUT_S: Final = 10.0
 """Time within which eventually consistent nodes must converge on a healthy network."""
 
@@ -49,6 +53,9 @@ POLL_INTERVAL_S: Final = 0.3
 SAMPLE_SIZE_MIN: Final = 10
 """Number of requests of one type after which at least one must have succeeded."""
 
+MALFORMED_REPLY: Final = 13
+"""The indefinite error code that the history records in place of a reply that violates its schema."""
+
 VALID_ERROR_CODES: Final = frozenset({KEY_DOES_NOT_EXIST, PRECONDITION_FAILED})
 """Error codes that are valid results, because they describe the state of a key."""
 
@@ -60,17 +67,15 @@ class Client:
         number: The client's numeric ID.
         node: The node to send requests to.
         network: The network to attach to.
-        fields: The field that the reply must contain, by request type.
+        workload: The workload that defines valid replies.
         stalls: The monitor that extends timeouts.
     """
 
-    def __init__(
-        self, number: int, node: str, network: Network, fields: Mapping[str, str], stalls: StallMonitor
-    ) -> None:
+    def __init__(self, number: int, node: str, network: Network, workload: Workload, stalls: StallMonitor) -> None:
         self.number = number
         self.name = f"c{number}"
         self.node = node
-        self._fields = fields
+        self._workload = workload
         self._network = network
         self._stalls = stalls
         self.ignored_message = ""
@@ -99,9 +104,14 @@ class Client:
             self.ignored_message = f"{self.name} ignored {format_excerpt(line)}, as in_reply_to is no request's msg_id"
         elif self._pending is not None and self._pending[0].msg_id == msg_id:
             call, reply = self._pending
-            if problem := self._validate_reply(call.kind, message.body):
+            body = message.body
+            problem = self._validate_reply(call.kind, body)
+            if problem and call.kind in self._workload.reply_schemas:
+                text = f"malformed reply{problem}: {format_excerpt(line)}"
+                body = {"type": "error", "code": MALFORMED_REPLY, "text": text}
+            elif problem:
                 raise NodeProtocolError(f"{message.src} replied to {self.name} with {format_excerpt(line)}{problem}")
-            call.reply, call.replied_by, call.end_ns = message.body, message.src, time.monotonic_ns()
+            call.reply, call.replied_by, call.end_ns = body, message.src, time.monotonic_ns()
             self._pending = None
             reply.set_result(None)
 
@@ -112,7 +122,12 @@ class Client:
             return "" if type(body.get("code")) is int else ", an error without a code"
         if kind != f"{request_type}_ok":
             return f"; expected {request_type}_ok"
-        field = self._fields.get(request_type, "")
+        if schema := self._workload.reply_schemas.get(request_type):
+            try:
+                msgspec.convert(body, schema)
+            except msgspec.ValidationError as error:
+                return f" ({error})"
+        field = self._workload.reply_fields.get(request_type, "")
         return f", without the field {field}" if field and field not in body else ""
 
 
@@ -173,7 +188,7 @@ class Harness:
         for name, handler in create_services(rng).items():
             self.network.receivers[name] = partial(self._serve, name, handler)
         self._clients = [
-            Client(number, self.nodes[number % plan.nodes], self.network, self.workload.reply_fields, self.stalls)
+            Client(number, self.nodes[number % plan.nodes], self.network, self.workload, self.stalls)
             for number in range(max(self._concurrency, plan.nodes))  # Setup and final reads need one per node.
         ]
 
@@ -260,11 +275,13 @@ class Harness:
         await self._check()
 
     async def wait_converged(self) -> None:
-        """Check that the live nodes converge, if the workload has final reads.
+        """Check that the live nodes converge, if the workload has queues or final reads.
 
         Raises:
             InvalidHistoryError: The nodes did not converge in time.
         """
+        if isinstance(self.workload, QueueWorkload):
+            await self._wait_drained(self.workload)
         if not self.workload.has_final_reads:
             return
         start_s, was_correct = time.monotonic(), False
@@ -359,7 +376,7 @@ class Harness:
             self.load_periods.append((start_s, time.monotonic()))
 
     async def _send_request(self, client: Client) -> None:
-        call = await client.request(self.workload.generate(), self._request_timeout_s)
+        call = await client.request(self.workload.generate(client.number), self._request_timeout_s)
         self.calls.append(call)
         self.workload.on_complete(call)
         self._reply_bytes += len(msgspec.json.encode(call.reply))
@@ -368,6 +385,37 @@ class Harness:
             self._on_error(InconclusiveError(text))
         if call.reply is not None and not _has_result(call):
             await asyncio.sleep(ERROR_BACKOFF_S)
+
+    async def _wait_drained(self, workload: QueueWorkload) -> None:
+        """Require all messages to be available once the nodes have had time to converge."""
+        start_s = time.monotonic()
+        if self.plan.polls_final_reads and await self._drain(workload) is None:
+            return
+        await self.stalls.wait(asyncio.get_running_loop().create_future(), CONVERGENCE_TIMEOUT_S)
+        if error := await self._drain(workload):
+            raise self._unless_overloaded(error, start_s)
+
+    async def _drain(self, workload: QueueWorkload) -> InvalidHistoryError | None:
+        """Consume the queues at every live node until progress stops, and return the error if a message is missing."""
+
+        async def consume(client: Client) -> None:
+            backlog, progress_s = workload.measure_backlog(client.number), time.monotonic()
+            while backlog and self.stalls.time_left(progress_s, CONVERGENCE_TIMEOUT_S) > 0:
+                await self._send_request(client)
+                if (remaining := workload.measure_backlog(client.number)) < backlog:
+                    backlog, progress_s = remaining, time.monotonic()
+                else:
+                    await asyncio.sleep(ERROR_BACKOFF_S)
+
+        workload.rewind()
+        consumers = {client.node: client for client in self._clients if client.node not in self.network.dead}
+        await asyncio.gather(*map(consume, consumers.values()))
+        await self._check()
+        try:
+            workload.check_drained(self.calls)
+        except InvalidHistoryError as error:
+            return error
+        return None
 
     async def _find_divergence(self) -> InvalidHistoryError | None:
         """Read every live node, and return the error if any result is not the expected final state."""
@@ -391,6 +439,8 @@ class Harness:
 
     def _describe_failures(self, calls: Sequence[Call]) -> str:
         if replies := [call.reply for call in calls if call.reply is not None]:
+            if replies[-1].get("code") == MALFORMED_REPLY and "text" in replies[-1]:
+                return f"the last error was: {truncate(str(replies[-1]['text']), ERROR_CHARS_MAX)}"
             return f"the last reply was {quote_value(replies[-1])}"
         return next(filter(None, (self._clients[call.client].ignored_message for call in calls)), "there was no reply")
 

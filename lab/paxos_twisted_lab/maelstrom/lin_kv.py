@@ -58,7 +58,7 @@ class LinKv(Workload):
         self._audit_keys: list[int] = []
         """Keys that the current audit has yet to read."""
 
-    def generate(self) -> Json:
+    def generate(self, client: int) -> Json:
         """Return a pending audit read, or a random operation on one of the active keys."""
         if self._audit_keys:
             return {"type": "read", "key": self._audit_keys.pop()}

@@ -26,6 +26,14 @@ class WorkloadOptions(NamedTuple):
 DEFAULT_OPTIONS: Final = WorkloadOptions()
 
 
+class Reply(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """The fields that all successful replies share."""
+
+    type: str
+    in_reply_to: int
+    msg_id: int = 0
+
+
 class Workload(ABC):
     """A stateful request generator and history checker for one test case."""
 
@@ -34,6 +42,8 @@ class Workload(ABC):
     """The required node behavior, as a verb phrase."""
     reply_fields: ClassVar[Mapping[str, str]]
     """The field that a reply must contain, or "" for none, by request type."""
+    reply_schemas: ClassVar[Mapping[str, type[Reply]]] = {}
+    """Complete schemas, by request type. As in Maelstrom, a reply that violates one leaves the outcome unknown."""
     nemeses: ClassVar[Sequence[str]]
     """The nemeses that `grade` runs by default. See `paxos_twisted_lab.maelstrom.cases`."""
     has_topology: ClassVar[bool] = False
@@ -50,8 +60,8 @@ class Workload(ABC):
         self.options = options
 
     @abstractmethod
-    def generate(self) -> Json:
-        """Return the body of the next request."""
+    def generate(self, client: int) -> Json:
+        """Return the body of a client's next request."""
 
     def on_complete(self, call: Call) -> None:  # noqa: B027 - optional hook
         """Update the generator's state after a request completes or times out."""
@@ -90,6 +100,26 @@ class Workload(ABC):
         return b"".join(msgspec.json.encode(call) + b"\n" for call in calls)
 
 
+class QueueWorkload(Workload):
+    """A workload that ends with clients consuming all messages, which takes many requests."""
+
+    @abstractmethod
+    def rewind(self) -> None:
+        """Stop producing messages, and move all clients to the beginning of every queue."""
+
+    @abstractmethod
+    def measure_backlog(self, client: int) -> int:
+        """Return a number that decreases as the client makes progress, and is 0 once it has caught up."""
+
+    @abstractmethod
+    def check_drained(self, calls: Sequence[Call]) -> None:
+        """Check that some client consumed each acknowledged message.
+
+        Raises:
+            InvalidHistoryError: A message is missing. The harness may retry.
+        """
+
+
 class Echo(Workload):
     """A workload in which nodes return the payload of each request."""
 
@@ -98,7 +128,7 @@ class Echo(Workload):
     reply_fields: ClassVar = {"echo": "echo"}
     nemeses = ("none",)
 
-    def generate(self) -> Json:
+    def generate(self, client: int) -> Json:
         """Return an echo request with a random payload."""
         return {"type": "echo", "echo": f"Please echo {self.rng.randrange(10**6)}"}
 
@@ -117,7 +147,7 @@ class UniqueIds(Workload):
     reply_fields: ClassVar = {"generate": "id"}
     nemeses = ("none", "partition")
 
-    def generate(self) -> Json:
+    def generate(self, client: int) -> Json:
         return {"type": "generate"}
 
     def check(self, calls: Sequence[Call]) -> None:
@@ -151,7 +181,7 @@ class Broadcast(Workload):
         """The start time of the last read that lacked each value."""
         self._violation: InvalidHistoryError | None = None
 
-    def generate(self) -> Json:
+    def generate(self, client: int) -> Json:
         """Return an addition or a read. Both are equally likely, as in Maelstrom, so message counts are comparable."""
         if self.rng.random() < 0.5:
             return {"type": "read"}
@@ -239,7 +269,7 @@ class GrowOnlyCounter(Workload):
     has_final_reads = True
     min_delta = 0
 
-    def generate(self) -> Json:
+    def generate(self, client: int) -> Json:
         """Return an add (70%) or a read (30%)."""
         if self.rng.random() < 0.3:
             return {"type": "read"}
