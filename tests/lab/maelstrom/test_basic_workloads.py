@@ -1,24 +1,19 @@
 """Verdicts for correct and subtly wrong programs. Set MAELSTROM_SEEDS=10 to run the correct ones on ten seeds."""
 
 import asyncio
-import os
 import re
-import sys
 import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted_lab.commands.maelstrom import WORKLOADS
 from paxos_twisted_lab.maelstrom import harness, stalls
-from paxos_twisted_lab.maelstrom.cases import CaseResult, run_case
-from paxos_twisted_lab.maelstrom.plan import RunPlan
+from tests.lab.maelstrom.running import SEEDS, find_failure, run_concurrently, run_node
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("tolerate_busy_host")]
 
-NODES = Path(__file__).parent / "programs" / "basic_nodes.py"
 
 CORRECT = [
     ("echo", "EchoUnusually"),
@@ -48,36 +43,7 @@ WRONG = [
 ]
 
 
-@pytest.fixture(autouse=True)
-def _tolerate_busy_host(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("INIT_TIMEOUT_S", "RECOVERY_TIMEOUT_S", "CONVERGENCE_TIMEOUT_S"):
-        monkeypatch.setattr(harness, name, 60.0)
-    for workload in WORKLOADS.values():
-        monkeypatch.setattr(workload, "request_timeout_s", 60.0)
-
-
-async def run_node(directory: Path, workload: str, name: str, **fields: Any) -> CaseResult:
-    plan = RunPlan(WORKLOADS[workload], ("partition",), 3, 1, rate=80, time_limit_s=1.5)._replace(**fields)
-    return await run_case(plan.nemeses[0], [sys.executable, "-S", str(NODES), name], plan, directory / workload / name)
-
-
-async def find_failure(directory: Path, workload: str, name: str, **fields: Any) -> CaseResult:
-    """Run longer tests until one fails, because a busy host may send too few requests to trigger the bug."""
-    for seconds in (1, 2, 4, 8, 16):
-        result = await run_node(directory, workload, name, time_limit_s=seconds, seed=seconds, **fields)
-        if result.verdict is Verdict.VIOLATION:
-            break
-    return result
-
-
-def run_concurrently(*cases: Any) -> list[CaseResult]:
-    async def gather() -> list[CaseResult]:
-        return await asyncio.gather(*cases)
-
-    return asyncio.run(gather())
-
-
-@pytest.mark.parametrize("seed", range(int(os.environ.get("MAELSTROM_SEEDS", "1"))))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_correct_programs_pass(seed: int, tmp_path: Path) -> None:
     results = run_concurrently(*(run_node(tmp_path, *program, seed=seed, availability=1) for program in CORRECT))
     for program, result in zip(CORRECT, results, strict=True):
