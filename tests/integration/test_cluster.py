@@ -204,6 +204,9 @@ def test_live_ui_survives_crash_of_serving_node(faultable_cluster: LocalCluster,
         rows = "document.querySelector('.node-table tbody').innerText"
         page.wait(rf"/{leader}\sdown/.test({rows})")
         page.wait(rf"/{successor}\sleader\s{re.escape(__version__)}\s0\s[\d.]+ .iB\s+[\d.]+ .iB free/.test({rows})")
+        page.run(f"document.querySelector('[aria-label=\"Inspect node {successor}\"]').click()")
+        page.wait(f"document.querySelector('[data-variable=crnd]')?.innerText % 1000 === {successor}")
+        assert page.run("document.querySelector('.filters [aria-pressed=false]').innerText") == "Heartbeats"
         # Seek back to the crash by clicking its event.
         event_buttons = "[...document.querySelectorAll('.events button')]"
         crash_button = f"{event_buttons}.findLast(one => one.innerText.includes('Node {leader} is down.'))"

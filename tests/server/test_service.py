@@ -20,7 +20,8 @@ from paxos_twisted.config.config import Config, parse
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.multipaxos.messages import Learn, Prepare
-from paxos_twisted.observability.recording_segment import RecordingUpdate
+from paxos_twisted.observability.protocol_state import PaxosState, Phase1State
+from paxos_twisted.observability.recording_segment import RecordingSegment, RecordingUpdate
 from paxos_twisted.protocol.client import (
     MembershipUpdate,
     NoLeader,
@@ -268,6 +269,31 @@ def test_epaxos_instances_are_recorded_only_while_polled(
         take()
         is_observed.append(engine.observer is not None)
     assert is_observed == [False, True, False]
+
+
+def test_protocol_state_is_sampled_only_while_polled(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    node, client = cluster.nodes[cluster.leader], RawClient(cluster, cluster.leader)
+    recorder, components = node.monitor.live_ui.recorder, node.replica.components
+    assert recorder is not None
+    assert components is not None
+    client.read_reply()
+    client.deposit(1)
+    client.read_result()
+    hooks = components.links.send_hooks
+    assert (recorder.take_sample().protocol, len(hooks)) == ([], 1)
+    segment = msgspec.json.decode(msgspec.json.encode(recorder.take_segment()), type=RecordingSegment)
+    (_, phase1), (_, state) = segment.protocol
+    assert isinstance(phase1, Phase1State)
+    assert len(phase1.promises) == 2
+    assert isinstance(state, PaxosState)
+    assert (state.adu, state.crnd, -1) in state.votes  # The value is withheld.
+    assert len(hooks) == 2
+    monkeypatch.setattr("paxos_twisted.server.state_recorder.IDLE_TIMEOUT_NS", 0)
+    cluster.pump(lambda: len(hooks) == 1)
 
 
 def test_samples_retain_election_for_one_minute_under_load(cluster: InProcessCluster) -> None:

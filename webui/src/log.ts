@@ -45,8 +45,9 @@ export function drawLog(ctx: CanvasRenderingContext2D, recording: Recording, t: 
       const isDecided = slot <= adus[row]!;
       ctx.beginPath();
       ctx.roundRect(x + 0.5, y + 0.5, size - 1, size - 1, 4);
+      const isOwnView = recording.data.engine === "primary-backup" && rnd >= 0; // Logs differ in a split brain.
       const proposer = recording.proposer(
-        !isDecided ? rnd : decided < 0 && recording.gaps.length ? state.rnd : decided,
+        !isDecided || isOwnView ? rnd : decided < 0 && recording.gaps.length ? state.rnd : decided,
       ); // Downsampling omits most votes.
       if (isDecided || rnd >= 0) {
         const down = state.role === "down"; // Its votes are durable but unavailable.
@@ -109,7 +110,7 @@ export function drawSlot(ctx: CanvasRenderingContext2D, recording: Recording, t:
     if (hasQuorum) {
       ctx.textAlign = "right";
       ctx.fillStyle = colors.text;
-      ctx.fillText("decided", x + width, 8);
+      ctx.fillText("chosen", x + width, 8);
     }
     nodes.forEach((node, row) => {
       const y = 20 + row * rows + 3,

@@ -43,7 +43,7 @@ function ReportedVotes({ node, phase1 }: { node: number; phase1: Phase1State }) 
       ? `Node ${node} ended phase 1 without a quorum, so it can miss a value that is already chosen.`
       : `Node ${node} cannot propose yet: the other acceptors may have chosen a value that it has not seen.`;
   else if (!slots.length)
-    conclusion = `No promise reported a vote from slot ${slot} on, so node ${node} is free to propose new values there.`;
+    conclusion = `No promise reported a vote from slot ${slot} on, so node ${node} may propose any value.`;
   else if (highest.vrnd < 0)
     conclusion = (
       <>

@@ -52,8 +52,9 @@ export function drawSequenceDiagram(
   const x = (time: number) => left + ((time - from) / span) * (w - left);
   const lane = (end: number) => {
     const rows = Math.min(clients, 8),
-      clientHeight = 16 + rows * 9;
-    if (end >= FIRST_CLIENT_ID) return top + 12 + ((end - FIRST_CLIENT_ID) % 8) * 9;
+      pitch = h < 320 ? 6 : 9,
+      clientHeight = 16 + rows * pitch;
+    if (end >= FIRST_CLIENT_ID) return top + 12 + ((end - FIRST_CLIENT_ID) % 8) * pitch;
     const first = top + clientHeight + (h < 320 ? 6 : 34);
     return first + (nodes.indexOf(end) * (h - first - 14)) / Math.max(nodes.length - 1, 1);
   };

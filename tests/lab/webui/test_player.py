@@ -138,3 +138,11 @@ def test_bundled_player_matches_sources(tmp_path: Path) -> None:
     bundle_path = "paxos_twisted/observability/player.html"
     is_same = (tmp_path / bundle_path).read_bytes() == (ROOT / bundle_path).read_bytes()
     assert is_same, "the bundle is stale; run `npm run build` in webui/"
+
+
+@pytest.mark.parametrize("name", ["failover", "pb-partition"])
+def test_recording_does_not_change_the_run(name: str) -> None:
+    plain, recorded = Trace(), Trace(recording=RecordingOptions(name))
+    for trace in (plain, recorded):
+        run_scenario(SCENARIOS[name], 0, trace)
+    assert recorded.digest() == plain.digest()
