@@ -3,8 +3,6 @@ text:
   - >-
     A single leader is a bottleneck, and clients must wait during elections. Egalitarian Paxos (EPaxos) has no
     distinguished leader. It orders only commands that interfere, by agreeing on each command's dependencies.
-  - >-
-    See Moraru, Andersen and Kaminsky, "There Is More Consensus in Egalitarian Parliaments" (SOSP 2013), section 4.
 cluster: {engine: epaxos, nodes: 5}
 actions: [request, kill, request all]
 terms:
