@@ -418,7 +418,7 @@ function EventList() {
   const list = useRef<HTMLOListElement>(null);
   useEffect(() => {
     if (inspectedNode.peek() !== null) return; // Keep the inspector in view.
-    const side = list.current?.closest("aside"); // On narrow screens the whole page scrolls, so do not autoscroll there.
+    const side = list.current?.closest(live.value || rec.data.growing ? ".events" : "aside"); // On narrow screens the whole page scrolls, so do not autoscroll there.
     if (rec.data.from === undefined && side && side.scrollHeight > side.clientHeight)
       list.current!.children[current]?.scrollIntoView({ block: "nearest" });
   }, [current]);

@@ -135,22 +135,19 @@ function Tasks(props: { completed: number; next: string | null }) {
 function Background({ isOpen }: { isOpen: boolean }) {
   const { terms, references } = lessonState.value!,
     names = Object.keys(terms);
+  if (!names.length && !references.length) return null;
   return (
-    <div class="background">
-      {names.length > 0 && (
-        <details open={isOpen}>
-          <summary>Terms: {names.join(", ")}</summary>
-          {names.map((name) => (
-            <p>
-              <dfn>{name}</dfn>: {terms[name]}
-            </p>
-          ))}
-        </details>
-      )}
+    <details class="background" open={isOpen}>
+      <summary>Terms and further reading</summary>
+      {names.map((name) => (
+        <p>
+          <dfn>{name}</dfn>: {terms[name]}
+        </p>
+      ))}
       {references.map((reference) => (
         <cite>{reference}</cite>
       ))}
-    </div>
+    </details>
   );
 }
 
@@ -184,6 +181,7 @@ function Sidebar(props: { view: string }) {
         </p>
       )}
       {!!tasks.length && <Tasks completed={completed} next={next ? link(props.view, next[0]) : null} />}
+      <Background isOpen={completed === tasks.length} />
       {!violation && (
         <>
           {rec.data.held && <h3>{held.length ? "Messages in flight" : "No messages in flight"}</h3>}
@@ -236,7 +234,6 @@ function Sidebar(props: { view: string }) {
       <button class="more" onClick={() => server!.send({ start: route.value[2] })}>
         Reset
       </button>
-      <Background isOpen={completed === tasks.length} />
     </div>
   );
 }

@@ -13,6 +13,7 @@ const ACTIONS: Action[] = [
   ["partition", "Partition"],
 ];
 const LOOKAHEAD_MS_MIN = 12; // A message can be drawn only once its arrival has been simulated.
+const ADVANCE_MS_MAX = 100; // The server's limit for one request.
 const WARM_UP_MS = 64; // Playback starts this far in, so that the sequence diagram is full.
 
 const faults = signal<Record<string, string>>({});
@@ -49,7 +50,7 @@ function open([engine]: string[]): () => void {
     if (!recording.value || !playing.value || pendingRequests.value) return;
     if (t.value < recording.value.data.end - lookahead) return;
     selected.value = null;
-    request({ advance: lookahead });
+    request({ advance: Math.min(lookahead, ADVANCE_MS_MAX) });
   });
   return () => {
     stop();

@@ -43,9 +43,9 @@ class GalleryEntry(msgspec.Struct):
 
 def sort_mutants() -> list[Mutant]:
     """Return all mutants, starting with the core rules and then the other Multi-Paxos rules."""
-    return sorted(
-        MUTANTS.values(), key=lambda mutant: (mutant.name not in CORE_RULES, mutant.engine != MultiPaxosAdapter.name)
-    )
+    others = [mutant for mutant in MUTANTS.values() if mutant.name not in CORE_RULES]
+    others.sort(key=lambda mutant: mutant.engine != MultiPaxosAdapter.name)
+    return [*(MUTANTS[name] for name in CORE_RULES), *others]
 
 
 def describe_mutant(mutant: Mutant) -> GalleryEntry:

@@ -111,7 +111,10 @@ class Game:
             assert self.cluster.env.recorder is not None
             self._recorder = self.cluster.env.recorder
             self.cluster.run_until(self.cluster.is_serving, 10_000, "the cluster is serving")
-            self._add_clients(config.clients, requests=10**6)
+            clients = self._add_clients(config.clients, requests=10**6)
+            if not self.cluster.adapter.has_leader:  # Give each client its own command leader.
+                for client, node in zip(clients, self.cluster.ids, strict=False):
+                    client.prefer_node(node)
             self.cluster.run(IDLE_MS)
         if config.manual_delivery:
             self.cluster.network.intercept = self._intercept

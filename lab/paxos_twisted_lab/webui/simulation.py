@@ -12,7 +12,7 @@ from paxos_twisted_lab.webui.server import Send, ViewSession
 
 CLIENTS: Final = 2
 
-ADVANCE_MS_MAX: Final = 500
+ADVANCE_MS_MAX: Final = 100
 """The virtual time that one request may simulate, which bounds its time on the reactor."""
 
 DURATION_MS_MAX: Final = 10_000

@@ -59,7 +59,7 @@ def test_gallery_is_searchable_and_generates_replays(url: str, tmp_path: Path) -
         page.open(f"{url}/gallery/bogus")
         page.wait("document.body?.innerText.includes('There is no rule named')")
         page.run("""document.querySelector('nav [href$="/gallery"]').click()""")
-        assert set(page.wait(names)) == set(CORE_RULES)
+        assert tuple(page.wait(names)) == CORE_RULES
         page.run("document.querySelector('.gallery input').focus()")
         page.call("Input.insertText", text="Quorum phase1-min")
         page.wait(f"{names}.join() === 'phase1-minority'")

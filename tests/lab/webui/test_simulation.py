@@ -28,14 +28,14 @@ def is_serving(reply: Any) -> bool:
 @pytest.mark.parametrize("engine", ADAPTERS)
 def test_service_resumes_after_kill(engine: str) -> None:
     kill = {"action": "kill", "node": 3}
-    *_, last = simulate(kill, kill, ADVANCE, ADVANCE, ADVANCE, engine=engine)
+    *_, last = simulate(kill, kill, *[ADVANCE] * 15, engine=engine)
     assert last["faults"] == {3: "kill"}
     assert is_serving(last)
 
 
 def test_healing_one_node_leaves_the_others_partitioned() -> None:
     partitions = [{"action": "partition", "node": node} for node in (1, 2, 3)]
-    assert not is_serving(simulate(*partitions, {"action": "heal", "node": 3}, ADVANCE, ADVANCE)[-1])
+    assert not is_serving(simulate(*partitions, {"action": "heal", "node": 3}, *[ADVANCE] * 10)[-1])
 
 
 def test_simulation_starts_over_at_its_length_limit(monkeypatch: pytest.MonkeyPatch) -> None:
