@@ -78,6 +78,22 @@ A message is (source, destination, type, occurrence). A crash after a proposal i
 power loss after a message is ("power", *message key).
 """
 
+SHRUNK_CASES: Final[Mapping[str, tuple[int, frozenset[EventKey]]]] = {
+    "any-vrnd": (234, frozenset({
+        ("crash", 1, 4), (1, 2, "Accept", 1), (1, 2, "Accept", 3), (1, 2, "Accept", 4),
+        (1, 2, "Accept", 8), (1, 2, "Accept", 9), (1, 3, "Accept", 1), (1, 3, "Accept", 2),
+        (1, 3, "Learn", 1), (1, 3, "Learn", 2), (1, 3, "PreVote", 1), (1, 3, "Prepare", 1),
+        (2, 1, "Learn", 1), (2, 1, "Learn", 2), (2, 1, "Learn", 3), (2, 1, "PreVote", 1),
+        (2, 3, "Learn", 3), (2, 3, "PreVote", 1), (2, 3, "PreVoteReply", 4), (3, 1, "Accept", 4),
+        (3, 1, "PreVote", 1), (3, 1, "Prepare", 1), (3, 2, "PreVote", 2), (3, 2, "PreVote", 3),
+        (3, 2, "PreVote", 4),
+    })),
+}  # fmt: skip
+"""The seed and excluded events from `find_minimal_case`, for core rules whose search is too slow for the web UI.
+
+A case that no longer fails is ignored.
+"""
+
 
 class ShrinkResult(NamedTuple):
     """The result of one run of the small cluster."""
@@ -109,6 +125,10 @@ def find_minimal_case(mutant: Mutant) -> FailingCase | None:
     """
     if mutant.scenario or mutant.stress in UNSUPPORTED_STRESS:
         return None
+    if mutant.name in SHRUNK_CASES:
+        seed, excluded = SHRUNK_CASES[mutant.name]
+        if (run := run_small_cluster(mutant, seed, excluded)).violation:
+            return FailingCase(seed, excluded, run)
     rule_breaches: list[FailingCase] = []
     visible_failures: list[FailingCase] = []
     first_seed = FIRST_SEEDS.get(mutant.name, 0)

@@ -8,6 +8,8 @@ from twisted.internet.error import ProcessDone, ProcessTerminated
 from twisted.python.failure import Failure
 
 from paxos_twisted_lab.simulator.gallery import CORE_RULES
+from paxos_twisted_lab.simulator.mutants import MUTANTS
+from paxos_twisted_lab.simulator.shrink import SHRUNK_CASES, run_small_cluster
 from paxos_twisted_lab.webui.gallery import SEARCHES_MAX, GallerySession, ReplayCache
 
 
@@ -50,3 +52,8 @@ def test_only_successful_searches_are_cached() -> None:
     gallery.searches[1].processEnded(Failure(ProcessDone(0)))
     gallery.open("any-vrnd")
     assert (len(gallery.searches), bytes(gallery.sent[-1]["entry"])) == (2, b"{}")
+
+
+def test_shrunk_cases_still_fail() -> None:
+    for name, (seed, excluded) in SHRUNK_CASES.items():
+        assert run_small_cluster(MUTANTS[name], seed, excluded).violation, f"update {name} from find_minimal_case"
