@@ -123,7 +123,7 @@ def test_layouts_preserve_line_numbers(path: Path, layout: str, newline: str) ->
         {:process :nemesis, :type :info, :f :start, :value [:isolated {"n1" #{"n2"}} "two
          lines }" ##Inf #inst "2020-01-01T00:00:00Z"]}
         #jepsen.history.Op{:process 0, :type :invoke,
-                           :f :write, :value 1}
+                           :f :write, :value #_2 1, :a #:a{:b 1}, :b #:a{}, :c ##Inf, :d ##NaN}
         #_{:process 0, :type :ok}
         {:process 0, :type :info, :f :write, :error :timeout,
          :exception #error {:at [a.B$fn__1 <init> "B.java" -2], :data #:a{:b #object[java.net.Socket 0x1f "s"]}}}"""
@@ -152,6 +152,11 @@ def test_layouts_preserve_line_numbers(path: Path, layout: str, newline: str) ->
         ("{:a " + "[" * 70, "nested more than"),
         ("{:a ^:b c}", "metadata"),
         pytest.param("0x" + "f" * 5000, "more than 4096 bits", id="huge integer"),
+        ('{:a "b}\n{:a "c"}', "in line 4"),
+        (event(0, "ok", "read", "[0 1] :value [0 2]"), "duplicate key"),
+        (event(0, "fail", "write", "[0 1]"), "different operation than it invoked in line 1"),
+        ("{:process 0 :type :ok :f :read :val 1}", "has no :value"),
+        ("{:process 1 :type :invoke :f :write}", "has no :value"),
         ("17", "expected an operation map, got 17"),
         ("{:type :ok}", ":process must be"),
         ("{:type :ok :process 0}", "has no :f"),
@@ -173,7 +178,10 @@ def test_malformed_entry_reports_its_line(path: Path, layout: str, entry: str, m
         read_jepsen_history(path)
 
 
-@pytest.mark.parametrize(("text", "message"), [("[]", "no client operations"), ("[" + read(1), ":1: .* never closed")])
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [("[]", "no client operations"), ("[" + read(1), ":1: .* never closed"), (read(1) + "#jepsen.hist", ":3: .* tag")],
+)
 def test_incomplete_file_is_rejected(path: Path, text: str, message: str) -> None:
     path.write_text(text)
     with pytest.raises(HistoryError, match=message):

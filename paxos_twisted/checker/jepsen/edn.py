@@ -46,7 +46,10 @@ def parse_entries(text: str) -> Iterator[tuple[int, Any]]:
         elif enclosing is not None and _closes(token, enclosing):
             enclosing = None
         else:
-            for element in _parse(_take_entry(token, tokens)):
+            entry = _take_entry(token, tokens)
+            for element in _parse(entry):
+                if token.type == "MAP_START" and _count_children(entry) > 2 * len(element):
+                    raise EntryError(token.lineno, "the entry has a duplicate key")
                 yield token.lineno, element
     if enclosing is not None:
         raise EntryError(enclosing.lineno, f"{enclosing.value!r} is never closed")
@@ -71,7 +74,7 @@ def format_element(element: object) -> str:
 
 def _tokenize(text: str) -> Iterator[Any]:
     lexer = edn_lex.lex(text)
-    line, position = 1, 0
+    line, position, token = 1, 0, None
     try:
         for token in lexer:
             line += text.count("\n", position, token.lexpos)
@@ -86,6 +89,8 @@ def _tokenize(text: str) -> Iterator[Any]:
         line += text.count("\n", position, lexer.lexpos)
         excerpt = text[max(position, lexer.lexpos - 20) : lexer.lexpos + 20]
         raise EntryError(line, f"invalid EDN near {excerpt!r}") from error
+    if token is not None and token.type == "TAG":
+        raise EntryError(line, "the file ends after a tag")
 
 
 def _closes(token: Any, opening: Any) -> bool:
@@ -113,8 +118,25 @@ def _take_entry(first: Any, tokens: Iterator[Any]) -> list[Any]:
                 )
         if not unclosed and token.type != "DISCARD_TAG":
             return entry
-        token = next(tokens, None)
+        try:
+            token = next(tokens, None)
+        except EntryError as error:
+            # After a missing quote, the lexer fails only at some later string.
+            if string := next((part for part in entry if part.type == "STRING" and "}\n" in part.value), None):
+                text = f"a string may lack its closing quote: {error} in line {error.line}"
+                raise EntryError(string.lineno, text) from error
+            raise
     raise EntryError(first.lineno, "the entry is never closed")
+
+
+def _count_children(entry: list[Any]) -> int:
+    """Count the elements of a collection from its tokens, because the library silently drops duplicate keys."""
+    count = depth = 0
+    for token in entry[1:-1]:
+        if depth == 0 and token.type != "MAP_NAMESPACE_TAG":
+            count += -1 if token.type == "DISCARD_TAG" else 1
+        depth += (token.type in _CLOSING_BRACKETS) - (token.type in _CLOSING_TOKENS)
+    return count
 
 
 def _parse(entry: list[Any]) -> Sequence[Any]:

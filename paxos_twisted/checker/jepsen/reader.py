@@ -102,6 +102,9 @@ def _parse_events(text: str) -> Iterator[_Event]:
         if ":f" not in fields and not is_sequence(value):  # Elle allows transactions to omit it.
             raise EntryError(line, "the operation has no :f")
         function = _preview(fields[":f"]) if ":f" in fields else ":txn"
+        needs_value = event_type == ":ok" or (event_type == ":invoke" and _FUNCTIONS.get(function) != "read")
+        if needs_value and function in _FUNCTIONS and ":value" not in fields:
+            raise EntryError(line, "the operation has no :value")
         key = format_element(fields[":key"]) if ":key" in fields else ""
         error = _preview(fields[":error"]) if ":error" in fields else ""
         yield _Event(line, event_type, process, function, key, value, latest_time, error)
@@ -141,13 +144,17 @@ def _record(event: _Event, history: History[Transaction, Transaction], *, is_ind
     elif event.type == ":ok":
         result = _decode_transaction(event, is_independent=is_independent)
         if _clear_reads(result) != pending.op:
-            raise HistoryError(
-                f"process {process} completes a different operation than it invoked in line {pending.call_line}"
-            )
+            raise _make_mismatch_error(process, pending.call_line)
         history.ok(process, process, seq, result, event.time, line=event.line)
     else:  # The value is not decoded, because some tests replace it with an error such as :timed-out.
+        if _FUNCTIONS.get(event.function) not in (None, pending.op[0].function):
+            raise _make_mismatch_error(process, pending.call_line)
         complete = history.fail if event.type == ":fail" else history.unknown
         complete(process, process, seq, event.error, event.time, line=event.line)
+
+
+def _make_mismatch_error(process: int, call_line: int) -> HistoryError:
+    return HistoryError(f"process {process} completes a different operation than it invoked in line {call_line}")
 
 
 def _decode_transaction(event: _Event, *, is_independent: bool) -> Transaction:
