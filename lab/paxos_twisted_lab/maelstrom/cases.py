@@ -186,8 +186,7 @@ async def run_case(nemesis: str, command: Sequence[str], plan: RunPlan, director
         if harness.failure.done():
             raise harness.failure.result()
         await run_task
-        reply_count = sum(call.reply is not None for call in harness.calls)
-        return build_result(Verdict.OK, f"{reply_count:,} of {len(harness.calls):,} requests received a reply")
+        return build_result(Verdict.OK, harness.describe_requests())
     except NodeProtocolError as error:
         return build_result(Verdict.VIOLATION, str(error))
     except InvalidHistoryError as error:

@@ -17,7 +17,7 @@ from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, Invalid
 from paxos_twisted_lab.maelstrom.network import Message, Network, NodeProtocolError, format_excerpt
 from paxos_twisted_lab.maelstrom.node_process import NodeProcess
 from paxos_twisted_lab.maelstrom.plan import RunPlan
-from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, create_services
+from paxos_twisted_lab.maelstrom.services import create_services
 from paxos_twisted_lab.maelstrom.stalls import StallMonitor
 from paxos_twisted_lab.maelstrom.topology import build_topology
 from paxos_twisted_lab.maelstrom.workloads import QueueWorkload, Workload
@@ -55,9 +55,6 @@ SAMPLE_SIZE_MIN: Final = 10
 
 MALFORMED_REPLY: Final = 13
 """The indefinite error code that the history records in place of a reply that violates its schema."""
-
-VALID_ERROR_CODES: Final = frozenset({KEY_DOES_NOT_EXIST, PRECONDITION_FAILED})
-"""Error codes that are valid results, because they describe the state of a key."""
 
 
 class Client:
@@ -262,7 +259,7 @@ class Harness:
         start_s, first_index = time.monotonic(), len(self.calls)
 
         def has_recovered() -> bool:
-            return any(map(_has_result, self.calls[first_index:]))
+            return any(map(self._has_result, self.calls[first_index:]))
 
         await self._run_clients(lambda: has_recovered() or self.stalls.time_left(start_s, RECOVERY_TIMEOUT_S) <= 0)
         if not has_recovered():
@@ -308,16 +305,24 @@ class Harness:
                 text = f"no {kind} request succeeded; {self._describe_failures(requests)}"
                 if len(requests) >= SAMPLE_SIZE_MIN:
                     raise self._unless_overloaded(InvalidHistoryError(text), self.load_periods[0][0])
-                if not any(map(_has_result, requests)):
+                if not any(map(self._has_result, requests)):
                     raise InconclusiveError(f"there were too few requests for a verdict, but {text}")
         total = len(self.calls)
-        failed = [call for call in self.calls if not _has_result(call)]
+        failed = [call for call in self.calls if not self._has_result(call)]
         if (total - len(failed)) / total < self.plan.availability:
             text = f"{len(failed):,} of {total:,} requests failed, but {self.plan.availability * 100:g}% must succeed"
             unexplained = [call for call in failed if not self._was_stalled(call)]
             if (total - len(unexplained)) / total < self.plan.availability:
                 raise InvalidHistoryError(text, unexplained[:1])
             raise _make_overload_error(text)
+
+    def describe_requests(self) -> str:
+        """Return the number of successful requests, and the last error. A test can pass despite many errors."""
+        failed = [call for call in self.calls if not self._has_result(call)]
+        text = f"{len(self.calls) - len(failed):,} of {len(self.calls):,} requests succeeded"
+        if any(call.reply for call in failed):
+            return f"{text}; {self._describe_failures(failed)}"
+        return f"{text}; the others timed out" if failed else text
 
     async def close(self) -> None:
         """Kill all node processes."""
@@ -383,7 +388,7 @@ class Harness:
         if self._reply_bytes > REPLY_BYTES_MAX:
             text = f"the replies exceed {REPLY_BYTES_MAX >> 20} MB; reduce --rate or --time-limit"
             self._on_error(InconclusiveError(text))
-        if call.reply is not None and not _has_result(call):
+        if call.reply is not None and not self._has_result(call):
             await asyncio.sleep(ERROR_BACKOFF_S)
 
     async def _wait_drained(self, workload: QueueWorkload) -> None:
@@ -444,6 +449,9 @@ class Harness:
             return f"the last reply was {quote_value(replies[-1])}"
         return next(filter(None, (self._clients[call.client].ignored_message for call in calls)), "there was no reply")
 
+    def _has_result(self, call: Call) -> bool:
+        return call.is_ok or call.code in self.workload.result_codes
+
     def _was_stalled(self, call: Call) -> bool:
         start_s = call.start_ns / 1e9
         end_s = start_s + self._request_timeout_s if call.end_ns is None else call.end_ns / 1e9
@@ -456,10 +464,6 @@ class Harness:
 
 def _make_overload_error(text: str) -> InconclusiveError:
     return InconclusiveError(f"the host was overloaded ({text}). Retry on an idle host, or with a lower --rate")
-
-
-def _has_result(call: Call) -> bool:
-    return call.is_ok or call.code in VALID_ERROR_CODES
 
 
 def _deliver(process: NodeProcess, message: Message, _line: bytes) -> None:

@@ -54,13 +54,19 @@ class Kafka(QueueWorkload):
 
     name = "kafka"
     description = "replicate append-only logs"
-    reply_fields: ClassVar = {"send": "offset", "poll": "msgs", "commit_offsets": ""}
+    reply_fields: ClassVar = {
+        "send": "offset",
+        "poll": "msgs",
+        "commit_offsets": "",
+        "list_committed_offsets": "offsets",
+    }
     reply_schemas: ClassVar = {
         "send": SendReply,
         "poll": PollReply,
         "commit_offsets": Reply,
         "list_committed_offsets": OffsetsReply,
     }
+    follow_up_types = ("commit_offsets",)
     nemeses = ("none", "delay")
 
     def __init__(self, rng: Random, options: WorkloadOptions = DEFAULT_OPTIONS) -> None:

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import re
 import shlex
 import signal
 from collections.abc import Callable, Sequence
@@ -41,6 +42,13 @@ LOG_READ_INTERVAL_S: Final = 0.005
 
 EXCERPT_CHARS_MAX: Final = 200
 """Maximum length of the stderr excerpt in an error message, and of a shebang line."""
+
+STDERR_TAIL_BYTES: Final = 65_536
+
+CRASH_PATTERN: Final = re.compile(
+    r"^(?:(?:panic|fatal error): .*|thread .* panicked at .*\n.*|\S.*$(?=\n[ \t]+at ))", re.MULTILINE
+)
+"""The cause of a crash in Go, in Rust, and in Java or JavaScript. These runtimes print it before the stack trace."""
 
 
 def parse_command(text: str) -> list[str]:
@@ -185,7 +193,7 @@ class NodeProcess:
             self._on_error(error)
 
     async def _describe_exit(self, process: asyncio.subprocess.Process) -> str:
-        """Describe how the process exited, including the last line of its stderr."""
+        """Describe how the process exited, including the likely cause from its stderr."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(process.wait(), 1)
         code = process.returncode
@@ -193,9 +201,10 @@ class NodeProcess:
             return f"{self.node} closed its stdout"
         await asyncio.wait([self._tasks[1]], timeout=1)  # Drain stderr, which may contain the cause.
         status = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
-        lines = self._stderr_tail.decode(errors="replace").strip().splitlines()
+        stderr = self._stderr_tail.decode(errors="replace").strip()
+        lines = [cause.replace("\n", " ") for cause in CRASH_PATTERN.findall(stderr)] or stderr.splitlines()
         return f"{self.node} {status}" + (
-            f". Last line of stderr: {escape_control_chars(lines[-1].strip()[:EXCERPT_CHARS_MAX])}" if lines else ""
+            f". From stderr: {escape_control_chars(lines[-1].strip()[:EXCERPT_CHARS_MAX])}" if lines else ""
         )
 
     async def _read_stderr(self, process: asyncio.subprocess.Process, log: Path) -> None:
@@ -203,7 +212,7 @@ class NodeProcess:
         with log.open("ab", buffering=0) as file:
             while chunk := await process.stderr.read(65_536):
                 file.write(chunk[: max(LOG_BYTES_MAX - file.tell(), 0)])
-                self._stderr_tail = (self._stderr_tail + chunk)[-4096:]
+                self._stderr_tail = (self._stderr_tail + chunk)[-STDERR_TAIL_BYTES:]
                 await asyncio.sleep(LOG_READ_INTERVAL_S)
 
     async def _monitor_memory(self, process: asyncio.subprocess.Process) -> None:

@@ -14,7 +14,7 @@ class Statistics(msgspec.Struct):
     rate: float
     """Requests per second of load."""
     server_msgs_per_op: float
-    """Messages among nodes and services per request, including dropped messages."""
+    """Messages among nodes and services per operation, including dropped messages."""
     all_msgs_per_op: float
     latency_ms: dict[str, float]
     stable_latency_ms: dict[str, float]
@@ -39,10 +39,12 @@ def collect_statistics(harness: Harness) -> Statistics | None:
     calls, periods = harness.calls, harness.load_periods
     if not calls or not periods:
         return None
+    load_count = sum(call.start_ns / 1e9 <= periods[-1][1] for call in calls)
+    operation_count = sum(call.kind not in harness.workload.follow_up_types for call in calls)
     return Statistics(
-        round(len(calls) / sum(end_s - start_s for start_s, end_s in periods), 1),
-        round(harness.network.server_message_count / len(calls), 2),
-        round(harness.network.message_count / len(calls), 2),
+        round(load_count / sum(end_s - start_s for start_s, end_s in periods), 1),
+        round(harness.network.server_message_count / operation_count, 2),
+        round(harness.network.message_count / operation_count, 2),
         _summarize(call.end_ns - call.start_ns for call in calls if call.end_ns is not None),
         _summarize(harness.workload.measure_stable_latencies(calls)),
         harness.stalls.was_overloaded(periods[0][0], periods[-1][1]),

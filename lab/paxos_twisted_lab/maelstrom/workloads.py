@@ -44,6 +44,10 @@ class Workload(ABC):
     """The field that a reply must contain, or "" for none, by request type."""
     reply_schemas: ClassVar[Mapping[str, type[Reply]]] = {}
     """Complete schemas, by request type. As in Maelstrom, a reply that violates one leaves the outcome unknown."""
+    result_codes: ClassVar[Sequence[int]] = ()
+    """Error codes that are valid results, and therefore count as available."""
+    follow_up_types: ClassVar[Sequence[str]] = ()
+    """Request types that Maelstrom counts as part of the preceding operation."""
     nemeses: ClassVar[Sequence[str]]
     """The nemeses that `grade` runs by default. See `paxos_twisted_lab.maelstrom.cases`."""
     has_topology: ClassVar[bool] = False
@@ -292,14 +296,19 @@ class GrowOnlyCounter(Workload):
         for call in adds:
             if call.is_indeterminate:
                 sums |= {subtotal + call.body["delta"] for subtotal in sums}
-        for read in final_reads:
-            assert read.reply is not None
-            value = read.reply["value"]
-            if type(value) is not int or value not in sums:
+        values = {read.node: read.reply["value"] for read in final_reads if read.reply is not None}
+        correct = [node for node, value in values.items() if type(value) is int and value in sums]
+        for node, value in values.items():
+            if node not in correct:
                 expected = f"{min(sums)} to {max(sums)}" if len(sums) > 1 else str(total)
-                text = f"{read.node} has the final value {quote_value(value)}; expected {expected}"
+                text = f"{node} has the final value {quote_value(value)}; expected {expected}"
                 if type(value) is int and self.min_delta >= 0 and not min(sums) < value < max(sums):
-                    text += ": additions were lost" if value < total else ": additions were counted twice"
+                    if value > total:
+                        text += ": additions were counted twice"
+                    elif correct:
+                        text += f": the read is stale, because {correct[0]} returned {values[correct[0]]}"
+                    else:
+                        text += ": additions were lost"
                 raise InvalidHistoryError(text, list(final_reads))
 
 

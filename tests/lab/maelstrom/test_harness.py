@@ -20,7 +20,7 @@ from paxos_twisted_lab.maelstrom.lin_kv import LinKv
 from paxos_twisted_lab.maelstrom.network import NodeProtocolError
 from paxos_twisted_lab.maelstrom.node_process import parse_command
 from paxos_twisted_lab.maelstrom.plan import RunPlan
-from paxos_twisted_lab.maelstrom.workloads import Broadcast, Echo, PnCounter, UniqueIds, Workload
+from paxos_twisted_lab.maelstrom.workloads import Broadcast, Echo, GrowOnlyCounter, PnCounter, UniqueIds, Workload
 from tests.cluster_tools import run
 from tests.lab.webui.browser import CHROMIUM, Browser
 
@@ -166,6 +166,13 @@ def test_counter_may_include_indeterminate_adds(value: Any, is_valid: bool) -> N
             PnCounter(Random(1)).check_final_reads(calls, final_reads)
 
 
+@pytest.mark.parametrize(("other", "explanation"), [(5, "stale, because n3 returned 5"), (0, "additions were lost")])
+def test_stale_counter_is_distinguished_from_lost_additions(other: int, explanation: str) -> None:
+    add = make_call(1, 1, 2, {"type": "add", "delta": 5}, {"type": "add_ok"})
+    with pytest.raises(InvalidHistoryError, match=explanation):
+        GrowOnlyCounter(Random(1)).check_final_reads([add], [read(2, 3, 4, 0), read(3, 3, 4, other)])
+
+
 # Node processes
 
 
@@ -189,7 +196,10 @@ ECHO_LOOP = f"{INIT_REPLY}for line in sys.stdin: message = json.loads(line); b =
         ("message['src'] = 'n9'\nsend(type='news')", 'unknown address "n9"'),
         ("send(type='init_ok'); time.sleep(99)", "within 2 s; c. ignored .* in_reply_to is no request's msg_id"),
         ("send(type='welcome', in_reply_to=1)", "expected init_ok"),
-        (INIT_REPLY + "{}['a']", r"n\d exited with code 1. Last line of stderr: KeyError: 'a'"),
+        (INIT_REPLY + "{}['a']", r"n\d exited with code 1. From stderr: KeyError: 'a'"),
+        (r"sys.exit('panic: nil map\n\ngoroutine 7:\n\tnode.go:127')", "From stderr: panic: nil map"),
+        (r"sys.exit('thread 1 panicked at a.rs:2:\nno key\nnote: run with')", "a.rs:2: no key"),
+        (r"sys.exit('TypeError: no key\n    at a.js:2\n\nNode.js v20')", "From stderr: TypeError: no key"),
         (INIT_REPLY + "import os; os.abort()", r"n\d was killed by SIGABRT"),
         ("time.sleep(99)", "n0 did not acknowledge init within 2 s"),
         ("while True: sys.stdout.write('x' * 65536)", "wrote a line longer than 4 MB"),
