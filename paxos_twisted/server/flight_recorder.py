@@ -20,6 +20,7 @@ from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, ClientId, NodeId
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.multipaxos.messages import Learn
+from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
 from paxos_twisted.observability.event_log import EventLog, NodeEvent
 from paxos_twisted.observability.instance_recorder import InstanceChange, InstanceRecorder
 from paxos_twisted.observability.message_metadata import (
@@ -336,16 +337,17 @@ def _short_client_id(client: int) -> str:
     return f"{client:016x}"[:4]
 
 
-def _make_extractor(
-    message_type: type, on_rare_message: Callable[[int], None]
-) -> Callable[[Any], tuple[Any, ...]] | None:
+def _make_extractor(message_type: type, on_rare_message: Callable[[int], None]) -> Callable[[Any], object] | None:
     """Return a function that reduces a `message_type` message to a compact tuple, or None to store it as is.
 
     The tuple has the type, followed by either the numeric fields (without command payloads) or a description.
-    `on_rare_message` is called with the time of each message in `RARE_FAMILIES`.
+    `on_rare_message` is called with the time of each message in `RARE_FAMILIES`. The heartbeats of the primary-backup
+    view service are unwrapped instead, so that they are stored and filtered like other heartbeats.
     """
 
-    def extract_description(message: Any) -> tuple[Any, ...]:
+    def extract_description(message: Any) -> object:
+        if message_type is ViewLogMessage and MESSAGE_FAMILIES.get(type(message.message)) == "heartbeat":
+            return message.message
         if MESSAGE_FAMILIES.get(message_type) in RARE_FAMILIES:
             on_rare_message(time.monotonic_ns())
         return message_type, _describe_message(message)
