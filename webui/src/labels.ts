@@ -29,7 +29,13 @@ function labelsFor(message: Message): string[] {
 }
 
 /** Label as many lines as fit between `left` and `right`, starting with those of a leader change. */
-export function drawLabels(ctx: CanvasRenderingContext2D, lines: MessageLine[], left: number, right: number): void {
+export function drawLabels(
+  ctx: CanvasRenderingContext2D,
+  lines: MessageLine[],
+  lanes: number[],
+  left: number,
+  right: number,
+): void {
   const colors = palette(),
     isDense = lines.length * PIXELS_PER_LINE_MIN > right - left,
     placed: { x: number; y: number; half: number }[] = [];
@@ -43,6 +49,7 @@ export function drawLabels(ctx: CanvasRenderingContext2D, lines: MessageLine[], 
         x = Math.max(left + half, Math.min(right - half, anchor)),
         y = y0 + (y1 - y0) * position;
       if (anchor < left || Math.min(Math.abs(y - y0), Math.abs(y - y1)) < HEIGHT / 2 + 2) continue;
+      if (lanes.some((lane) => Math.abs(y - lane) < HEIGHT / 2 + 2)) continue; // It would seem to belong to that node.
       if (placed.some((box) => Math.abs(box.x - x) < box.half + half && Math.abs(box.y - y) < HEIGHT)) continue;
       placed.push({ x, y, half });
       ctx.fillStyle = colors.page;

@@ -380,6 +380,11 @@ setInterval(() => {
     announcement.value = recording.value?.data.events.findLast((event) => event.t <= t.value)?.text ?? "";
 }, 2000);
 
+function formatFamily(family: string): string {
+  if (family === "phase 2" && recording.value!.data.engine === "primary-backup") return "Replication";
+  return family === "heartbeat" ? "Heartbeats" : family[0]!.toUpperCase() + family.slice(1);
+}
+
 function Filters() {
   const toggle = (family: string) => {
     const next = new Set(hiddenFamilies.value);
@@ -395,7 +400,7 @@ function Filters() {
       <span>Show</span>
       {families.map((family) => (
         <button aria-pressed={!hiddenFamilies.value.has(family)} onClick={() => toggle(family)}>
-          {verdict ? family : family[0]!.toUpperCase() + family.slice(1) + (family === "heartbeat" ? "s" : "")}
+          {verdict ? family : formatFamily(family)}
         </button>
       ))}
     </div>

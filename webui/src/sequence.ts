@@ -205,7 +205,7 @@ export function drawSequenceDiagram(
   ctx.moveTo(Math.round(now) + 0.5, top - 6);
   ctx.lineTo(Math.round(now) + 0.5, h);
   ctx.stroke();
-  drawLabels(ctx, lines, left, w);
+  drawLabels(ctx, lines, nodes.map(lane), left, w);
   ctx.restore();
 
   ctx.textAlign = "left";

@@ -165,20 +165,8 @@ export function drawTopology(
       ctx.fill();
       if (!queueIndex) labels.set(`${src} ${dst} ${kind}`, [x, y]);
     }
-  if (labels.size <= 8 && minTransitMs < 100) {
-    ctx.font = `500 11px ${FONT}`;
-    ctx.textBaseline = "middle";
-    ctx.fillStyle = colors.mutedText;
-    for (const [key, [x, y]] of labels) {
-      const [src, dst, kind] = key.split(" "),
-        [from, to] = [positions.get(Number(src))!, positions.get(Number(dst))!],
-        right = x >= cx;
-      const isFlat = Math.abs(from[1] - to[1]) < 20; // On horizontal links, put the label above or below.
-      ctx.textAlign = isFlat ? "center" : right ? "left" : "right";
-      ctx.fillText(kind!, x + (isFlat ? 0 : right ? 10 : -10), y + (isFlat ? (from[0] < to[0] ? 15 : -14) : 0));
-    }
-  }
 
+  const texts: { x: number; y: number; half: number }[] = []; // The center and half width of each caption and label.
   const { leaderless } = recording.data,
     leader = recording.leader(t);
   for (const node of nodes) {
@@ -221,11 +209,43 @@ export function drawTopology(
     const activity = describeRole(recording, node, t),
       caption = activity === "leads" && w >= 320 ? `leads in ${isBackup ? "view" : "round"} ${state.rnd}` : activity;
     const half = ctx.measureText(caption).width / 2;
-    ctx.fillText(
-      caption,
-      Math.max(half + 1, Math.min(w - half - 1, x)),
-      y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 14 : r + 16),
-    );
+    const text = {
+      x: Math.max(half + 1, Math.min(w - half - 1, x)),
+      y: y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 14 : r + 16),
+      half,
+    };
+    texts.push(text);
+    ctx.fillText(caption, text.x, text.y);
+  }
+  // Label the messages that are clear of nodes and other text.
+  if (labels.size <= 8 && minTransitMs < 100) {
+    ctx.font = `500 11px ${FONT}`;
+    ctx.textAlign = "center";
+    ctx.textBaseline = "middle";
+    ctx.fillStyle = colors.mutedText;
+    for (const [key, [x, y]] of labels) {
+      const [src, dst, kind] = key.split(" "),
+        [from, to] = [positions.get(Number(src))!, positions.get(Number(dst))!],
+        right = x >= cx;
+      const isFlat = Math.abs(from[1] - to[1]) < 20; // On horizontal links, put the label above or below.
+      const half = ctx.measureText(kind!).width / 2,
+        label = {
+          x: x + (isFlat ? 0 : (right ? 1 : -1) * (10 + half)),
+          y: y + (isFlat ? (from[0] < to[0] ? 15 : -14) : 0),
+          half,
+        };
+      if (texts.some((text) => Math.abs(text.x - label.x) < text.half + half && Math.abs(text.y - label.y) < 12))
+        continue;
+      if (
+        nodes.some((node) => {
+          const [nodeX, nodeY] = positions.get(node)!;
+          return Math.hypot(Math.max(0, Math.abs(nodeX - label.x) - half), nodeY - label.y) < r + 4;
+        })
+      )
+        continue;
+      texts.push(label);
+      ctx.fillText(kind!, label.x, label.y);
+    }
   }
   // A client is filled while idle, hollow while waiting, and red when its request is slow.
   for (let i = 0; i < clients; i++) {

@@ -56,7 +56,9 @@ class SimulationSession(ViewSession):
         self._game = None
 
     def _start(self, engine: str) -> Game:
-        self._game, self._faults = Game("Simulation", GameConfig(engine=engine, clients=CLIENTS)), {}
+        # In thrifty mode, one follower receives its Accepts late, which looks like a fault to a beginner.
+        settings = {"thrifty": False} if engine == "multipaxos" else {}
+        self._game, self._faults = Game("Simulation", GameConfig(engine=engine, clients=CLIENTS, settings=settings)), {}
         return self._game
 
     def _perform(self, game: Game, action: str, node: NodeId) -> None:

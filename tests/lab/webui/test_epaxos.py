@@ -149,3 +149,5 @@ def test_live_cluster_shows_path_without_client_data(page: Browser, tmp_path: Pa
         check_output("bankclient", "--config", cluster.config_path, "deposit", 5, 7)
         page.wait("/took the .* path 1 command/.test(document.querySelector('.path')?.innerText)")
         assert "deposit" not in page.run("JSON.stringify(page.recording.value.data.instances)")
+        page.resize(390, 844)
+        page.wait("document.documentElement.scrollWidth === 390")

@@ -6,8 +6,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, LessonAttempt, load_lessons
+from tests.cluster_tools import check_output
 from tests.lab.webui.browser import Browser
+from tests.relaxed_timeouts import RELAXED_CONFIG
 
 pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium")]
 
@@ -100,3 +103,18 @@ def test_split_brain_shows_both_views(page: Browser, tmp_path: Path) -> None:
     expect(page, ".quorums", "primary 1, backups none", "primary 2, backups 3", "More than one node acts as primary.")
     page.run("document.querySelector('[aria-label=\"Inspect node 3\"]').click()")
     expect(page, ".inspector", "primary 2", "deposit 20")
+
+
+def test_live_primary_backup_classifies_heartbeats_and_withholds_commands(page: Browser, tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path / "cluster", engine="primary-backup", extra_config=RELAXED_CONFIG) as cluster:
+        cluster.start()
+        cluster.wait_ready(timeout_s=120)
+        check_output("bankclient", "--config", cluster.config_path, "deposit", 5, 7)
+        page.open(f"http://{cluster.apis[cluster.members[0]].address}/live")
+        page.wait(  # In this engine, only the view service sends a HeartbeatRequest.
+            "location.protocol === 'http:' && window.page?.recording?.value?.messages"
+            ".some(({kind}) => kind[0] === 'HeartbeatRequest' && kind[1] === 'heartbeat')"
+        )
+        expect(page, ".filters", "Replication")
+        page.run(f"document.querySelector('[aria-label=\"Inspect node {cluster.leader()}\"]').click()")
+        expect(page, ".inspector", "(withheld)")

@@ -6,7 +6,9 @@ text:
 cluster: {engine: epaxos, nodes: 5}
 actions: [request, kill, request all]
 terms:
-  instance: A slot that belongs to one replica, the command leader.
+  instance: >-
+    A slot that belongs to one replica, the command leader. Replicas and slots count from 0, so instance 0.2 is the
+    third slot of node 1.
   interference: Two commands interfere if their order affects the state or a result.
   dependency: An instance with an interfering command, which must commit before this one can execute.
   fast path: A commit after one round trip, when a fast quorum reports the same dependencies.
