@@ -5,13 +5,12 @@ reports the latter. The host's load average is not used, because idle nodes are 
 """
 
 import asyncio
-import contextlib
-import os
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Any, Final
+
+from paxos_twisted.common.portability import read_run_delay, read_tree_run_delay
 
 SAMPLE_INTERVAL_S: Final = 0.25
 
@@ -77,7 +76,7 @@ class StallMonitor:
         if elapsed_s < SAMPLE_INTERVAL_S:
             return
         busy_s = _read_own_busy_time()
-        run_delays = {pid: _read_tree_run_delay(pid) for pid in self._get_pids()}
+        run_delays = {pid: read_tree_run_delay(pid) for pid in self._get_pids()}
         is_saturated = busy_s - self._busy_s > SATURATED_FRACTION * elapsed_s
         stalls = [delay - self._run_delays.get(pid, 0.0) for pid, delay in run_delays.items()]
         stalls.append(elapsed_s if is_saturated else elapsed_s - SAMPLE_INTERVAL_S)
@@ -86,22 +85,4 @@ class StallMonitor:
 
 
 def _read_own_busy_time() -> float:
-    return time.process_time() + _read_run_delay("/proc/thread-self")
-
-
-def _read_run_delay(thread: str) -> float:
-    """Return the total time that a thread has waited for a CPU, or 0 if it is unknown."""
-    try:
-        return int(Path(thread, "schedstat").read_bytes().split()[1]) / 1e9
-    except (OSError, IndexError):
-        return 0.0
-
-
-def _read_tree_run_delay(pid: int) -> float:
-    """Return the run delay of a process's threads and descendants. A node may be started by a wrapper script."""
-    total_s = 0.0
-    with contextlib.suppress(OSError):
-        total_s += sum(_read_run_delay(f"/proc/{pid}/task/{tid}") for tid in os.listdir(f"/proc/{pid}/task"))
-        children = Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split()
-        total_s += sum(_read_tree_run_delay(int(child)) for child in children)
-    return total_s
+    return time.process_time() + read_run_delay()

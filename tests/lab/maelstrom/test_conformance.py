@@ -143,7 +143,7 @@ def test_stalls_extend_timeouts(
     now_s = 0.0
     monkeypatch.setattr(stalls, "time", SimpleNamespace(monotonic=lambda: now_s))
     monkeypatch.setattr(stalls, "_read_own_busy_time", lambda: busy * now_s)
-    monkeypatch.setattr(stalls, "_read_tree_run_delay", lambda _pid: starved * now_s)
+    monkeypatch.setattr(stalls, "read_tree_run_delay", lambda _pid: starved * now_s)
     monitor = stalls.StallMonitor(lambda: [1, 2])
     while now_s < 10:
         now_s += step_s
