@@ -337,7 +337,7 @@ class AdminClient:
 
     def _get_json(self, path: str, response_type: type[Value]) -> Value:
         try:
-            return msgspec.convert(escape_strings(msgspec.json.decode(self.get(path))), response_type)
+            return msgspec.convert(escape_strings(msgspec.json.decode(self.get(path))), response_type, str_keys=True)
         except msgspec.DecodeError as error:
             raise NodeError(f"invalid response from {self.address}: {error}") from error
 
