@@ -130,6 +130,6 @@ class ProtocolSampler:
 
 
 def _select_slots(adu: int, stop: int) -> range:
-    """Return the first undecided slots, preceded by decided ones if there is room."""
+    """Return the `RECENT_SLOTS` slots to display: those after `adu`, or the last before `stop` if too few follow."""
     first = max(min(adu + 1, stop - RECENT_SLOTS), 0)
     return range(first, first + RECENT_SLOTS)

@@ -24,7 +24,7 @@ TOPOLOGIES: Final[dict[str, Callable[[int, int, int], bool]]] = {
     "tree4": partial(_is_tree_edge, 4),
     "total": lambda _low, _high, _count: True,
 }
-"""Adjacency predicates, which take two node indexes in ascending order and the number of nodes."""
+"""For each topology, a function `(lower_index, higher_index, node_count)` that tests if two nodes are neighbors."""
 
 
 def build_topology(name: str, nodes: Sequence[str]) -> dict[str, list[str]]:

@@ -113,7 +113,7 @@ class QueueWorkload(Workload):
 
     @abstractmethod
     def measure_backlog(self, client: int) -> int:
-        """Return a number that decreases as the client makes progress, and is 0 once it has caught up."""
+        """Return how far the client lags behind the acknowledged messages, or 0 if it has caught up."""
 
     @abstractmethod
     def check_drained(self, calls: Sequence[Call]) -> None:
