@@ -11,7 +11,7 @@ import textwrap
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from types import CodeType, FrameType
 from typing import Any
 
@@ -93,6 +93,43 @@ def test_threads_share_a_client(direct: Options) -> None:
     assert bodies == {position: str(n) for n, position in enumerate(positions)}
     assert sorted(positions) == list(range(100))
     assert 1 <= len(sockets) <= blocking.CHANNELS_MAX + 1  # The fixture may hold one.
+
+
+@pytest.mark.parametrize("ending", ["reply", "interruption", "close"])
+def test_waiting_threads_combine_their_calls(
+    cluster: LocalCluster, direct: Options, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    monkeypatch.setattr(blocking, "CHANNELS_MAX", 1)
+    with connect(**direct) as chat, ThreadPoolExecutor(5) as threads:
+        establish(chat)
+        channels, _ = chat.runner._enter_process()
+        channel = channels._take()
+        flush, batch_sizes = channel.loop.run_ready, []
+
+        def flush_and_end() -> None:
+            batch_sizes.append(channel.executor._running)
+            flush()
+            if batch_sizes[-1] and ending == "interruption":
+                raise InterruptedError
+            if batch_sizes[-1] and ending == "close":
+                channels.close()
+
+        monkeypatch.setattr(channel.loop, "run_ready", flush_and_end)
+        calls: list[Future[int]] = []
+        for n in range(5):
+            calls.append(threads.submit(chat.post, ending, "ann", str(n)))
+            cluster.wait_until(lambda: len(channels._waiters) == len(calls), 60, "the call is not waiting")
+        channels._release(channel)
+        errors = [type(call.exception(50)) for call in calls]
+        assert max(batch_sizes) == 5
+        if ending == "reply":
+            bodies = {position: message.body for position, message in chat.history(ending)}
+            assert bodies == {call.result(): str(n) for n, call in enumerate(calls)}
+        elif ending == "close":
+            assert errors == [OutcomeUnknownError] * 5
+        else:
+            assert errors == [OutcomeUnknownError] * 4 + [InterruptedError]
+            assert chat.history("empty") == []
 
 
 def test_forked_children_use_the_parents_client(direct: Options) -> None:

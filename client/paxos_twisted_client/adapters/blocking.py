@@ -4,17 +4,25 @@ Each call borrows a *channel*: a private instance of the core with its own sessi
 signal handler or from gevent can interrupt the core between any two instructions, so a channel is reused only if its
 call ran to completion. No lock is held that an interruption or a fork could leave locked; shared state changes only
 through single operations on built-in containers. Channels share their knowledge of the cluster in a `ClusterView`.
+
+When all channels are busy, waiting threads combine their calls, as in a group commit: the next free channel goes to
+the newest waiter, which sends the calls of the older ones with its own. Their deadlines precede its own, so it never
+waits longer than it may. The main thread and greenlets do not take part, because interrupting one of them must not
+affect other calls.
 """
 
 import math
 import os
 import queue
+import select
+import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
 from random import Random
 from time import monotonic_ns
+from types import BuiltinFunctionType
 from typing import Any, Final, TypeVar
 from weakref import ref
 
@@ -24,15 +32,18 @@ from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.executor import Call, EventsCall, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import Pool
-from paxos_twisted_client.exceptions import make_closed_error, make_rejection
+from paxos_twisted_client.exceptions import OutcomeUnknownError, make_closed_error, make_rejection
 
 T = TypeVar("T")
 
 CHANNELS_MAX: Final = 16
-"""Maximum number of concurrent requests of one client. Further callers wait in order. Subscriptions do not count."""
+"""Maximum number of channels of one client. Further callers wait. Subscriptions do not count."""
 
 WAIT_MAX_S: Final = 0.25
 """Interval at which a waiting call checks whether another thread has closed the client or discarded a channel."""
+
+OUTCOME_GRACE_S: Final = 2.0
+"""Time after its deadline at which a combined call stops waiting for the thread that runs it."""
 
 IDLE_CHECK_NS: Final = 1_000_000
 """Idle time after which a channel checks for closed connections, on which a write would have an unknown outcome."""
@@ -45,7 +56,7 @@ IDLE_RECONNECT_NS: Final = 60 * NS_PER_S
 
 
 class Channel:
-    """An instance of the core with its own event loop, for one call at a time."""
+    """An instance of the core with its own event loop, for one thread at a time."""
 
     def __init__(self, create_pool: Callable[[PoolIO], Pool]) -> None:
         self.loop = loop = PollLoop()
@@ -62,6 +73,28 @@ class Channel:
             self.executor.pool.disconnect()
 
 
+class Waiter:
+    """A call that is waiting for a channel, or for another thread to run it."""
+
+    def __init__(self, call: Call, started_ns: int) -> None:
+        self.call = call
+        self.started_ns = started_ns
+        self.inbox: queue.SimpleQueue[Channel | None] = queue.SimpleQueue()
+        """Receives a channel, or None once another thread has finished the call."""
+        uses_greenlets = not isinstance(select.select, BuiltinFunctionType)
+        self.can_combine = not uses_greenlets and threading.get_ident() != threading.main_thread().ident
+        self._claims: dict[None, int] = {}  # `setdefault` is an atomic test-and-set that needs no lock.
+
+    def claim(self) -> bool:
+        """Return whether the calling thread was the first to claim the call. Only that thread may start it."""
+        thread = threading.get_ident()
+        return self._claims.setdefault(None, thread) == thread
+
+    def abandon(self) -> None:
+        """Fail the call, unless it is done, because the thread that claimed it was interrupted."""
+        self.call.finish(error=OutcomeUnknownError("the thread that was sending the request was interrupted"))
+
+
 class ChannelPool:
     """The channels of one client in one process."""
 
@@ -72,24 +105,31 @@ class ChannelPool:
         # The references are weak, so that a channel that an interrupted call loses stops counting toward the limit.
         self._loops: dict[ref[Channel], PollLoop] = {}
         self._idle: list[Channel] = []
-        self._waiters: deque[queue.SimpleQueue[Channel]] = deque()
+        self._waiters: deque[Waiter] = deque()
         self._is_closed = False
 
     def perform(self, call: Call) -> None:
         """Run `call` on a borrowed channel until it is done."""
         now_ns = started_ns = monotonic_ns()
         channel = None
+        combined: list[Waiter] = []
         try:
             channel = self._take()
             if channel is None:
-                channel = self._wait(started_ns)
+                waiter = Waiter(call, started_ns)
+                channel = self._wait(waiter)
+                if channel is None:
+                    return
+                combined = self._claim_waiters(started_ns) if waiter.can_combine else []
                 now_ns = monotonic_ns()
             if now_ns - channel.used_ns > IDLE_CHECK_NS:
                 channel.catch_up(now_ns)
             channel.executor.pool.check_revocations()
+            for other in combined:
+                channel.executor.start(other.call, other.started_ns)
             channel.executor.start(call, started_ns)
             channel.loop.run_ready()
-            while not call.is_done:
+            while not call.is_done or (combined and not all(other.call.is_done for other in combined)):
                 if self._is_closed:
                     channel.executor.close()
                 else:
@@ -98,6 +138,8 @@ class ChannelPool:
         except BaseException:
             if channel is not None:
                 self._discard(ref(channel))
+            for other in combined:
+                other.abandon()
             raise
         self._release(channel)
 
@@ -115,9 +157,9 @@ class ChannelPool:
             self._discard(key)
 
     def _take(self) -> Channel | None:
-        """Return an idle or new channel, or None if the limit has been reached."""
+        """Return an idle or new channel, or None if the limit has been reached or the pool is closed."""
         if self._is_closed:
-            raise make_closed_error()
+            return None
         try:
             return self._idle.pop()
         except IndexError:
@@ -129,25 +171,59 @@ class ChannelPool:
         self._loops[ref(channel)] = channel.loop
         return channel if len(self._loops) <= self._size_max else None  # Another thread may have added one too.
 
-    def _wait(self, started_ns: int) -> Channel:
-        waiter: queue.SimpleQueue[Channel] = queue.SimpleQueue()
+    def _wait(self, waiter: Waiter) -> Channel | None:
+        """Return a channel on which to run the call, or None if another thread has run it."""
         try:
             self._waiters.append(waiter)
-            while (remaining_s := self._timeout_s - (monotonic_ns() - started_ns) / NS_PER_S) > 0:
+            while not self._is_closed and (remaining_s := self._get_remaining_s(waiter)) > 0:
                 with suppress(queue.Empty):
-                    return self._take() or waiter.get(timeout=min(remaining_s, WAIT_MAX_S))
+                    channel = self._take() or waiter.inbox.get(timeout=min(remaining_s, WAIT_MAX_S))
+                    if channel is None or waiter.claim():
+                        return channel
+                    self._release(channel)
+                    break
         finally:
             with suppress(ValueError):
                 self._waiters.remove(waiter)
-            if not waiter.empty():
-                self._release(waiter.get())
+            is_unsent = waiter.claim()
+            if is_unsent and not waiter.inbox.empty() and (spare := waiter.inbox.get()):
+                self._release(spare)
+        if not is_unsent:
+            self._wait_for_outcome(waiter)
+            return None
+        if self._is_closed:
+            raise make_closed_error()
         raise make_rejection("timeout", f"not sent within {self._timeout_s:g} s (all connections were busy)")
 
+    def _wait_for_outcome(self, waiter: Waiter) -> None:
+        """Wait for the thread that has claimed a call. It meets the deadline unless it is killed or stalled."""
+        try:
+            waiter.inbox.get(timeout=max(self._get_remaining_s(waiter), 0) + OUTCOME_GRACE_S)
+        except queue.Empty:
+            raise OutcomeUnknownError("the thread that was sending the request has stalled") from None
+
+    def _get_remaining_s(self, waiter: Waiter) -> float:
+        return self._timeout_s - (monotonic_ns() - waiter.started_ns) / NS_PER_S
+
+    def _claim_waiters(self, started_ns: int) -> list[Waiter]:
+        """Take over the waiting calls that started no later than `started_ns`."""
+        claimed = []
+        for waiter in self._waiters.copy():
+            if waiter.can_combine and waiter.started_ns <= started_ns:
+                with suppress(ValueError):
+                    self._waiters.remove(waiter)  # On success, no other thread can hand it a channel.
+                    if waiter.claim():
+                        waiter.call.on_done = partial(waiter.inbox.put, None)
+                        claimed.append(waiter)
+        return claimed
+
     def _release(self, channel: Channel) -> None:
-        """Hand a channel to the first waiter, so that new callers cannot starve it, or make the channel idle."""
+        """Hand a channel to a waiter, so that new callers cannot starve it, or make the channel idle."""
         if self._waiters and not self._is_closed:
             with suppress(IndexError):
-                self._waiters.popleft().put(channel)
+                waiters = self._waiters
+                waiter = waiters.pop() if waiters[0].can_combine and waiters[-1].can_combine else waiters.popleft()
+                waiter.inbox.put(channel)
                 return
         self._idle.append(channel)
         if self._is_closed:
