@@ -28,7 +28,6 @@ from paxos_twisted.consensus.records import (
     LogRecord,
     RecordHeader,
     SnapshotCompleteRecord,
-    ViewEnteredRecord,
     is_view_header,
 )
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, compute_snapshot_digest, replay
@@ -223,10 +222,10 @@ class _LogScanner:
         self.fatal_errors: list[str] = []
         self.truncation_index = TruncationIndex(end_marker.first_seq, limits.truncate_rows)
         # All records below `_next_seq` have been scanned. If the last one was unreadable, `_pending_error` holds the
-        # reason until the next row supplies its header. Otherwise `_expected_headers` lists the valid copies.
+        # reason until the next row supplies its header. Otherwise its copy must equal `_expected_header`.
         self._next_seq = end_marker.first_seq
         self._pending_error: str | None = None
-        self._expected_headers: tuple[RecordHeader, ...] = ()
+        self._expected_header: RecordHeader | None = None
         self._unrecoverable: list[int] = []  # Consecutive unreadable records whose header copies are also lost.
 
     def scan(self, rows: Iterable[tuple[int, bytes]], is_atomic: bool, *, allow_stale_rows: bool) -> None:
@@ -273,15 +272,14 @@ class _LogScanner:
         header = record.header
         self.records.append(record)
         self.truncation_index.append(self._next_seq, header, size)
-        # Early builds of 0.2.0 omitted the view number from this header.
-        self._expected_headers = (header, RecordHeader()) if type(record) is ViewEnteredRecord else (header,)
+        self._expected_header = header
         self._next_seq += 1
 
     def _on_unreadable(self, reason: str) -> None:
         if self._pending_error is not None:
             self._unrecoverable.append(self._next_seq - 1)
         self._pending_error = reason
-        self._expected_headers = ()
+        self._expected_header = None
         self._next_seq += 1
 
     def _on_header_copy(self, header: RecordHeader, source: str) -> None:
@@ -302,7 +300,7 @@ class _LogScanner:
                 f"(copy of its header in {source})"
             )
             self._pending_error = None
-        elif self._expected_headers and header not in self._expected_headers:
+        elif self._expected_header is not None and header != self._expected_header:
             self.fatal_errors.append(
                 f"record {seq} and the copy of its header in {source} disagree: one of them is stale, so "
                 "the node's promises and votes are unknown"

@@ -183,12 +183,12 @@ def test_conflicting_header_copy_is_fatal() -> None:
         disk.run_recovery()
 
 
-def test_view_header_copy_may_omit_view_number() -> None:
+def test_view_header_copy_must_include_view_number() -> None:
     view = ViewEnteredRecord(5, (NodeId(1), NodeId(2)), 1, 0)
     disk = FakeDisk([view])
-    disk.end_marker = LogEndMarker(1, RecordHeader(), 1)
+    disk.end_marker = LogEndMarker(1, view.header, 1)
     assert disk.run_recovery().records == [view]
-    disk.end_marker = LogEndMarker(1, RecordHeader(rnd=4), 1)
+    disk.end_marker = LogEndMarker(1, RecordHeader(), 1)
     with pytest.raises(StorageCorruptError, match="disagree"):
         disk.run_recovery()
 
