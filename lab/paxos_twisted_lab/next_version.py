@@ -19,9 +19,15 @@ Client results are unaffected, but a node that switches formats at a different s
 """
 
 
+def get_future_version(versions_ahead: int = 1) -> str:
+    """Return the version number that is `versions_ahead` minor releases after the running one."""
+    major, minor, *_ = paxos_twisted.__version__.split(".")
+    return f"{major}.{int(minor) + versions_ahead}.0"
+
+
 def emulate_future_version(versions_ahead: int = 1) -> None:
     """Patch this process to behave like a release that is `versions_ahead` versions newer."""
-    paxos_twisted.__version__ = f"0.{2 + versions_ahead}.0"
+    paxos_twisted.__version__ = get_future_version(versions_ahead)
     from paxos_twisted.common import format_version
 
     current_format = format_version.LATEST_FORMAT

@@ -16,6 +16,7 @@ from unittest.mock import patch
 
 import msgspec
 
+from paxos_twisted import __version__
 from paxos_twisted.admin.admin_client import find_leader
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.registry import ENGINES
@@ -39,8 +40,6 @@ from tests.golden.transcripts import (
 )
 
 RELEASES = HERE / "released"
-VERSION = "0.3.0"
-"""The release being recorded."""
 
 EXPECTED_BALANCES = {17: 400, 18: 30}
 
@@ -117,12 +116,12 @@ def record(cluster: LocalCluster) -> dict[str, bytes]:
 
 def main() -> None:
     """Write the archives."""
-    (RELEASES / VERSION).mkdir(parents=True, exist_ok=True)
+    (RELEASES / __version__).mkdir(parents=True, exist_ok=True)
     for engine in ENGINES:
         with tempfile.TemporaryDirectory() as directory:
             with LocalCluster.create(directory, engine=engine, extra_config="security: plaintext\n") as cluster:
                 files = record(cluster)
-            with tarfile.open(RELEASES / VERSION / f"{engine}.tar.xz", "w:xz") as archive:
+            with tarfile.open(RELEASES / __version__ / f"{engine}.tar.xz", "w:xz") as archive:
                 for name, content in files.items():
                     (Path(directory) / name).write_bytes(content)
                     archive.add(Path(directory) / name, name)

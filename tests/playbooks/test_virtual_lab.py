@@ -41,6 +41,7 @@ from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, HandshakeRejected, PeerHello
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.next_version import get_future_version
 from tests.monitoring.expressions import dashboard_expressions
 from tests.playbooks.grafana_repository import serve_repository
 
@@ -566,7 +567,7 @@ def test_upgrade_and_rollback_under_load(run: Run, versions: Versions) -> None:
         output = run(*playbook("upgrade", *args))
         assert output.count("none failed") == loads
         assert "leadership moved 1 time(s)" in output
-        assert run("./paxoslab", "ssh", "node1", status).count('"version": "0.3.0"') == count
+        assert run("./paxoslab", "ssh", "node1", status).count(f'"version": "{get_future_version()}"') == count
         run("./paxoslab", "ssh", "node1", "/opt/paxos-twisted/current/bin/python -m extra", code=0 if count else 1)
 
 
