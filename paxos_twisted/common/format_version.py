@@ -36,6 +36,7 @@ def describe_incompatibility(format_version: int) -> str:
     if format_version < OLDEST_FORMAT:
         return (
             f"has format {format_version}, which version {__version__} no longer supports; run the version that "
-            "wrote it and see the upgrade notes in CHANGELOG.md"
+            "wrote it and save the state with its `paxosctl backup` and `paxosctl export`, then load the .jsonl file "
+            "into a new cluster with this version's `paxosctl restore` (docs/operations.md#upgrade)"
         )
     return ""

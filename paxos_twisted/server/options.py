@@ -258,13 +258,19 @@ class Options(usage.Options):
             raise usage.UsageError(f"--{option}: {error}") from error
 
     def _check_data_dir(self, node_id: NodeId) -> None:
-        """Require `--init` if and only if the data directory is empty [rule 53].
+        """Reject an obsolete format, and require `--init` if and only if the data directory is empty [rule 53].
 
         A node that restarts with an empty disk has lost its promises, so this must never happen by accident.
         """
-        from paxos_twisted.storage.directory import DATABASE_FILE, list_contents  # noqa: PLC0415  # Keep --help fast.
+        from paxos_twisted.storage.directory import (  # noqa: PLC0415  # Keep --help fast.
+            DATABASE_FILE,
+            describe_obsolete_format,
+            list_contents,
+        )
 
         data_dir = self.config.node(node_id).data_dir
+        if problem := describe_obsolete_format(data_dir):
+            raise ConfigError([problem])
         entries = list_contents(data_dir)
         if not entries and not self["init"]:
             raise ConfigError(

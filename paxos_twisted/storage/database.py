@@ -141,6 +141,22 @@ def read_header_and_metadata(path: Path) -> tuple[StoreHeader, bytes]:
         connection.close()
 
 
+def read_checkpointed_header(path: Path) -> StoreHeader:
+    """Return the store header as of the last checkpoint, without creating or modifying any file.
+
+    The WAL is ignored, because an ordinary connection checkpoints it on closing, and a read-only connection creates a
+    shared-memory file for it.
+
+    Raises:
+        StorageCorruptError: The store header is unreadable.
+        sqlite3.Error: The disk failed, or the file is missing or unreadable without its WAL.
+    """
+    with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
+        # Tolerate a file that is shorter than its header states, as it is after an interrupted checkpoint.
+        connection.execute("PRAGMA writable_schema = ON")
+        return read_store_header(connection, path.name)
+
+
 def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) -> sqlite3.Connection:
     """Open the database exclusively with durable settings, and check its structure.
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.format_version import LATEST_FORMAT, OLDEST_FORMAT, describe_incompatibility
 from paxos_twisted.common.incarnation import format_storage_id
 from paxos_twisted.common.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
 from paxos_twisted.common.portability import preallocate, read_inode_generation, sync_file
@@ -172,6 +172,18 @@ def _remove_temp_files(path: Path) -> None:
     """Remove the files of a partially created database."""
     for temp_file in path.glob(f"{DATABASE_FILE}.new*"):
         temp_file.unlink()
+
+
+def describe_obsolete_format(path: Path) -> str:
+    """Return an error message if a data directory is too old for this version, or "" otherwise. Nothing is modified.
+
+    A missing or corrupt database also yields "". That error is reported when the store is opened.
+    """
+    try:
+        store_header = database.read_checkpointed_header(path / DATABASE_FILE)
+    except (sqlite3.Error, UnicodeDecodeError, StorageCorruptError):
+        return ""
+    return f"{path} {describe_incompatibility(store_header.format)}" if store_header.format < OLDEST_FORMAT else ""
 
 
 def read_metadata(path: Path) -> NodeMetadata:
