@@ -39,9 +39,10 @@ class FailureDetectorSection(msgspec.Struct, frozen=True, kw_only=True, forbid_u
     timeout: Annotated[
         Duration, "Time without a message after which a peer is suspected. A crashed process is detected immediately."
     ] = Duration(_DEFAULTS.delay_ms)
-    timeout_increment: Annotated[Duration, "Amount added to the timeout after a false suspicion."] = Duration(
-        _DEFAULTS.delta_ms
-    )
+    timeout_increment: Annotated[
+        Duration,
+        "Amount added to the timeout when a suspected peer responds again, until it has doubled. May be `0ms`.",
+    ] = Duration(_DEFAULTS.delta_ms)
 
 
 class TimeoutsSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

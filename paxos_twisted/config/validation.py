@@ -68,7 +68,6 @@ def _check_durations(settings: Settings, report: ValidationReport) -> None:
     for key_path, value in (
         (("failure_detector", "heartbeat_interval"), settings.heartbeat_ms),
         (("failure_detector", "timeout"), settings.delay_ms),
-        (("failure_detector", "timeout_increment"), settings.delta_ms),
         (("timeouts", "phase1"), settings.phase1_ms),
         (("timeouts", "phase2"), settings.phase2_ms),
         (("timeouts", "catch_up"), settings.catch_up_ms),
