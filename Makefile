@@ -31,7 +31,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-docs lint sim mutants golden soak power-loss bench bench-standalone bench-engines fuzz docs screenshots gallery wheel clean
+.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-docs lint sim mutants golden soak power-loss bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -160,18 +160,14 @@ soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUND
 power-loss: $(READY) ## discard all nodes' unsynced data under load and check every write (needs root; LOSSES=100)
 	@unshare --mount $(BIN)/python -m tests.integration.power_loss $(LOSSES)
 
-bench: $(VENV)/.bench $(ETCD) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (for a 2-minute run: BENCH=--quick)
-	@$(BIN)/python -m benchmarks compare $(BENCH)
+bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCDLOAD) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (15 to 20 minutes; smoke run: BENCH=--quick)
+	@$(BIN)/python -m benchmarks run $(BENCH)
 
-bench-standalone: $(VENV)/.bench ## measure throughput, latency and CPU per command without other systems
-	@$(BIN)/python -m benchmarks compare --systems ours --quick
+bench-goals: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(VENV)/.peers ## measure the performance goals (before and after: BENCH="--baseline CHECKOUT")
+	@$(BIN)/python -m benchmarks goals $(BENCH)
 
 bench-engines: $(DEV) ## compare Multi-Paxos and EPaxos: conflicts, thrifty mode and WAN latency (ENGINES=--quick)
 	@$(BIN)/python -m benchmarks engines $(ENGINES)
-
-.PHONY: bench-etcd-api
-bench-etcd-api: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCDLOAD) ## compare the etcd API with etcd, using etcd's client (needs Go)
-	@$(BIN)/python -m benchmarks etcd-api $(BENCH)
 
 # Without Go or Maven, `make bench` uses the system's etcd or ZooKeeper, and tests that need the pinned etcd are skipped.
 PINNED := benchmarks/systems/pinned

@@ -2,19 +2,17 @@
 
 import click
 
-from benchmarks import client_libraries, compare, engines, etcd_api, fairness, large_state, paired, plots
+from benchmarks import engines, fairness, large_state, suite
 
 cli = click.Group(
     help="Run benchmarks against local clusters. See docs/benchmarks.md for results.",
     commands={
-        "compare": compare.main,
-        "paired": paired.main,
+        "run": suite.run_comparison,
+        "goals": suite.run_goals,
+        "report": suite.report,
         "engines": engines.main,
-        "etcd-api": etcd_api.main,
         "fairness": fairness.main,
         "large-state": large_state.main,
-        "client-libraries": client_libraries.main,
-        "plots": plots.main,
     },
     context_settings={"help_option_names": ["-h", "--help"]},
 )

@@ -6,9 +6,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.load import run_load
+from benchmarks.compiled import pack_ragged
+from benchmarks.load import KEY_COUNT, run_load
 from benchmarks.sample import Sample
-from benchmarks.systems.paxos_cluster import open_bank_session
+from benchmarks.systems.paxos_protocol import PaxosSession, encode_deposits
 from benchmarks.systems.system import System
 from paxos_twisted_lab.local.cluster import LocalCluster
 
@@ -52,4 +53,5 @@ def get_leader_address(cluster: LocalCluster) -> tuple[str, int]:
 def run_deposits(cluster: LocalCluster, connections: int, outstanding: int, seconds: float) -> Sample:
     """Send unbatched deposits to the leader of a plaintext bank cluster."""
     address, name = get_leader_address(cluster), cluster.config.shared.cluster
-    return run_load(lambda: open_bank_session(address, 30.0, name, 0), connections, outstanding, seconds)
+    deposits = pack_ragged(encode_deposits(range(1, KEY_COUNT + 1)))
+    return run_load(lambda: PaxosSession(address, 30.0, name, "bank", deposits, 0), connections, outstanding, seconds)

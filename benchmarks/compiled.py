@@ -54,11 +54,15 @@ send: Final = declare_c_function(
     _libc.send, ctypes.c_ssize_t, ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int
 )
 poll: Final = declare_c_function(_libc.poll, ctypes.c_int, ctypes.c_void_p, ctypes.c_ulong, ctypes.c_int)
+ppoll: Final = declare_c_function(
+    _libc.ppoll, ctypes.c_int, ctypes.c_void_p, ctypes.c_ulong, ctypes.c_void_p, ctypes.c_void_p
+)
 clock_gettime: Final = declare_c_function(_libc.clock_gettime, ctypes.c_int, ctypes.c_int, ctypes.c_void_p)
 
 EVENT_WORDS: Final = 3 if platform.machine() == "x86_64" else 4
 """Size of `struct epoll_event` in 32-bit words. The descriptor is in the second-to-last word. [epoll_event(3type)]"""
 CLOCK_MONOTONIC: Final = 1
+POLLIN: Final = 1
 POLLOUT: Final = 4
 MSG_NOSIGNAL: Final = 0x4000
 
@@ -75,7 +79,7 @@ def now(timespec: IntArray) -> float:
 
 def pack_rows(rows: list[bytes]) -> ByteArray:
     """Pack byte strings of equal length into a two-dimensional array."""
-    return np.stack([np.frombuffer(row, np.uint8) for row in rows])
+    return np.frombuffer(bytearray().join(rows), np.uint8).reshape(len(rows), len(rows[0]))
 
 
 def pack_ragged(rows: list[bytes]) -> ByteArray:

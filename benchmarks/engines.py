@@ -200,22 +200,27 @@ def run_wan_benchmark(directory: Path, variant: Variant, rounds: int, requests: 
     with run_cluster(
         directory, nodes=len(SITES), engine=variant.engine, application="kv", extra_config=variant.wan_config
     ) as cluster:
-        leader = cluster.leader() - 1 if variant.engine == "multipaxos" else 0
-        rules = build_delay_rules()
-        for node in cluster.members:
-            node_rules = [rule for rule in rules if rule.startswith(f"{node}->")]
-            cluster.apis[node].post("fault", {"rules": node_rules, "seed": 0})
-        medians: list[list[float]] = [[] for _ in SITES]
-        for _ in range(rounds):
-            for site in range(len(SITES)):
-                target_site = leader if variant.engine == "multipaxos" else site
-                address = cluster.config.addresses[NodeId(target_site + 1)]
-                results = run_kvclient(
-                    cluster, "--endpoints", address, "--cluster", "local", "-n", str(requests), "--clients", "1",
-                    "--reads", "0", "--conflicts", "0", "--value-size", "16", "--read-timeout", "5s",
-                )  # fmt: skip
-                leader_rtt_ms = round_trip_ms(SITES[site], SITES[leader]) if variant.engine == "multipaxos" else 0
-                medians[site].append(results["totals"]["rtt_ms"]["median"] + leader_rtt_ms)
+        return measure_sites(cluster, variant, rounds, requests)
+
+
+def measure_sites(cluster: LocalCluster, variant: Variant, rounds: int, requests: int) -> tuple[int, list[Summary]]:
+    """Delay the links of a running cluster, and return the leader's site index and the latency at each site."""
+    leader = cluster.leader() - 1 if variant.engine == "multipaxos" else 0
+    rules = build_delay_rules()
+    for node in cluster.members:
+        node_rules = [rule for rule in rules if rule.startswith(f"{node}->")]
+        cluster.apis[node].post("fault", {"rules": node_rules, "seed": 0})
+    medians: list[list[float]] = [[] for _ in SITES]
+    for _ in range(rounds):
+        for site in range(len(SITES)):
+            target_site = leader if variant.engine == "multipaxos" else site
+            address = cluster.config.addresses[NodeId(target_site + 1)]
+            results = run_kvclient(
+                cluster, "--endpoints", address, "--cluster", "local", "-n", str(requests), "--clients", "1",
+                "--reads", "0", "--conflicts", "0", "--value-size", "16", "--read-timeout", "5s",
+            )  # fmt: skip
+            leader_rtt_ms = round_trip_ms(SITES[site], SITES[leader]) if variant.engine == "multipaxos" else 0
+            medians[site].append(results["totals"]["rtt_ms"]["median"] + leader_rtt_ms)
     return leader, [summarize(site_medians) for site_medians in medians]
 
 

@@ -1,8 +1,7 @@
-"""A low-overhead, closed-loop load generator: one process, epoll and a compiled inner loop.
+"""A low-overhead load generator: one process, epoll and a compiled inner loop.
 
-Each connection keeps a fixed number of requests in flight, and each reply triggers the next request. Replies are
-counted and timed, but decoded only far enough to detect errors. All systems share the loop in `benchmarks.load_loop`; a
-`Session` subclass supplies the wire protocol.
+Replies are counted and timed, but decoded only far enough to detect errors. All systems share the loop in
+`benchmarks.load_loop`; a `Session` subclass supplies the wire protocol.
 """
 
 import contextlib
@@ -15,7 +14,7 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from benchmarks.compiled import ByteArray, pack_ragged, pack_rows
+from benchmarks.compiled import ByteArray, pack_rows
 from benchmarks.load_loop import (
     CLOSED,
     CONTROL_BYTES_MAX,
@@ -27,7 +26,7 @@ from benchmarks.load_loop import (
     Codec,
     ConnectionTable,
     RequestPlan,
-    run_closed_loop,
+    run_loop,
 )
 from benchmarks.sample import Sample
 from benchmarks.tls import EncryptedSocket
@@ -38,8 +37,10 @@ CONNECT_BATCH_SIZE = 32
 
 CLOSE_TIMEOUT_S = 1.0
 
-KEY_COUNT = 1001
+KEY_COUNT = 1000
 """Number of accounts or keys that the requests cycle through."""
+
+VALUE_BYTES = 256
 
 BATCH_SIZE = 8190
 """Number of transactions per request in batched workloads."""
@@ -54,37 +55,21 @@ class Load(NamedTuple):
     connections: int
     outstanding: int
     """Number of requests in flight per connection."""
-    value_bytes: int = 16
-    batch: int = 1
-    """Number of operations per request. Throughput counts operations, while latency is per request."""
+    value_bytes: int = VALUE_BYTES
     reads: int = 0
-    """Number of reads in every ten requests: 0, 9 or 10."""
+    """Number of reads in every ten requests."""
+    keys: int = KEY_COUNT
+    rate: int = 0
+    """Requests per second in an open loop, or 0 for a closed loop."""
 
     def __str__(self) -> str:
-        suffix = {0: "", 9: " mixed", 10: " reads"}[self.reads]
-        batches = f" batches of {self.batch}" if self.batch > 1 else ""
-        return f"{self.connections} × {self.outstanding}{batches}{suffix}"
-
-    def mix(self, writes: Sequence[bytes], reads: Sequence[bytes]) -> ByteArray:
-        """Build the request bodies, choosing the read or the write for each key according to the read ratio."""
-        return pack_ragged(
-            [
-                read if index % 10 < self.reads else write
-                for index, (write, read) in enumerate(zip(writes, reads, strict=True))
-            ]
-        )
+        kind = {0: "writes", 10: "reads"}.get(self.reads, f"{self.reads}0% reads")
+        size = "" if self.value_bytes == VALUE_BYTES else f", {self.value_bytes / 1024:g} KiB"
+        return f"{kind}, {self.connections} × {self.outstanding}{size}"
 
 
 class LoadError(Exception):
     """A request failed or timed out."""
-
-
-class RedirectError(LoadError):
-    """The node redirected the client to the leader."""
-
-    def __init__(self, address: tuple[str, int]) -> None:
-        super().__init__(f"the leader is at {address[0]}:{address[1]}")
-        self.address = address
 
 
 class Session(ABC):
@@ -217,6 +202,7 @@ def run_load(
     seconds: float,
     on_start: Callable[[], None] | None = None,
     on_end: Callable[[], None] | None = None,
+    rate: int = 0,
 ) -> Sample:
     """Apply load to one node, and wait for all replies.
 
@@ -227,6 +213,7 @@ def run_load(
         seconds: The time during which new requests are sent.
         on_start: Called after all sessions are open, before the first request.
         on_end: Called after the last reply, before the sessions are closed.
+        rate: Requests per second in an open loop, or 0 for a closed loop.
 
     Raises:
         LoadError: A request failed or timed out.
@@ -236,7 +223,7 @@ def run_load(
     try:
         if on_start is not None:
             on_start()
-        sample = run(sessions, outstanding, seconds, REQUEST_TIMEOUT_S)
+        sample = run(sessions, outstanding, seconds, REQUEST_TIMEOUT_S, rate)
         if on_end is not None:
             on_end()
     finally:
@@ -244,8 +231,8 @@ def run_load(
     return sample
 
 
-def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s: float) -> Sample:
-    """Run the closed loop on established sessions of one type, and wait for all replies.
+def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s: float, rate: int = 0) -> Sample:
+    """Run the loop on established sessions of one type, and wait for all replies.
 
     Raises:
         LoadError: A request failed, or no reply arrived for `timeout_s`.
@@ -268,17 +255,17 @@ def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s
         connections.control[index, : len(session.control)] = np.frombuffer(session.control, np.uint8)
     row_by_fd = np.zeros(int(connections.sockets.max()) + 1, np.int64)
     row_by_fd[connections.sockets] = np.arange(count)
-    rtts = np.empty(count * outstanding + int(seconds * REPLIES_PER_S_MAX))
+    rtts = np.empty(count * outstanding + int(seconds * max(rate, REPLIES_PER_S_MAX)))
     with select.epoll() as epoll:
         for session in sessions:
             epoll.register(session.socket.fileno(), select.EPOLLIN)
-        status, row, completed, elapsed = run_closed_loop(
+        status, row, completed, elapsed = run_loop(
             prototype.codec.write,
             prototype.codec.parse,
             epoll.fileno(),
             connections,
             row_by_fd,
-            RequestPlan(prototype.bodies, outstanding, seconds, int(timeout_s * 1e3)),
+            RequestPlan(prototype.bodies, outstanding, float(seconds), int(timeout_s * 1e3), rate),
             rtts,
         )
     in_flight = -completed

@@ -13,6 +13,7 @@ offset after the last complete message, and the new `control_len`. A count of `E
 that offset is an error.
 """
 
+import math
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -22,6 +23,7 @@ import numpy.typing as npt
 from benchmarks.compiled import (
     EVENT_WORDS,
     MSG_NOSIGNAL,
+    POLLIN,
     POLLOUT,
     ByteArray,
     IntArray,
@@ -29,6 +31,7 @@ from benchmarks.compiled import (
     epoll_wait,
     now,
     poll,
+    ppoll,
     put_bytes,
     recv,
     send,
@@ -49,7 +52,7 @@ class Codec(NamedTuple):
 ERROR_REPLY: Final = -1
 
 DONE, TIMED_OUT, CLOSED, REJECTED, OVERTAKEN, UNEXPECTED_REPLY = range(6)
-"""Exit statuses of `run_closed_loop`."""
+"""Exit statuses of `run_loop`."""
 
 REPLY_BYTES_MIN: Final = 8
 CONTROL_BYTES_MAX: Final = 1024
@@ -83,15 +86,17 @@ class RequestPlan(NamedTuple):
     bodies: ByteArray
     """The request bodies to cycle through."""
     outstanding: int
-    """The number of requests in flight per connection."""
+    """The maximum number of requests in flight per connection."""
     seconds: float
     """The time during which new requests are sent."""
     timeout_ms: int
     """The maximum time to wait for a socket to become ready."""
+    rate: int
+    """Requests per second in an open loop, or 0 for a closed loop."""
 
 
 @compiled
-def run_closed_loop(
+def run_loop(
     write: RequestWriter,
     parse: ReplyParser,
     epoll: int,
@@ -100,7 +105,10 @@ def run_closed_loop(
     plan: RequestPlan,
     rtts: npt.NDArray[np.float64],
 ) -> tuple[int, int, int, float]:
-    """Keep a fixed number of requests in flight on each connection, then wait for the remaining replies.
+    """Send requests according to `plan`, then wait for the remaining replies.
+
+    In a closed loop, each reply triggers the next request. In an open loop, requests are due at fixed intervals and
+    latency counts from the due time, so a stalled server cannot hide its backlog (coordinated omission).
 
     Args:
         write: The request encoder.
@@ -114,7 +122,7 @@ def run_closed_loop(
     Returns:
         The exit status, the row of the failed connection, the number of replies, and the elapsed time in seconds.
     """
-    bodies, outstanding, seconds, timeout_ms = plan
+    bodies, outstanding, seconds, timeout_ms, rate = plan
     count = len(connections.sockets)
     timespec = np.zeros(2, np.int64)
     events = np.zeros(count * EVENT_WORDS, np.int32)
@@ -124,12 +132,23 @@ def run_closed_loop(
         CONTROL_BYTES_MAX + outstanding * (connections.headers.shape[1] + bodies.shape[1] + 16) + 16, np.uint8
     )
     completed = issued = 0
+    scheduled = math.ceil(rate * seconds)
+    replies = np.zeros(count, np.int64)
     started = now(timespec)
-    for row in range(count):
+    for row in range(0 if rate else count):
         if not send_requests(write, connections, row, plan, outstanding, now(timespec), sent_at, out):
             return TIMED_OUT, row, completed, 0.0
         issued += outstanding
-    while completed < issued:
+    while completed < max(issued, scheduled):
+        if issued < scheduled and issued // count - replies[issued % count] < outstanding:
+            due = started + issued / rate
+            if due <= now(timespec):
+                if not send_requests(write, connections, issued % count, plan, 1, due, sent_at, out):
+                    return TIMED_OUT, issued % count, completed, 0.0
+                issued += 1
+                continue
+            if not _is_readable(epoll, due - now(timespec)):
+                continue
         ready = epoll_wait(epoll, events.ctypes.data, count, timeout_ms)
         if ready <= 0:
             return TIMED_OUT, 0, completed, 0.0
@@ -162,7 +181,8 @@ def run_closed_loop(
                 rtts[completed] = timestamp - sent_at[row, index]
                 sent_at[row, index] = 0.0
                 completed += 1
-            if reply_count and timestamp < started + seconds and issued + reply_count <= len(rtts):
+            replies[row] += reply_count
+            if not rate and reply_count and timestamp < started + seconds and issued + reply_count <= len(rtts):
                 if sent_at[row, (connections.sent[row] + reply_count - 1) % sent_at.shape[1]]:
                     return OVERTAKEN, row, completed, 0.0
                 if not send_requests(write, connections, row, plan, reply_count, timestamp, sent_at, out):
@@ -183,7 +203,7 @@ def send_requests(
     out: ByteArray,
 ) -> bool:
     """Send the next `count` requests on a connection. Return False if the socket stays unwritable."""
-    bodies, outstanding, _, timeout_ms = plan
+    bodies, outstanding, _, timeout_ms, _ = plan
     first = connections.sent[row]
     control_len = put_bytes(out, 0, connections.control[row, : connections.control_len[row]])
     end = write(
@@ -210,3 +230,13 @@ def send_requests(
 def _is_writable(socket: int, timeout_ms: int) -> bool:
     pollfd = np.array([socket, POLLOUT], np.int32)  # struct pollfd
     return bool(poll(pollfd.ctypes.data, 1, timeout_ms) == 1 and pollfd[1] >> 16 == POLLOUT)
+
+
+@compiled
+def _is_readable(descriptor: int, timeout_s: float) -> bool:
+    """Wait for input with a finer resolution than the milliseconds of `epoll_wait`."""
+    timeout_ns = max(int(timeout_s * 1e9), 0)
+    # One array holds both struct pollfd and struct timespec, so that numba keeps it alive until after the call.
+    arguments = np.array([POLLIN << 32 | descriptor, timeout_ns // 10**9, timeout_ns % 10**9], np.int64)
+    ppoll(arguments.ctypes.data, 1, arguments.ctypes.data + 8, 0)
+    return bool(arguments[0] >> 48)

@@ -1,4 +1,4 @@
-"""Measurement of a running system, and the data model for benchmark results."""
+"""Measurement of a running system and of the host."""
 
 import contextlib
 import gc
@@ -8,78 +8,20 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import msgspec
-
 from benchmarks.load import Load
-from benchmarks.sample import percentile
+from benchmarks.results import Metrics
+from benchmarks.sample import Sample, percentile
 from benchmarks.systems.system import System
 from benchmarks.usage import Usage, read_usage
 
 SYNC_PROBES = 50
+SETTLE_POLLS_MAX = 20
+SETTLE_POLL_S = 0.1
+IDLE_CORES_MAX = 0.25
 
 
-class Measurement(msgspec.Struct, frozen=True):
-    """The result of one workload run against one system."""
-
-    system: str
-    load: Load
-    throughput: float
-    """Commands per second."""
-    p50_ms: float
-    p99_ms: float
-    max_ms: float
-    server_us: float
-    """CPU time of all nodes, in microseconds per command."""
-    client_us: float
-    """CPU time of the load generator, in microseconds per command."""
-    rss_mb: float
-    """Total resident memory of all nodes at the end of the run."""
-    written_bytes: float
-    """Bytes written to disk by all nodes, per command."""
-
-
-class Outage(msgspec.Struct, frozen=True):
-    """The client-visible outage caused by killing the leader once."""
-
-    system: str
-    gap_ms: float
-
-
-class SystemRun(msgspec.Struct, frozen=True):
-    """Startup time and disk usage for one run of a system."""
-
-    system: str
-    start_s: float
-    """Time from launch until the cluster was ready."""
-    disk_mb: float
-    """Disk usage of all nodes after all workloads, including preallocated blocks."""
-
-
-class SystemInfo(msgspec.Struct, frozen=True):
-    """The version and configuration of a system under test."""
-
-    system: str
-    title: str
-    version: str
-    settings: list[str]
-    command: str
-
-
-class Results(msgspec.Struct):
-    """The serializable results of a comparison, from which tables and plots are generated."""
-
-    environment: list[str]
-    """Lines that describe the command, host and method."""
-    systems: list[SystemInfo] = []
-    measurements: list[Measurement] = []
-    outages: list[Outage] = []
-    runs: list[SystemRun] = []
-    notes: list[str] = []
-    """Messages about skipped or failed measurements."""
-
-
-def measure(system: System, load: Load, seconds: float) -> Measurement:
-    """Run one workload against a running system.
+def measure(system: System, load: Load, seconds: float) -> Metrics:
+    """Run one workload against a running system. CPU time and disk writes are per request, summed over all nodes.
 
     Raises:
         LoadError: A request failed or timed out.
@@ -93,21 +35,32 @@ def measure(system: System, load: Load, seconds: float) -> Measurement:
 
     with _disable_gc():
         sample = system.load(load, seconds, sample_usage, sample_usage)
-    commands = sample.commands * load.batch
     (before, client_before), (after, client_after) = usage_samples
-    sorted_rtts = sorted(sample.rtts_s)
-    return Measurement(
-        system=system.name,
-        load=load,
-        throughput=commands / sample.seconds,
-        p50_ms=percentile(sorted_rtts, 50) * 1e3,
-        p99_ms=percentile(sorted_rtts, 99) * 1e3,
-        max_ms=sorted_rtts[-1] * 1e3,
-        server_us=(after.cpu_s - before.cpu_s) / commands * 1e6,
-        client_us=(client_after - client_before) / commands * 1e6,
-        rss_mb=after.rss_bytes / 1e6,
-        written_bytes=(after.written_bytes - before.written_bytes) / commands,
-    )
+    _wait_until_idle(system)
+    return summarize_sample(sample, client_after - client_before) | {
+        "server_us": (after.cpu_s - before.cpu_s) / sample.commands * 1e6,
+        "written_kb": (after.written_bytes - before.written_bytes) / sample.commands / 1e3,
+        "rss_mib": after.rss_bytes / system.nodes / 2**20,
+    }
+
+
+def summarize_sample(sample: Sample, client_cpu_s: float) -> Metrics:
+    """Return the client-side metrics of a run."""
+    return {
+        "rate": sample.throughput,
+        "p50_ms": sample.percentile_ms(50),
+        "p99_ms": sample.percentile_ms(99),
+        "client_us": client_cpu_s / sample.commands * 1e6,
+    }
+
+
+def _wait_until_idle(system: System) -> None:
+    """Give background work such as a snapshot time to end, so that it does not slow down the next system."""
+    for _ in range(SETTLE_POLLS_MAX):
+        before_s = read_usage(system.pids()).cpu_s
+        time.sleep(SETTLE_POLL_S)
+        if read_usage(system.pids()).cpu_s - before_s < IDLE_CORES_MAX * SETTLE_POLL_S:
+            return
 
 
 @contextlib.contextmanager

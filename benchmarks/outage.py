@@ -1,120 +1,74 @@
-"""Measurement of the outage after a leader crash, using the same client logic for every system.
+"""Measurement of the time from a leader failure to the next acknowledged write.
 
-A few clients connect to the leader and send one request at a time. After a connection failure, timeout or error, a
-client waits for `RETRY_DELAY_S` and then tries the next node, or follows the redirect. A client's gap is the longest
-interval between two successful replies around the crash.
+One client writes to the leader until the fault. From then on, probes try to write through each surviving node, each on
+a new connection. Probes overlap, so the result depends on neither a client's timeout nor its retry policy. It includes
+up to one probe interval and a TLS handshake.
 """
 
-import contextlib
-import itertools
+import queue
+import secrets
 import threading
 import time
-from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from signal import Signals
 
-from benchmarks.load import LoadError, RedirectError, Session
+from benchmarks.compiled import pack_ragged
+from benchmarks.load import REQUEST_TIMEOUT_S, LoadError, Session, run
+from benchmarks.systems.system import Address, WireSystem
 
-CLIENT_COUNT = 4
-REQUEST_TIMEOUT_S = 0.3
-"""Request timeout. It is short because etcd followers silently drop requests that they forward to a dead leader."""
-RETRY_DELAY_S = 0.01
-WARM_UP_S = 0.3
-"""Time for the clients to reach a steady state before the leader is killed."""
-REPLIES_REQUIRED = 20
-"""Number of replies that each client must receive both before and after the crash."""
-RECOVERY_TIMEOUT_S = 30.0
-
-Address = tuple[str, int]
-
-
-class OutageError(Exception):
-    """A client was not served within the time limit."""
+STEADY_LOAD_S = 0.5
+PROBE_INTERVAL_S = 0.01
+PROBE_BACKOFF = 0.02
+"""The probe interval during a long outage, as a fraction of its duration so far."""
+PROBE_TIMEOUT_S = 0.5
+RECOVERY_TIMEOUT_S = 60.0
 
 
-def find_longest_gap(reply_times: Sequence[float], killed_at: float, ended_at: float) -> float:
-    """Return the longest interval between consecutive replies that ends after `killed_at`.
-
-    If no reply arrived after the crash, the interval extends to `ended_at`.
-    """
-    before = [timestamp for timestamp in reply_times if timestamp <= killed_at]
-    after = [timestamp for timestamp in reply_times if timestamp > killed_at]
-    points = [before[-1] if before else killed_at, *after, *([] if after else [ended_at])]
-    return max(later - earlier for earlier, later in itertools.pairwise(points))
-
-
-class _Client(threading.Thread):
-    """A client thread. Other threads may read `reply_times` while it runs."""
-
-    def __init__(
-        self, dial: Callable[[Address, float], Session], addresses: Sequence[Address], initial_address: Address
-    ) -> None:
-        super().__init__(daemon=True)
-        self.reply_times: list[float] = []
-        self.should_stop = False
-        self._dial = dial
-        self._addresses = addresses
-        self._address = initial_address
-
-    def run(self) -> None:
-        while not self.should_stop:
-            try:
-                self._run_session()
-            except RedirectError as redirect:
-                self._address = redirect.address
-            except (LoadError, OSError):
-                index = self._addresses.index(self._address) if self._address in self._addresses else -1
-                self._address = self._addresses[(index + 1) % len(self._addresses)]
-            time.sleep(RETRY_DELAY_S)
-
-    def _run_session(self) -> None:
-        with contextlib.closing(self._dial(self._address, REQUEST_TIMEOUT_S)) as session:
-            session.finish_handshake()
-            while not self.should_stop:
-                session.round_trip(REQUEST_TIMEOUT_S)
-                self.reply_times.append(time.perf_counter())
-            session.socket.sendall(session.encode_close())
-
-
-def run_outage(
-    dial: Callable[[Address, float], Session],
-    addresses: Sequence[Address],
-    leader: Address,
-    kill: Callable[[], None],
-) -> float:
-    """Kill the leader under load, and return the longest gap of any client in seconds.
-
-    Args:
-        dial: Opens a session, given an address and a timeout in seconds.
-        addresses: The addresses of all nodes.
-        leader: The address of the leader.
-        kill: Kills the leader's process.
+def measure_outage(system: WireSystem, signal: Signals) -> float:
+    """Send `signal` to the leader, and return the outage in seconds. Restart that node afterward.
 
     Raises:
-        OutageError: A client was not served within `RECOVERY_TIMEOUT_S`.
+        LoadError: The leader changed before the fault, or the cluster did not recover.
     """
-    started_at = time.perf_counter()
-    clients = [_Client(dial, addresses, leader) for _ in range(CLIENT_COUNT)]
-    for client in clients:
-        client.start()
-    try:
-        while not all(len(client.reply_times) > REPLIES_REQUIRED for client in clients):
-            if time.perf_counter() > started_at + RECOVERY_TIMEOUT_S:
-                raise OutageError(f"not all clients were served within {RECOVERY_TIMEOUT_S:g} s during warm-up")
-            time.sleep(WARM_UP_S)
-        # Gaps are measured from each client's last reply, so the duration of `kill` has little effect.
-        killed_at = time.perf_counter()
-        kill()
-        while not all(_has_recovered(client, killed_at) for client in clients):
-            if time.perf_counter() > killed_at + RECOVERY_TIMEOUT_S:
-                raise OutageError(f"not all clients recovered within {RECOVERY_TIMEOUT_S:g} s")
-            time.sleep(0.05)
-    finally:
-        for client in clients:
-            client.should_stop = True
-        for client in clients:
-            client.join(2 * REQUEST_TIMEOUT_S)
-    ended_at = time.perf_counter()
-    return max(find_longest_gap(client.reply_times, killed_at, ended_at) for client in clients)
+    leader, addresses = system.leader(), system.addresses()
+    key = f"/probe-{secrets.token_hex(4)}"
+    creation, bodies = (pack_ragged([encode(key, b"v")]) for encode in (system.encode_create, system.encode_write))
+    acknowledged_at: queue.SimpleQueue[float] = queue.SimpleQueue()
+    finished = threading.Event()
+    threads = ThreadPoolExecutor(system.nodes * int(PROBE_TIMEOUT_S / PROBE_INTERVAL_S))
 
+    def probe(session: Session) -> None:
+        with closing(session), suppress(LoadError, OSError):
+            session.finish_handshake()
+            session.round_trip(PROBE_TIMEOUT_S)
+            acknowledged_at.put(time.monotonic())
 
-def _has_recovered(client: _Client, killed_at: float) -> bool:
-    return len(client.reply_times) > REPLIES_REQUIRED and client.reply_times[-REPLIES_REQUIRED] > killed_at
+    def start_probes(address: Address) -> None:
+        # TLS handshakes do not overlap, which limits the CPU time that they take from the election.
+        while not finished.is_set():
+            with suppress(OSError):
+                threads.submit(probe, system.dial(address, PROBE_TIMEOUT_S, bodies, 0))
+            finished.wait(max(PROBE_INTERVAL_S, PROBE_BACKOFF * (time.monotonic() - failed_at)))
+
+    with threads, closing(system.dial(addresses.pop(leader), REQUEST_TIMEOUT_S, creation, 0)) as writer:
+        writer.finish_handshake()
+        writer.round_trip(REQUEST_TIMEOUT_S)
+        writer.bodies = bodies
+        run([writer], 1, STEADY_LOAD_S, REQUEST_TIMEOUT_S)
+        if system.leader() != leader:
+            raise LoadError("the leader changed before the fault")
+        writer.round_trip(REQUEST_TIMEOUT_S)
+        failed_at = time.monotonic()
+        system.send_signal(leader, signal)
+        probers = [threads.submit(start_probes, address) for address in addresses.values()]
+        try:
+            recovered_at = acknowledged_at.get(timeout=RECOVERY_TIMEOUT_S)
+        except queue.Empty:
+            raise LoadError(f"no write succeeded within {RECOVERY_TIMEOUT_S:g} s of the fault") from None
+        finally:
+            finished.set()
+            for prober in probers:
+                prober.result()
+            system.restart(leader)
+    return recovered_at - failed_at

@@ -1,121 +1,80 @@
-"""Plots of the results of `python -m benchmarks compare`."""
+"""Plots of benchmark results."""
 
-import importlib.util
-from collections.abc import Callable
-from functools import partial
+import math
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
-import click
-import msgspec
+import matplotlib as mpl
+from matplotlib.figure import Figure
+from matplotlib.ticker import LogLocator
 
-from benchmarks.load import Load
-from benchmarks.measure import Measurement, Results
-from benchmarks.sample import Summary, summarize
+from benchmarks.results import METRIC_LABELS, Results
+from benchmarks.sample import format_number
 
-COLORS = {
-    "ours": "#0072b2",
-    "ours-kv": "#56b4e9",
-    "ours-stale": "#332288",
+COLORS: Final = {
+    "Paxos-Twisted": "#0072b2",
+    "Baseline": "#56b4e9",
     "etcd": "#d55e00",
-    "zookeeper": "#009e73",
-    "pysyncobj": "#cc79a7",
-    "pysyncobj-memory": "#e69f00",
+    "ZooKeeper": "#009e73",
+    "PySyncObj": "#cc79a7",
 }
-"""Colors from the Okabe-Ito colorblind-safe palette, with one addition."""
-
-Metric = Callable[[Measurement], float]
-
-CURVES: dict[str, tuple[str, Metric]] = {
-    "throughput": ("commands/s", lambda m: m.throughput),
-    "cpu": ("CPU of all nodes, µs per command", lambda m: m.server_us),
-    "p50": ("median round trip, ms", lambda m: m.p50_ms),
-    "p99": ("p99 round trip, ms", lambda m: m.p99_ms),
-}
+"""Colors from the Okabe-Ito colorblind-safe palette."""
 
 
-def write_plots(results: Results, directory: Path) -> str:
-    """Write the plots as SVG files if matplotlib is installed, and return a status message."""
-    if importlib.util.find_spec("matplotlib") is None:
-        return "No plots: matplotlib is not installed; run pip install matplotlib (or: pip install --group bench)"
-    import matplotlib as mpl  # noqa: PLC0415 - optional dependency
-
-    mpl.use("svg")
-    mpl.rcParams["svg.hashsalt"] = "paxos-twisted"  # Make the output reproducible.
-    import matplotlib.pyplot as plt  # noqa: PLC0415 - optional dependency
-
-    directory.mkdir(parents=True, exist_ok=True)
-    names = []
-    for name, (label, metric) in CURVES.items():
-        plot = partial(_plot_curves, results=results, metric=metric, label=label)
-        names.append(_save(plt, directory / f"{name}.svg", plot))
-    if results.outages:
-        names.append(_save(plt, directory / "failover.svg", partial(_plot_outages, results=results)))
-    return f"Plots: {', '.join(names)} in {directory}"
-
-
-def _save(plt: Any, path: Path, plot: Callable[[Any], None]) -> str:
-    fig, axes = plt.subplots(figsize=(7, 4.2), layout="constrained")
-    plot(axes)
-    fig.savefig(path, metadata={"Date": None})
-    plt.close(fig)
-    return path.name
+def plot_bars(results: Results, case_label: str, metric: str) -> Figure:
+    """Plot one panel per case, with a bar for each system's median and a dot for each measurement."""
+    systems = results.systems
+    figure, panels = _create_panels(len(results.cases), 0.9 + 0.28 * len(systems))
+    for axes, case in zip(panels, results.cases, strict=True):
+        for row, system in enumerate(systems):
+            values, median = results.select(system, case, metric), results.median(system, case, metric)
+            if values:
+                axes.barh(row, median, color=COLORS.get(system.partition(",")[0]))
+                axes.plot(values, [row] * len(values), "k.", markersize=3)
+            label = format_number(median) if values else "no result"
+            axes.annotate(label, (max(values, default=0), row), (5, 0), textcoords="offset points", va="center")
+        axes.set_yticks(range(len(systems)), systems)
+        axes.margins(x=0.25)
+        axes.locator_params(axis="x", nbins=4)
+        axes.set_title(f"{case_label}: {case}" if isinstance(case, int) else case, loc="left", fontsize="medium")
+        axes.set(xlabel=METRIC_LABELS[metric], ylim=(len(systems) - 0.5, -0.5))
+    return figure
 
 
-def build_curve(results: Results, system: str, metric: Metric) -> dict[int, Summary]:
-    """Summarize a metric by connection count, for small writes with one request in flight per connection."""
-    min_value_bytes = min(measurement.load.value_bytes for measurement in results.measurements)
-    samples: dict[int, list[float]] = {}
-    for measurement in results.measurements:
-        connections = measurement.load.connections
-        # This excludes batches and reads.
-        if measurement.system == system and measurement.load == Load(connections, 1, min_value_bytes):
-            samples.setdefault(connections, []).append(metric(measurement))
-    return {connections: summarize(values) for connections, values in sorted(samples.items())}
+def plot_curves(results: Results, case_label: str, metrics: Sequence[str]) -> Figure:
+    """Plot one panel per metric, with a line for each system."""
+    figure, panels = _create_panels(len(metrics), 3.2)
+    cases = sorted(map(int, results.cases))
+    for axes, metric in zip(panels, metrics, strict=True):
+        for system in results.systems:
+            medians = [results.median(system, case, metric) for case in cases]
+            axes.plot(cases, medians, "o-", markersize=4, label=system, color=COLORS.get(system))
+        axes.set(xscale="log", xlabel=case_label, ylabel=METRIC_LABELS[metric])
+        if metric.endswith("_ms"):  # Latency grows by orders of magnitude at saturation.
+            axes.set_yscale("log")
+            axes.yaxis.set_major_locator(LogLocator(subs=(1, 3)))
+        else:
+            axes.set_ylim(0, 1.05 * axes.get_ylim()[1])
+        axes.xaxis.set_major_locator(LogLocator(subs=(1, 3)))
+        for axis in (axes.xaxis, axes.yaxis):
+            axis.set_major_formatter("{x:,.10g}")
+        axes.minorticks_off()
+        axes.grid(alpha=0.3)
+    figure.legend(*panels[0].get_legend_handles_labels(), loc="outside upper center", ncols=4, frameon=False)
+    return figure
 
 
-def _plot_curves(axes: Any, results: Results, metric: Metric, label: str) -> None:
-    """Plot a metric against the number of connections, with one line per system."""
-    ticks: set[int] = set()
-    for info in results.systems:
-        summaries = build_curve(results, info.system, metric)
-        ticks.update(summaries)
-        axes.errorbar(
-            list(summaries),
-            [summary.median for summary in summaries.values()],
-            yerr=[summary.half_range for summary in summaries.values()],
-            label=info.title,
-            color=COLORS.get(info.system),
-            marker="o",
-            markersize=4,
-            capsize=3,
-        )
-    axes.set_xscale("log")
-    axes.set_yscale("log")
-    axes.set_xticks(sorted(ticks), [str(tick) for tick in sorted(ticks)])
-    axes.minorticks_off()
-    axes.set_xlabel("connections, one request outstanding on each")
-    axes.set_ylabel(label)
-    axes.grid(True, which="major", alpha=0.3)
-    axes.legend()
+def save_plot(figure: Figure, path: Path) -> None:
+    """Write an SVG file whose contents depend only on the results."""
+    with mpl.rc_context({"svg.hashsalt": "paxos-twisted"}):
+        figure.savefig(path, metadata={"Date": None})
 
 
-def _plot_outages(axes: Any, results: Results) -> None:
-    """Plot one point for each failover."""
-    systems = [info for info in results.systems if any(o.system == info.system for o in results.outages)]
-    for row, info in enumerate(systems):
-        gaps = [outage.gap_ms for outage in results.outages if outage.system == info.system]
-        axes.scatter(gaps, [row] * len(gaps), color=COLORS.get(info.system), alpha=0.7)
-    axes.set_yticks(range(len(systems)), [info.title for info in systems])
-    axes.invert_yaxis()
-    axes.set_xscale("log")
-    axes.set_xlabel("client outage after kill -9 of the leader, ms")
-    axes.grid(True, axis="x", alpha=0.3)
-
-
-@click.command()
-@click.argument("data", type=click.Path(path_type=Path, exists=True))
-@click.argument("directory", type=click.Path(path_type=Path))
-def main(data: Path, directory: Path) -> None:
-    """Plot the results saved by `compare --json`."""
-    click.echo(write_plots(msgspec.json.decode(data.read_bytes(), type=Results), directory))
+def _create_panels(count: int, height: float) -> tuple[Figure, list[Any]]:
+    rows = math.ceil(count / 2)
+    figure = Figure(figsize=(9, rows * height), layout="constrained")
+    panels = [figure.add_subplot(rows, min(count, 2), index + 1) for index in range(count)]
+    for axes in panels:
+        axes.spines[["top", "right"]].set_visible(False)
+    return figure, panels

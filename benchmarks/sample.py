@@ -13,7 +13,7 @@ def percentile(values: Sequence[float], percent: float) -> float:
 
 
 class Sample(NamedTuple):
-    """The client-side results of one closed-loop run."""
+    """The client-side results of one run."""
 
     commands: int
     seconds: float

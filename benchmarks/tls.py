@@ -53,7 +53,11 @@ class EncryptedSocket(socket.socket):
         self.tls: int = declare_c_function(_openssl.SSL_new, c_void_p, c_void_p)(_create_context(certificate))
         """The OpenSSL `SSL *` handle, for `ssl_read` and `ssl_write`."""
         declare_c_function(_openssl.SSL_set_fd, c_int, c_void_p, c_int)(self.tls, self.fileno())
-        self._call_blocking(declare_c_function(_openssl.SSL_connect, c_int, c_void_p))
+        try:
+            self._call_blocking(declare_c_function(_openssl.SSL_connect, c_int, c_void_p))
+        except OSError:
+            self.close()
+            raise
 
     def sendall(self, data: Any, flags: int = 0) -> None:
         """Send `data`, which must fit in the socket's send buffer."""

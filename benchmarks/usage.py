@@ -1,4 +1,4 @@
-"""Resource usage of processes and directories on Linux."""
+"""Resource usage of processes on Linux."""
 
 import contextlib
 import os
@@ -38,14 +38,3 @@ def read_usage(pids: Iterable[int]) -> Usage:
             lines = (proc_dir / "io").read_text(encoding="ascii").splitlines()
             written += next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
     return Usage(cpu / _TICKS_PER_S, written, rss)
-
-
-def measure_disk_usage(directory: Path) -> int:
-    """Return the disk usage of the files under `directory`, including preallocated blocks."""
-    total = 0
-    for parent, _, names in os.walk(directory):
-        for name in names:
-            # Log rotation and snapshots can delete files during the walk.
-            with contextlib.suppress(FileNotFoundError):
-                total += os.lstat(os.path.join(parent, name)).st_blocks * 512
-    return total

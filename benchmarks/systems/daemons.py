@@ -1,20 +1,19 @@
-"""Management of third-party server processes, which exit together with the benchmark."""
+"""Management of server processes, which exit together with the benchmark."""
 
-import shlex
 import subprocess
 import sys
 import time
-from abc import abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from signal import SIGKILL
+from signal import SIGKILL, Signals
 from typing import TypeVar
 
-from benchmarks.systems.system import READY_TIMEOUT_S, System
 from benchmarks.usage import read_usage
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.processes import EXITED, Process, spawn
 
+READY_TIMEOUT_S = 60.0
+"""Startup timeout. It allows for a JVM on a busy host."""
 EXIT_TIMEOUT_S = 10.0
 """Maximum time to wait for a killed process to exit."""
 POLL_INTERVAL_S = 0.05
@@ -32,8 +31,6 @@ class Daemons:
     def __init__(self, log_dir: Path) -> None:
         self._log_dir = log_dir
         self._children: dict[int, tuple[subprocess.Popen[bytes], Process]] = {}
-        self.command = ""
-        """The shell command line of the first node that was started."""
 
     def start(self, node: int, command: Sequence[str]) -> None:
         """Start a node.
@@ -41,7 +38,6 @@ class Daemons:
         Raises:
             ClusterError: The process could not be spawned.
         """
-        self.command = self.command or shlex.join(command)
         try:
             started = spawn(["benchmarks.execute", *command], self._log_path(node), die_with_parent=True)
         except OSError as error:
@@ -60,6 +56,10 @@ class Daemons:
         """Return the cumulative CPU time of a running node."""
         return read_usage([self._children[node][1].pid]).cpu_s
 
+    def send_signal(self, node: int, signal: Signals) -> None:
+        """Send a signal to a node without waiting for its effect."""
+        self._children[node][1].send(signal)
+
     def kill(self, *nodes: int) -> None:
         """Send SIGKILL to the nodes, and wait for them to exit."""
         children = [self._children.pop(node) for node in nodes]
@@ -72,7 +72,6 @@ class Daemons:
     def stop(self) -> None:
         """Kill all nodes. Their data is discarded, so no graceful shutdown is needed."""
         self.kill(*self._children)
-        self.command = ""
 
     def wait_for(
         self, probe: Callable[[], Value | None], error_message: str, seconds: float = READY_TIMEOUT_S
@@ -105,50 +104,21 @@ class Daemons:
         return "\n".join(f"    {line}" for line in lines[-LOG_LINES_SHOWN:])
 
 
-class DaemonSystem(System):
-    """A system whose nodes are managed by `Daemons`."""
-
-    def __init__(self, nodes: int = 3) -> None:
-        super().__init__(nodes)
-        self._directory = Path()
-        self._daemons = Daemons(self._directory)
-
-    def start(self, directory: Path) -> None:
-        self._directory = directory
-        self._daemons = Daemons(directory)
-        for node in self._prepare():
-            self._start(node)
-        self._wait_ready()
-
-    def restart(self, node: int) -> None:
-        self._start(node)
-        self._wait_ready()
-
-    def stop(self) -> None:
-        self._daemons.stop()
-
-    def kill(self, node: int) -> None:
-        self._daemons.kill(node)
-
-    def command(self) -> str:
-        return self._daemons.command
-
-    def pids(self) -> list[int]:
-        return self._daemons.pids()
-
-    @abstractmethod
-    def _prepare(self) -> Iterable[int]:
-        """Allocate ports, write any configuration files, and return the node IDs."""
-
-    @abstractmethod
-    def _start(self, node: int) -> None:
-        """Start the process of a node."""
-
-    @abstractmethod
-    def _wait_ready(self) -> None:
-        """Wait until all nodes are ready."""
-
-
 def format_address(ports: Mapping[int, int], node: int) -> str:
     """Return the node's address as `host:port`."""
     return f"127.0.0.1:{ports[node]}"
+
+
+def run_program(command: Sequence[str], seconds: float = 0.0) -> str:
+    """Run a program that is expected to take `seconds`, and return its output.
+
+    Raises:
+        ClusterError: The program failed or timed out.
+    """
+    try:
+        result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=seconds + READY_TIMEOUT_S)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise ClusterError(str(error)) from error
+    if result.returncode:
+        raise ClusterError(f"{command[0]} exited with code {result.returncode}: {result.stderr.strip()[-500:]}")
+    return result.stdout.strip()

@@ -5,26 +5,16 @@ import json
 import shutil
 import subprocess
 from collections.abc import Iterable
-from functools import cache, partial
-from pathlib import Path
+from functools import partial
 from typing import Any
 
 from benchmarks.compiled import ByteArray
-from benchmarks.load import KEY_COUNT, Load
-from benchmarks.systems.daemons import PINNED_DIR, DaemonSystem, format_address
+from benchmarks.systems.daemons import PINNED_DIR, format_address
 from benchmarks.systems.grpc import GET_HEADERS, PUT_HEADERS, GrpcSession, encode_put, encode_range, pack_call
-from benchmarks.systems.system import Address, WireSystem
-from paxos_twisted.security.ca import issue_certificates
+from benchmarks.systems.system import HEARTBEATS_PER_TIMEOUT, Address, WireSystem
 from paxos_twisted.security.identity import load_credentials
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.ports import allocate_ports
-
-
-@cache
-def _build_calls(load: Load) -> ByteArray:
-    keys, value = [b"k%04d" % i for i in range(KEY_COUNT)], b"v" * load.value_bytes
-    puts = [pack_call(PUT_HEADERS, encode_put(key, value)) for key in keys]
-    return load.mix(puts, [pack_call(GET_HEADERS, encode_range(key)) for key in keys])
 
 
 def _find_executable() -> str | None:
@@ -32,14 +22,16 @@ def _find_executable() -> str | None:
     return str(pinned) if pinned.exists() else shutil.which("etcd")
 
 
-class Etcd(DaemonSystem, WireSystem):
+class Etcd(WireSystem):
     """An etcd cluster with default settings. Clients connect to the leader over gRPC."""
 
     name = "etcd"
     title = "etcd"
-    scheme = "http"
-    certificate: Path | None = None
-    """The client certificate, or None for plaintext."""
+
+    def __init__(self, nodes: int = 3, timeout_ms: int | None = None, *, tls: bool = True) -> None:
+        super().__init__(nodes, timeout_ms)
+        self._tls = tls
+        self._scheme = "https" if tls else "http"
 
     @classmethod
     def unavailable_reason(cls) -> str | None:
@@ -58,22 +50,38 @@ class Etcd(DaemonSystem, WireSystem):
 
     def settings(self) -> list[str]:
         return [
-            "default settings: the log is fsynced before acknowledgment; no history compaction",
-            "Put and linearizable Range over gRPC (HTTP/2, headers indexed), all connections to the leader",
+            "mutual TLS" if self._tls else "no TLS",
+            "the log is fsynced before acknowledgment; no history compaction",
+            "linearizable reads",
         ]
 
     def _prepare(self) -> Iterable[int]:
         ports = allocate_ports(2 * self.nodes)
         self._client_ports = dict(enumerate(ports[: self.nodes], 1))
         self._peer_ports = dict(enumerate(ports[self.nodes :], 1))
+        self._issue_certificates(self._client_ports)
         return self._client_ports
 
-    def _start(self, node: int, *options: str) -> None:
+    def _start(self, node: int) -> None:
+        options = []
+        if self._tls:
+            flags = (
+                f"cert-file={self.cert_dir}/node-{node}.crt",
+                f"key-file={self.cert_dir}/node-{node}.key",
+                f"trusted-ca-file={self.cert_dir}/ca.crt",
+                "client-cert-auth",
+            )
+            options += [prefix + flag for prefix in ("--", "--peer-") for flag in flags]
+        if self.timeout_ms:
+            options += [
+                f"--election-timeout={self.timeout_ms}",
+                f"--heartbeat-interval={self.timeout_ms // HEARTBEATS_PER_TIMEOUT}",
+            ]
         client, peer = (
-            f"{self.scheme}://{format_address(ports, node)}" for ports in (self._client_ports, self._peer_ports)
+            f"{self._scheme}://{format_address(ports, node)}" for ports in (self._client_ports, self._peer_ports)
         )
         initial_cluster = ",".join(
-            f"n{i}={self.scheme}://{format_address(self._peer_ports, i)}" for i in self._peer_ports
+            f"n{i}={self._scheme}://{format_address(self._peer_ports, i)}" for i in self._peer_ports
         )
         self._daemons.start(
             node,
@@ -104,10 +112,14 @@ class Etcd(DaemonSystem, WireSystem):
     def addresses(self) -> dict[int, Address]:
         return {node: ("127.0.0.1", port) for node, port in self._client_ports.items()}
 
-    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> GrpcSession:
-        return GrpcSession(
-            address, timeout_s, _build_calls(load._replace(connections=1, outstanding=1)), first_key, self.certificate
-        )
+    def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> GrpcSession:
+        return GrpcSession(address, timeout_s, bodies, first_body, self.certificate if self._tls else None)
+
+    def encode_write(self, key: str, value: bytes) -> bytes:
+        return pack_call(PUT_HEADERS, encode_put(key.encode(), value))
+
+    def encode_read(self, key: str) -> bytes:
+        return pack_call(GET_HEADERS, encode_range(key.encode()))
 
     def _probe_health(self, node: int) -> bool | None:
         """Return True if the node is healthy, otherwise None."""
@@ -117,13 +129,13 @@ class Etcd(DaemonSystem, WireSystem):
     def _find_leader(self) -> int | None:
         for node in self._client_ports:
             status = self._request(node, "POST", "/v3/maintenance/status")
-            if status is not None and status["header"]["member_id"] == status.get("leader"):
+            if status is not None and "header" in status and status["header"]["member_id"] == status.get("leader"):
                 return node
         return None
 
     def _request(self, node: int, method: str, path: str) -> dict[str, Any] | None:
         connection = http.client.HTTPConnection("127.0.0.1", self._client_ports[node], timeout=5)
-        if self.certificate is not None:
+        if self._tls:
             tls = load_credentials(self.certificate).client_context
             connection = http.client.HTTPSConnection(connection.host, connection.port, timeout=5, context=tls)
         try:
@@ -136,26 +148,3 @@ class Etcd(DaemonSystem, WireSystem):
         if not isinstance(response, dict):
             raise ClusterError(f"unexpected response from etcd for {path}: {response!r}")
         return response
-
-
-class EtcdEncrypted(Etcd):
-    """An etcd cluster with mutual TLS, using the same kind of certificates as Paxos-Twisted."""
-
-    name = "etcd-tls"
-    title = "etcd (TLS)"
-    scheme = "https"
-
-    def settings(self) -> list[str]:
-        return [*super().settings(), "mutual TLS 1.3 for clients and peers"]
-
-    def _start(self, node: int, *options: str) -> None:
-        certs = self._directory / "certs"
-        issue_certificates(certs, "bench", {node: ["127.0.0.1"]})
-        self.certificate = certs / "operator.crt"
-        flags = (
-            f"cert-file={certs}/node-{node}.crt",
-            f"key-file={certs}/node-{node}.key",
-            f"trusted-ca-file={certs}/ca.crt",
-            "client-cert-auth",
-        )
-        super()._start(node, *options, *(prefix + flag for prefix in ("--", "--peer-") for flag in flags))

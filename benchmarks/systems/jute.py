@@ -4,7 +4,7 @@
 """
 
 import struct
-from collections.abc import Iterator
+from pathlib import Path
 
 from benchmarks.compiled import ByteArray, IntArray, compiled, put_row, put_uint32, read_uint32
 from benchmarks.load import LoadError, Session
@@ -12,9 +12,6 @@ from benchmarks.load_loop import ERROR_REPLY, Codec
 
 CREATE, GET_DATA, SET_DATA, CLOSE = 1, 4, 5, -11
 """Request types. [ZooDefs.OpCode]"""
-
-NODE_EXISTS = -110
-"""Error code for creating a znode that already exists. [KeeperException.Code]"""
 
 SESSION_TIMEOUT_MS = 30_000
 
@@ -48,27 +45,16 @@ def encode_get_data(path: str) -> bytes:
     return _INT.pack(GET_DATA) + encode_buffer(path.encode()) + b"\0"
 
 
-def encode_create(xid: int, path: str, value: bytes) -> bytes:
-    """Encode a request to create a persistent znode with an open ACL."""
+def encode_create(path: str, value: bytes) -> bytes:
+    """Encode the part of a create request that follows the xid. The znode is persistent and has an open ACL."""
     open_acl = _INT.pack(1) + _INT.pack(31) + encode_buffer(b"world") + encode_buffer(b"anyone")
     body = encode_buffer(path.encode()) + encode_buffer(value) + open_acl + _INT.pack(0)
-    return encode_packet(struct.pack(">ii", xid, CREATE) + body)
+    return _INT.pack(CREATE) + body
 
 
 def encode_close_session(xid: int) -> bytes:
     """Encode a closeSession request, which keeps the session from expiring during the next measurement."""
     return encode_packet(struct.pack(">ii", xid, CLOSE))
-
-
-def iter_replies(data: bytes) -> Iterator[tuple[int, int, int]]:
-    """Yield `(xid, error code, end offset)` for each complete reply in `data`."""
-    start, end = 0, len(data)
-    while end - start >= _REPLY.size:
-        length, xid, _, error = _REPLY.unpack_from(data, start)
-        start += 4 + length
-        if start > end:
-            return
-        yield xid, error, start
 
 
 @compiled
@@ -104,9 +90,16 @@ class JuteSession(Session):
 
     codec = Codec(write_requests, parse_replies)
 
-    def __init__(self, address: tuple[str, int], timeout_s: float, bodies: ByteArray, first_body: int) -> None:
-        """Connect and request a session. `bodies` must come from `encode_set_data` or `encode_get_data`."""
-        super().__init__(address, timeout_s, bodies, first_body)
+    def __init__(
+        self,
+        address: tuple[str, int],
+        timeout_s: float,
+        bodies: ByteArray,
+        first_body: int,
+        certificate: Path | None = None,
+    ) -> None:
+        """Connect and request a session. `bodies` are requests without their length and xid."""
+        super().__init__(address, timeout_s, bodies, first_body, certificate)
         self.socket.sendall(encode_connect())
 
     def finish_handshake(self) -> None:
@@ -116,24 +109,6 @@ class JuteSession(Session):
         _, timeout_ms = struct.unpack_from(">ii", data, 4)
         if timeout_ms <= 0:
             raise LoadError("ZooKeeper rejected the session request")
-
-    def create(self, paths: list[str], value: bytes) -> None:
-        """Create any of the znodes that do not exist, and wait for the replies.
-
-        Raises:
-            LoadError: ZooKeeper returned an error.
-            OSError: The connection failed.
-        """
-        self.socket.sendall(b"".join(encode_create(i, path, value) for i, path in enumerate(paths)))
-        completed, data = 0, b""
-        while completed < len(paths):
-            data += self.receive()
-            consumed = 0
-            for _, error, end in iter_replies(data):
-                if error not in (0, NODE_EXISTS):
-                    raise LoadError(f"cannot create znode: error {error}")
-                completed, consumed = completed + 1, end
-            data = data[consumed:]
 
     def decode_error(self, data: bytes) -> LoadError:
         return LoadError(f"ZooKeeper rejected the request: error {_REPLY.unpack_from(data)[3]}")

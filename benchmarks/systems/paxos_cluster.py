@@ -1,182 +1,123 @@
-"""Adapters for Paxos-Twisted clusters."""
+"""Adapter for Paxos-Twisted, from this checkout or another one."""
 
-import itertools
-import platform
-import shlex
-import sqlite3
-from functools import cache
+import json
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
-import twisted
+import msgspec
 
-from benchmarks.compiled import ByteArray, pack_ragged
-from benchmarks.load import KEY_COUNT, Load
-from benchmarks.systems.paxos_protocol import (
-    BatchSession,
-    PaxosSession,
-    StaleReadSession,
-    encode_balances,
-    encode_deposit_batch,
-    encode_deposits,
-    encode_gets,
-    encode_puts,
-)
-from benchmarks.systems.system import Address, WireSystem
-from paxos_twisted import __version__
+from benchmarks.compiled import ByteArray
+from benchmarks.systems.daemons import run_program
+from benchmarks.systems.paxos_protocol import PaxosSession
+from benchmarks.systems.system import CLUSTER, HEARTBEATS_PER_TIMEOUT, Address, WireSystem
+from paxos_twisted.admin.admin_client import fetch_statuses, find_leader
+from paxos_twisted.apps.kv.state_machine import Get, Put
 from paxos_twisted.common.types import NodeId
+from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.cluster import LocalCluster
 
-CLUSTER = "bench"
+BASELINE_TITLE = "Baseline"
 
-FIRST_ACCOUNT = 1000
-"""The first account number. It is chosen so that all account numbers have the same encoded length."""
-
-
-@cache
-def build_bank_requests(load: Load) -> ByteArray:
-    """Build the bank request bodies for a workload."""
-    accounts = range(FIRST_ACCOUNT, FIRST_ACCOUNT + KEY_COUNT)
-    if load.batch > 1:
-        return pack_ragged([encode_deposit_batch(itertools.islice(itertools.cycle(accounts), load.batch))])
-    return load.mix(encode_deposits(accounts), encode_balances(accounts))
-
-
-@cache
-def _build_kv_requests(load: Load) -> ByteArray:
-    keys = [f"k{key:04d}" for key in range(KEY_COUNT)]
-    return load.mix(encode_puts(keys, bytes(load.value_bytes)), encode_gets(keys))
-
-
-def open_bank_session(address: Address, timeout_s: float, cluster: str, first_body: int) -> PaxosSession:
-    """Open a session that deposits 1 into each account in turn.
-
-    Raises:
-        OSError: The connection failed.
-    """
-    return PaxosSession(address, timeout_s, cluster, "bank", build_bank_requests(Load(1, 1)), first_body)
+CREATE_CLUSTER = """
+import json, sys
+from paxos_twisted_lab.local.cluster import LocalCluster
+LocalCluster.create(sys.argv[1], **json.loads(sys.argv[2]))
+"""
+PRINT_VERSION = """
+import platform, paxos_twisted
+print(f"{paxos_twisted.__version__}, Python {platform.python_version()}")
+"""
 
 
 class PaxosTwisted(WireSystem):
-    """A Paxos-Twisted bank cluster with the default profile, including all metrics and runtime checks."""
+    """A Paxos-Twisted cluster with default settings.
+
+    Args:
+        nodes: The number of nodes.
+        timeout_ms: The failure detector's timeout, or None for the default.
+        baseline: Another checkout, whose `.venv` creates and runs the nodes. It must use the same client protocol.
+        application: The application. The load generator supports only "kv".
+        engine: The consensus engine.
+        config: Extra YAML for the cluster configuration.
+    """
 
     name = "ours"
     title = "Paxos-Twisted"
-    supports_value_sizes = False
-    supports_batches = True
-    application = "bank"
-    session_class: type[PaxosSession] = PaxosSession
-    security = "plaintext"
-    """The `security` setting. Plaintext matches the defaults of the other systems."""
+    cluster: LocalCluster
+    """The configuration and admin clients of the running cluster. It does not manage the processes."""
 
-    def __init__(self, nodes: int = 3) -> None:
-        super().__init__(nodes)
-        self._cluster: LocalCluster | None = None
+    def __init__(
+        self,
+        nodes: int = 3,
+        timeout_ms: int | None = None,
+        *,
+        baseline: Path | None = None,
+        application: str = "kv",
+        engine: str = "multipaxos",
+        config: str = "",
+    ) -> None:
+        super().__init__(nodes, timeout_ms)
+        if baseline:
+            self.title = BASELINE_TITLE
+        if timeout_ms:
+            heartbeat_ms = timeout_ms // HEARTBEATS_PER_TIMEOUT
+            config += f"failure_detector:\n  heartbeat_interval: {heartbeat_ms}ms\n  timeout: {timeout_ms}ms\n"
+        self.python = [str(baseline / ".venv/bin/python") if baseline else sys.executable, "-I"]
+        """The interpreter command. Isolated mode keeps a baseline from importing the current directory's code."""
+        self._checkout = baseline or Path(__file__).parent
+        self._options = {
+            "name": CLUSTER,
+            "nodes": nodes,
+            "application": application,
+            "engine": engine,
+            "extra_config": config,
+        }
 
     @classmethod
     def unavailable_reason(cls) -> str | None:
         return None
 
     def version(self) -> str:
-        return (
-            f"{__version__}, Python {platform.python_version()}, Twisted {twisted.__version__}, "
-            f"SQLite {sqlite3.sqlite_version}"
-        )
+        version = run_program([*self.python, "-c", PRINT_VERSION])
+        with suppress(ClusterError):  # The source may not be a Git checkout.
+            version += ", commit " + run_program(["git", "-C", str(self._checkout), "describe", "--always", "--dirty"])
+        return version
 
     def settings(self) -> list[str]:
-        return [
-            "default settings, except plaintext connections as in the other systems: SQLite WAL with "
-            "synchronous=FULL on every node, fsynced before acknowledgment",
-            "deposits into the bank, about 30 bytes each; reads are balances",
-        ]
-
-    def command(self) -> str:
-        process = self.cluster.process(NodeId(1))
-        if process is None:
-            return ""
-        arguments = Path(f"/proc/{process.pid}/cmdline").read_bytes().decode().split("\0")[:-1]
-        return shlex.join(arguments)
-
-    @property
-    def cluster(self) -> LocalCluster:
-        """The running cluster."""
-        assert self._cluster is not None, "the cluster has not been started"
-        return self._cluster
-
-    def start(self, directory: Path) -> None:
-        extra_config = f"security: {self.security}"
-        self._cluster = LocalCluster.create(
-            directory, f=self.nodes // 2, name=CLUSTER, application=self.application, extra_config=extra_config
-        )
-        self._cluster.start()
-        self._cluster.wait_ready()
-
-    def stop(self) -> None:
-        if self._cluster is not None:
-            self._cluster.kill_all()
-            self._cluster = None
-
-    def restart(self, node: int) -> None:
-        self.cluster.start(NodeId(node))
-        self.cluster.wait_ready()
+        return ["mutual TLS", "the log is fsynced before acknowledgment", "linearizable reads"]
 
     def leader(self) -> int:
-        return self.cluster.leader()
-
-    def kill(self, node: int) -> None:
-        self.cluster.kill(NodeId(node))
-
-    def pids(self) -> list[int]:
-        processes = [self.cluster.process(node) for node in self.cluster.alive()]
-        return [process.pid for process in processes if process is not None]
+        return self._daemons.wait_for(lambda: find_leader(fetch_statuses(self.cluster.apis).values()), "no leader")
 
     def addresses(self) -> dict[int, Address]:
-        return {int(node.id): (node.address.host, node.address.port) for node in self.cluster.config.nodes}
+        """Return each node's etcd address if it has one, and otherwise its native address."""
+        addresses = {int(node.id): node.etcd or node.address for node in self.cluster.config.nodes}
+        return {node: (address.host, address.port) for node, address in addresses.items()}
 
-    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> PaxosSession:
-        session_class = BatchSession if load.batch > 1 else self.session_class
-        requests = self.build_requests(load._replace(connections=1, outstanding=1))
-        certificate = self.cluster.config.cert_dir / "operator.crt" if self.security == "tls" else None
-        return session_class(address, timeout_s, CLUSTER, self.application, requests, first_key, certificate)
+    def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> PaxosSession:
+        return PaxosSession(address, timeout_s, CLUSTER, "kv", bodies, first_body, self.certificate)
 
-    def build_requests(self, load: Load) -> ByteArray:
-        """Build the request bodies for a workload."""
-        return build_bank_requests(load)
+    def encode_write(self, key: str, value: bytes) -> bytes:
+        return msgspec.msgpack.encode(Put(key, value))
 
+    def encode_read(self, key: str) -> bytes:
+        return msgspec.msgpack.encode(Get(key))
 
-class PaxosTwistedTls(PaxosTwisted):
-    """A Paxos-Twisted cluster with mutual TLS, which is the default configuration."""
+    def _prepare(self) -> Iterable[int]:
+        run_program([*self.python, "-c", CREATE_CLUSTER, str(self._directory), json.dumps(self._options)])
+        self.cluster = LocalCluster(self._directory)
+        return self.cluster.members
 
-    name = "ours-tls"
-    title = "Paxos-Twisted (TLS)"
-    security = "tls"
+    def _start(self, node: int) -> None:
+        options = ["--config", str(self.cluster.config_path), "--node-id", str(node)]
+        self._daemons.start(node, [*self.python, "-m", "paxos_twisted.server", *options])
 
-    def settings(self) -> list[str]:
-        return ["default settings: mutual TLS 1.3", *super().settings()[1:]]
+    def _wait_ready(self) -> None:
+        for node in self.cluster.members:
+            self._daemons.wait_for(partial(self._probe_readiness, node), f"node {node} is not ready")
 
-
-class PaxosTwistedKv(PaxosTwisted):
-    """A Paxos-Twisted cluster that runs the key-value store."""
-
-    name = "ours-kv"
-    title = "Paxos-Twisted (kv)"
-    supports_value_sizes = True
-    supports_batches = False
-    application = "kv"
-
-    def settings(self) -> list[str]:
-        return [super().settings()[0], "key-value puts and gets, with the same value sizes as the other systems"]
-
-    def build_requests(self, load: Load) -> ByteArray:
-        return _build_kv_requests(load)
-
-
-class PaxosTwistedStaleReads(PaxosTwisted):
-    """A Paxos-Twisted cluster whose clients accept stale reads, as ZooKeeper's do."""
-
-    name = "ours-stale"
-    title = "Paxos-Twisted (stale reads)"
-    measures_writes = False
-    session_class = StaleReadSession
-
-    def settings(self) -> list[str]:
-        return [super().settings()[0], "stale balance reads, served from local state without contacting a quorum"]
+    def _probe_readiness(self, node: NodeId) -> bool | None:
+        return self.cluster.apis[node].readiness_error() is None or None

@@ -12,13 +12,11 @@ from pathlib import Path
 import msgspec
 
 from benchmarks.compiled import ByteArray, IntArray, compiled, put_bytes, put_row, put_uint32, read_uint32
-from benchmarks.load import LoadError, RedirectError, Session
+from benchmarks.load import LoadError, Session
 from benchmarks.load_loop import ERROR_REPLY, Codec
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankOpBatch
-from paxos_twisted.apps.kv.state_machine import Get, Put
-from paxos_twisted.common.address import parse_address
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp, BankOpBatch
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import ProtocolError, Redirect, Reply
+from paxos_twisted.protocol.client import ProtocolError, Reply
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, HandshakeRejected
 
@@ -26,9 +24,6 @@ COMMAND, REPLY, OP_BATCH, OP_BATCH_REPLY, REQUEST_BATCH, REPLY_BATCH, READS = 1,
 """Message tags."""
 UINT8, UINT32, UINT64, INT64, STR8, BIN8, BIN16, ARRAY16 = 0xCC, 0xCE, 0xCF, 0xD3, 0xD9, 0xC4, 0xC5, 0xDC
 """MessagePack format markers."""
-
-HEADER_BYTES = 20
-"""Length of the command prefix in a session's header. The byte after it is the staleness bound for reads."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _handshake_decoder = msgspec.msgpack.Decoder(ClientWelcome | HandshakeRejected)
@@ -38,21 +33,6 @@ _reply_decoder = msgspec.msgpack.Decoder(Reply | ProtocolError)
 def encode_deposits(accounts: Iterable[int]) -> list[bytes]:
     """Encode a deposit of 1 for each account."""
     return [_encode(BankOp(DEPOSIT, account, 1)) for account in accounts]
-
-
-def encode_puts(keys: Iterable[str], value: bytes) -> list[bytes]:
-    """Encode a put for each key."""
-    return [_encode(Put(key, value)) for key in keys]
-
-
-def encode_gets(keys: Iterable[str]) -> list[bytes]:
-    """Encode a get for each key."""
-    return [_encode(Get(key)) for key in keys]
-
-
-def encode_balances(accounts: Iterable[int]) -> list[bytes]:
-    """Encode a balance query for each account."""
-    return [_encode(BankOp(BALANCE, account)) for account in accounts]
 
 
 def encode_deposit_batch(accounts: Iterable[int]) -> bytes:
@@ -83,7 +63,7 @@ def write_requests(
             continue
         frame_start, offset = offset, offset + 4
         if are_reads:
-            out[offset], out[offset + 1], out[offset + 2] = 0x93, READS, header[HEADER_BYTES]
+            out[offset], out[offset + 1], out[offset + 2] = 0x93, READS, 0  # No staleness is allowed.
             offset += 3
         elif group_size > 1:
             out[offset], out[offset + 1] = 0x92, REQUEST_BATCH
@@ -99,7 +79,7 @@ def write_requests(
                 out[offset] = 0x93
                 offset = put_bytes(out, offset + 1, header[2:11])
             else:
-                offset = put_bytes(out, offset, header[:HEADER_BYTES])
+                offset = put_bytes(out, offset, header)
             out[offset] = UINT32
             put_uint32(out, offset + 1, request_id + 1)
             offset += 5
@@ -188,8 +168,6 @@ class PaxosSession(Session):
 
     codec = Codec(write_requests, parse_replies)
     tag = COMMAND
-    max_staleness = 0
-    """The staleness bound for reads, as a one-byte MessagePack integer."""
 
     def __init__(
         self,
@@ -201,7 +179,7 @@ class PaxosSession(Session):
         first_body: int,
         certificate: Path | None = None,
     ) -> None:
-        """Connect and send the handshake. `bodies` must come from this module's `encode_*` functions."""
+        """Connect and send the handshake. `bodies` are encoded operations."""
         super().__init__(address, timeout_s, bodies, first_body, certificate)
         self._client = ClientId(secrets.randbits(62))  # Client IDs must never be reused.
         self.socket.sendall(encode_frame(_encode(ClientHello(PROTOCOL_VERSION, cluster, application, self._client))))
@@ -214,23 +192,13 @@ class PaxosSession(Session):
         response = _handshake_decoder.decode(data[4 : 4 + length])
         if isinstance(response, HandshakeRejected):
             raise LoadError(f"the node rejected the handshake: {response.text}")
-        self.header = struct.pack(
-            ">BBBQBqB", 0x96, self.tag, UINT64, self._client, INT64, response.applied, self.max_staleness
-        )
+        self.header = struct.pack(">BBBQBq", 0x96, self.tag, UINT64, self._client, INT64, response.applied)
         self.unparsed = data[4 + length :]  # A follower sends a redirect right after the handshake.
 
     def decode_error(self, data: bytes) -> LoadError:
         (length,) = struct.unpack_from(">I", data)
         reply = _reply_decoder.decode(data[4 : 4 + length])
-        if isinstance(reply, Redirect):
-            return RedirectError(parse_address(reply.address))
         return LoadError(f"expected a reply, got {str(reply)[:200]}")
-
-
-class StaleReadSession(PaxosSession):
-    """A session that accepts arbitrarily stale reads."""
-
-    max_staleness = 0xFF
 
 
 class BatchSession(PaxosSession):

@@ -5,24 +5,14 @@ import importlib.util
 import platform
 import socket
 import sys
-import time
 from collections.abc import Callable, Iterable
-from typing import ClassVar
 
 import msgspec
 
-from benchmarks.load import KEY_COUNT, Load, LoadError
-from benchmarks.outage import (
-    CLIENT_COUNT,
-    RECOVERY_TIMEOUT_S,
-    REPLIES_REQUIRED,
-    WARM_UP_S,
-    OutageError,
-    find_longest_gap,
-)
+from benchmarks.load import Load, LoadError
 from benchmarks.sample import Sample
-from benchmarks.systems.daemons import DaemonSystem, format_address
-from benchmarks.systems.system import READY_TIMEOUT_S
+from benchmarks.systems.daemons import format_address
+from benchmarks.systems.system import System
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.ports import allocate_ports
 
@@ -31,13 +21,11 @@ CLIENT_NODE = 0
 """ID of the non-voting node that acts as the client."""
 
 
-class PySyncObjSynced(DaemonSystem):
+class PySyncObj(System):
     """A replicated dictionary whose journal is fsynced before acknowledgment, as in the other systems."""
 
-    supports_reads = False  # Reads access the local replica directly and send no request.
     name = "pysyncobj"
-    title = "PySyncObj (synced)"
-    durability: ClassVar[str] = "synced"
+    title = "PySyncObj"
 
     @classmethod
     def unavailable_reason(cls) -> str | None:
@@ -49,15 +37,11 @@ class PySyncObjSynced(DaemonSystem):
         return f"{importlib.metadata.version('pysyncobj')}, Python {platform.python_version()}"
 
     def settings(self) -> list[str]:
-        persistence = {
-            "synced": "journal file, fsynced by the benchmark before acknowledgment (PySyncObj does not fsync)",
-            "memory": "nothing is written to disk",
-        }[self.durability]
         return [
-            persistence,
+            "no TLS (not supported)",
+            "journal file, fsynced by the benchmark before acknowledgment (PySyncObj does not fsync)",
             "appendEntriesPeriod=5 ms (the default, 100 ms, makes every single command wait that long)",
             "ReplDict.set with callbacks; calls from one client process, which is a non-voting node",
-            "connections × outstanding = commands in flight",
         ]
 
     def _prepare(self) -> Iterable[int]:
@@ -76,7 +60,7 @@ class PySyncObjSynced(DaemonSystem):
         peers = [format_address(self._ports, other) for other in self._ports if other != node]
         data_dir, control = str(self._directory / f"n{node}"), str(self._control_ports[node])
         module = "benchmarks.systems.pysyncobj_node"
-        self._daemons.start(node, [sys.executable, "-m", module, self.durability, data_dir, control, address, *peers])
+        self._daemons.start(node, [sys.executable, "-m", module, data_dir, control, address, *peers])
 
     def leader(self) -> int:
         return self._daemons.wait_for(self._find_agreed_leader, "PySyncObj has no leader")
@@ -94,7 +78,7 @@ class PySyncObjSynced(DaemonSystem):
             {
                 "kind": "load",
                 "loops": load.connections * load.outstanding,
-                "keys": KEY_COUNT,
+                "keys": load.keys,
                 "value_bytes": load.value_bytes,
                 "seconds": seconds,
             },
@@ -104,26 +88,6 @@ class PySyncObjSynced(DaemonSystem):
         if report.error is not None:
             raise LoadError(report.error)
         return Sample(len(report.rtts_s), report.seconds, report.rtts_s)
-
-    def measure_outage(self) -> float:
-        leader = self.leader()
-        request = {
-            "kind": "outage",
-            "loops": CLIENT_COUNT,
-            "seconds": RECOVERY_TIMEOUT_S,
-            "replies_required": REPLIES_REQUIRED,
-        }
-        with self._connect(CLIENT_NODE, RECOVERY_TIMEOUT_S + READY_TIMEOUT_S) as connection:
-            connection.sendall(msgspec.json.encode(request) + b"\n")
-            time.sleep(WARM_UP_S)
-            killed_at = time.perf_counter()
-            self.kill(leader)
-            connection.sendall(b"!")
-            report = _read_report(connection)
-        if report.error is not None:
-            raise OutageError(report.error)
-        ended_at = time.perf_counter()
-        return max(find_longest_gap(reply_times, killed_at, ended_at) for reply_times in report.reply_times)
 
     def _find_agreed_leader(self) -> int | None:
         """Return the leader if all running nodes agree on one, otherwise None."""
@@ -152,7 +116,6 @@ class _Report(msgspec.Struct):
     leader: str | None
     seconds: float
     rtts_s: list[float]
-    reply_times: list[list[float]]
     error: str | None
 
 
@@ -162,11 +125,3 @@ def _read_report(connection: socket.socket) -> _Report:
     if not line:
         raise ClusterError("a PySyncObj node closed the control connection without replying")
     return msgspec.json.decode(line, type=_Report)
-
-
-class PySyncObjMemory(PySyncObjSynced):
-    """PySyncObj without a journal."""
-
-    name = "pysyncobj-memory"
-    title = "PySyncObj (memory)"
-    durability = "memory"

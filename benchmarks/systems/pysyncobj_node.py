@@ -1,13 +1,12 @@
-"""A PySyncObj node: `python -m benchmarks.systems.pysyncobj_node DURABILITY DIRECTORY CONTROL SELF OTHER…`.
+"""A PySyncObj node: `python -m benchmarks.systems.pysyncobj_node DIRECTORY CONTROL SELF OTHER…`.
 
-DURABILITY is `memory` (no journal, the PySyncObj default) or `synced` (a journal file that is fsynced before any
-message that depends on it, as in the other systems).
+The journal is fsynced before any message that depends on it, as in the other systems.
 
 PySyncObj has no client protocol, so a writer must itself be a node; pass `-` as SELF for a non-voting one. The load
 loops therefore run inside the node, which exchanges requests and reports as JSON lines on the local port CONTROL.
 """
 
-import select
+import os
 import socket
 import sys
 import time
@@ -20,7 +19,6 @@ from pysyncobj.batteries import ReplDict
 from pysyncobj.poller import POLL_EVENT_TYPE
 from pysyncobj.transport import TCPTransport
 
-MEMORY, SYNCED = "memory", "synced"
 NON_VOTING = "-"
 
 APPEND_PERIOD_S = 0.005
@@ -37,15 +35,12 @@ class ControlRequest(msgspec.Struct):
     """A request received on the control port."""
 
     kind: str
-    """One of "leader", "load" or "outage"."""
+    """Either "leader" or "load"."""
     loops: int = 1
     keys: int = 1
-    """Number of keys that a load cycles through. In an outage test, each loop uses its own key."""
+    """Number of keys that a load cycles through."""
     value_bytes: int = 16
     seconds: float = 0.0
-    """Duration of a load, or the timeout of an outage test."""
-    replies_required: int = 0
-    """Successes per loop that end an outage test, counted from the byte that signals the leader's crash."""
 
 
 class Report(msgspec.Struct):
@@ -55,8 +50,6 @@ class Report(msgspec.Struct):
     """The leader's address as `host:port`."""
     seconds: float = 0.0
     rtts_s: list[float] = []
-    reply_times: list[list[float]] = []
-    """Reply times of each loop in an outage test, from `time.perf_counter`, which is consistent across processes."""
     error: str | None = None
 
 
@@ -96,18 +89,16 @@ class _JournalSyncer:
 class Node:
     """A PySyncObj node with an embedded load generator."""
 
-    def __init__(self, durability: str, directory: str, address: str, peers: list[str]) -> None:
-        options: dict[str, Any] = {} if durability == MEMORY else {"journalFile": str(Path(directory) / "journal")}
+    def __init__(self, directory: str, address: str, peers: list[str]) -> None:
+        options: dict[str, Any] = {"journalFile": str(Path(directory) / "journal")}
         if address != NON_VOTING:
             options["bindAddress"] = address  # The default is to bind to all interfaces.
         conf = SyncObjConf(autoTick=False, appendEntriesPeriod=APPEND_PERIOD_S, connectionRetryTime=0.1, **options)
         self.values = ReplDict()
         sync = _JournalSyncer()
-        transport = sync.create_transport if durability == SYNCED else TCPTransport
         name = None if address == NON_VOTING else address
-        self.node: Any = SyncObj(name, peers, conf, [self.values], transportClass=transport)
-        if durability == SYNCED:
-            sync.watch(self.node._SyncObj__raftLog)  # The journal has no public accessor.
+        self.node: Any = SyncObj(name, peers, conf, [self.values], transportClass=sync.create_transport)
+        sync.watch(self.node._SyncObj__raftLog)  # The journal has no public accessor.
 
     def serve(self, control: socket.socket) -> None:
         """Run the event loop and handle control requests until the process is killed."""
@@ -123,23 +114,22 @@ class Node:
             if has_connection:
                 has_connection = False
                 with control.accept()[0] as connection, connection.makefile("rwb") as file:
-                    self._handle_request(connection, file)
+                    self._handle_request(file)
 
-    def _handle_request(self, connection: socket.socket, file: Any) -> None:
+    def _handle_request(self, file: Any) -> None:
         """Handle the single request on a control connection."""
         request = msgspec.json.decode(file.readline(), type=ControlRequest)
         if request.kind == "leader":
             leader = self.node._getLeader()
             report = Report(leader=None if leader is None else leader.address)
-        elif request.kind == "load":
-            report = self._run_load(request)
         else:
-            report = self._run_outage(request, connection)
+            report = self._run_load(request)
         file.write(msgspec.json.encode(report) + b"\n")
 
     def _run_load(self, request: ControlRequest) -> Report:
         """Run a closed loop with `request.loops` commands in flight."""
-        value, rtts, errors = "v" * request.value_bytes, list[float](), list[int]()
+        values = [os.urandom(request.value_bytes) for _ in range(request.keys)]
+        rtts, errors = list[float](), list[int]()
         in_flight = key = 0
 
         def submit() -> None:
@@ -159,7 +149,7 @@ class Node:
                 if now < deadline:
                     submit()
 
-            self.values.set(f"k{key:04d}", value, callback=on_reply)
+            self.values.set(f"k{key:04d}", values[key], callback=on_reply)
 
         start = time.perf_counter()
         deadline = start + request.seconds
@@ -174,42 +164,12 @@ class Node:
             return Report(error=f"{in_flight} PySyncObj commands timed out")
         return Report(seconds=seconds, rtts_s=rtts)
 
-    def _run_outage(self, request: ControlRequest, connection: socket.socket) -> Report:
-        """Run loops that retry immediately, until all of them have recovered from the leader's crash."""
-        reply_times: list[list[float]] = [[] for _ in range(request.loops)]
-
-        def submit(loop: int) -> None:
-            def on_reply(_: object, error: int) -> None:
-                if error == FAIL_REASON.SUCCESS:
-                    reply_times[loop].append(time.perf_counter())
-                if not finished:
-                    submit(loop)
-
-            self.values.set(f"k{loop:04d}", "v" * request.value_bytes, callback=on_reply)
-
-        finished = False
-        for loop in range(request.loops):
-            submit(loop)
-        killed_at: float | None = None
-        deadline = time.perf_counter() + request.seconds
-        while not finished:
-            self.node.doTick(TICK_S)
-            if killed_at is None and select.select([connection], [], [], 0)[0]:
-                connection.recv(1)
-                killed_at = time.perf_counter()
-            recovered = killed_at is not None and all(
-                len(times) > request.replies_required and times[-request.replies_required] > killed_at
-                for times in reply_times
-            )
-            finished = recovered or time.perf_counter() >= deadline
-        return Report(reply_times=reply_times, error=None if recovered else "not all clients recovered")
-
 
 def main() -> None:
     """Run the node until it is killed."""
-    durability, directory, port, address, *peers = sys.argv[1:]
+    directory, port, address, *peers = sys.argv[1:]
     with socket.create_server(("127.0.0.1", int(port))) as control:
-        Node(durability, directory, address, peers).serve(control)
+        Node(directory, address, peers).serve(control)
 
 
 if __name__ == "__main__":

@@ -1,45 +1,49 @@
 """The interface that each system under test implements."""
 
+import itertools
+import random
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
+from signal import Signals
 from typing import ClassVar
 
-from benchmarks.load import KEY_COUNT, Load, Session, connect, disconnect, run, run_load
-from benchmarks.outage import run_outage
+from benchmarks.compiled import ByteArray, pack_ragged
+from benchmarks.load import KEY_COUNT, REQUEST_TIMEOUT_S, VALUE_BYTES, Load, Session, connect, disconnect, run, run_load
 from benchmarks.sample import Sample
+from benchmarks.systems.daemons import Daemons
+from paxos_twisted.security.ca import issue_certificates
 
-READY_TIMEOUT_S = 60.0
-"""Startup timeout. It allows for a JVM on a busy host."""
-TIMEOUT_S = 10.0
-"""Socket timeout for connection setup."""
-
-PRELOAD_KEYS_PER_SESSION = 13
-"""Number of keys that each connection writes before a read workload. It must divide `KEY_COUNT`."""
+CLUSTER = "local"
+HEARTBEATS_PER_TIMEOUT = 5
+"""ZooKeeper's usual `syncLimit`, and the lowest ratio that etcd accepts."""
+FILL_CONNECTIONS = 10
+FILL_WINDOW = 25
+"""Requests in flight per connection. The total stays below 500, where a ZooKeeper leader starts to throttle."""
 
 Address = tuple[str, int]
 
 
 class System(ABC):
-    """A local cluster of one system, with node IDs from 1. It can be started and stopped repeatedly."""
+    """A local cluster of one system, with node IDs from 1.
+
+    Args:
+        nodes: The number of nodes.
+        timeout_ms: The time after which a silent leader is replaced, or None for the system's default.
+    """
 
     name: ClassVar[str]
     """The name used on the command line."""
-    title: ClassVar[str]
+    title: str
     """The name shown in tables."""
-    measures_writes: ClassVar[bool] = True
-    """Whether to measure writes. If False, only read-only workloads run."""
-    supports_value_sizes: ClassVar[bool] = True
-    """Whether the value size is configurable."""
-    supports_batches: ClassVar[bool] = False
-    """Whether a request can contain a batch of operations."""
-    supports_reads: ClassVar[bool] = True
-    """Whether the system has read requests."""
     warm_up_s: ClassVar[float] = 2.0
     """Duration of the warm-up load at the start of each run."""
 
-    def __init__(self, nodes: int = 3) -> None:
+    def __init__(self, nodes: int = 3, timeout_ms: int | None = None) -> None:
+        self.timeout_ms = timeout_ms
+        self._directory = Path()
+        self._daemons = Daemons(self._directory)
         self.nodes = nodes
 
     @classmethod
@@ -55,29 +59,45 @@ class System(ABC):
     def settings(self) -> list[str]:
         """Describe the durability guarantees and any non-default settings."""
 
-    @abstractmethod
-    def command(self) -> str:
-        """Return the command line of node 1."""
-
-    @abstractmethod
     def start(self, directory: Path) -> None:
         """Start the nodes with their data in the empty `directory`, and wait until they are ready.
 
         Raises:
             ClusterError: The nodes did not become ready.
         """
+        self._directory = directory.absolute()
+        self._daemons = Daemons(directory)
+        for node in self._prepare():
+            self._start(node)
+        self._wait_ready()
 
-    @abstractmethod
     def stop(self) -> None:
         """Kill all processes, ignoring any that have already exited."""
+        self._daemons.stop()
 
-    @abstractmethod
-    def restart(self, node: int) -> None:
-        """Restart a killed node, and wait until all nodes are ready.
+    def restart(self, node: int) -> float:
+        """Kill a node, start it again, and return the seconds from its launch until all nodes are ready.
 
         Raises:
             ClusterError: The nodes did not become ready.
         """
+        self._daemons.kill(node)
+        started = time.monotonic()
+        self._start(node)
+        self._wait_ready()
+        return time.monotonic() - started
+
+    def send_signal(self, node: int, signal: Signals) -> None:
+        """Send a signal to a node."""
+        self._daemons.send_signal(node, signal)
+
+    def pids(self) -> list[int]:
+        """Return the process IDs of the running nodes."""
+        return self._daemons.pids()
+
+    def client_cpu_s(self) -> float:
+        """Return the cumulative CPU time of the load generator."""
+        return time.process_time()
 
     @abstractmethod
     def leader(self) -> int:
@@ -88,20 +108,8 @@ class System(ABC):
         """
 
     @abstractmethod
-    def kill(self, node: int) -> None:
-        """Kill a node with SIGKILL."""
-
-    @abstractmethod
-    def pids(self) -> list[int]:
-        """Return the process IDs of the running nodes."""
-
-    @abstractmethod
-    def client_cpu_s(self) -> float:
-        """Return the cumulative CPU time of the load generator."""
-
-    @abstractmethod
     def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
-        """Run a closed-loop workload against the leader. See `benchmarks.load.run_load`.
+        """Run a workload against the leader. See `benchmarks.load.run_load`.
 
         Raises:
             LoadError: A request failed or timed out.
@@ -110,62 +118,101 @@ class System(ABC):
         """
 
     @abstractmethod
-    def measure_outage(self) -> float:
-        """Kill the leader under load, and return the longest client gap in seconds. See `benchmarks.outage`.
+    def _prepare(self) -> Iterable[int]:
+        """Allocate ports, write any configuration files, and return the node IDs."""
 
-        Raises:
-            OutageError: A client did not recover in time.
-            ClusterError: The cluster has no leader, or a node exited.
-        """
+    @abstractmethod
+    def _start(self, node: int) -> None:
+        """Start the process of a node."""
+
+    @abstractmethod
+    def _wait_ready(self) -> None:
+        """Wait until all nodes are ready."""
 
 
 class WireSystem(System):
     """A system whose wire protocol the load generator implements directly."""
+
+    _key_count = 0
+
+    @property
+    def cert_dir(self) -> Path:
+        """The directory that holds all certificates and keys."""
+        return self._directory / "certs"
+
+    @property
+    def certificate(self) -> Path:
+        """The client certificate."""
+        return self.cert_dir / "operator.crt"
 
     @abstractmethod
     def addresses(self) -> dict[int, Address]:
         """Return the client address of each node."""
 
     @abstractmethod
-    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> Session:
-        """Open a session that sends the requests of `load`, starting at key index `first_key`.
+    def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> Session:
+        """Open a session that cycles through `bodies`.
 
         Raises:
             OSError: The connection failed.
         """
 
-    def client_cpu_s(self) -> float:
-        return time.process_time()
+    @abstractmethod
+    def encode_read(self, key: str) -> bytes:
+        """Encode the body of a read."""
+
+    @abstractmethod
+    def encode_write(self, key: str, value: bytes) -> bytes:
+        """Encode the body of a write to an existing key."""
+
+    def encode_create(self, key: str, value: bytes) -> bytes:
+        """Encode the body of a write to a new key."""
+        return self.encode_write(key, value)
+
+    def build_requests(self, load: Load) -> ByteArray:
+        """Build one request per key, in random order and with incompressible values."""
+        rng = random.Random(0)
+        keys = map(format_key, rng.sample(range(load.keys), load.keys))
+        return pack_ragged(
+            [
+                self.encode_read(key)
+                if index % 10 < load.reads
+                else self.encode_write(key, rng.randbytes(load.value_bytes))
+                for index, key in enumerate(keys)
+            ]
+        )
 
     def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
-        address = self.addresses()[self.leader()]
-        if load.reads:
-            self._preload(address, load._replace(reads=0))
-        session_count = 0
+        self.fill(load.keys)
+        dial = self._make_dialer(self.build_requests(load), load.connections)
+        return run_load(dial, load.connections, load.outstanding, seconds, on_start, on_end, load.rate)
 
-        def dial() -> Session:
-            nonlocal session_count
-            session_count += 1
-            # The prime stride starts each session at a different key.
-            return self.dial(address, TIMEOUT_S, load, session_count * 7919)
+    def fill(self, keys: int) -> None:
+        """Create keys, `KEY_COUNT` at a time, until there are at least `keys`."""
+        if self._key_count >= keys:
+            return
+        sessions = connect(self._make_dialer(self.build_requests(Load(1, 1)), FILL_CONNECTIONS), FILL_CONNECTIONS)
+        try:
+            while self._key_count < keys:
+                names = map(format_key, range(self._key_count, self._key_count + KEY_COUNT))
+                bodies = pack_ragged([self.encode_create(name, random.randbytes(VALUE_BYTES)) for name in names])
+                for session in sessions:
+                    session.bodies = bodies
+                for _ in range(KEY_COUNT // FILL_CONNECTIONS // FILL_WINDOW):
+                    run(sessions, FILL_WINDOW, 0.0, REQUEST_TIMEOUT_S)
+                self._key_count += KEY_COUNT
+        finally:
+            disconnect(sessions)
 
-        return run_load(dial, load.connections, load.outstanding, seconds, on_start, on_end)
+    def _make_dialer(self, bodies: ByteArray, connections: int) -> Callable[[], Session]:
+        """Return a function that opens sessions to the leader, at evenly spaced positions in `bodies`."""
+        address, positions = self.addresses()[self.leader()], itertools.count(0, len(bodies) // connections)
+        return lambda: self.dial(address, REQUEST_TIMEOUT_S, bodies, next(positions))
 
-    def _preload(self, address: Address, load: Load) -> None:
-        """Write a value of the workload's size to every key."""
-        starts = iter(range(0, KEY_COUNT, PRELOAD_KEYS_PER_SESSION))
-        sessions = connect(
-            lambda: self.dial(address, TIMEOUT_S, load, next(starts)), KEY_COUNT // PRELOAD_KEYS_PER_SESSION
-        )
-        for _ in range(PRELOAD_KEYS_PER_SESSION):
-            run(sessions, 1, 0.0, TIMEOUT_S)
-        disconnect(sessions)
+    def _issue_certificates(self, nodes: Iterable[int]) -> None:
+        issue_certificates(self.cert_dir, CLUSTER, {node: ["127.0.0.1"] for node in nodes})
 
-    def measure_outage(self) -> float:
-        leader, addresses = self.leader(), self.addresses()
-        return run_outage(
-            lambda address, timeout_s: self.dial(address, timeout_s, Load(1, 1), 0),
-            list(addresses.values()),
-            addresses[leader],
-            lambda: self.kill(leader),
-        )
+
+def format_key(index: int) -> str:
+    """Return a key that is valid in every system."""
+    return f"/k{index:07d}"

@@ -4,29 +4,18 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterable
-from contextlib import closing
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 
 from benchmarks.compiled import ByteArray
-from benchmarks.load import KEY_COUNT, Load, LoadError
-from benchmarks.systems.daemons import PINNED_DIR, DaemonSystem
-from benchmarks.systems.jute import JuteSession, encode_get_data, encode_set_data
-from benchmarks.systems.system import TIMEOUT_S, Address, WireSystem
-from paxos_twisted_lab.backend import ClusterError
+from benchmarks.systems.daemons import PINNED_DIR
+from benchmarks.systems.jute import JuteSession, encode_create, encode_get_data, encode_set_data
+from benchmarks.systems.system import HEARTBEATS_PER_TIMEOUT, Address, WireSystem
 from paxos_twisted_lab.local.ports import allocate_ports
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 LOG_CONFIG_DIR = Path("/etc/zookeeper/conf_example")
 """Directory that contains Debian's `log4j.properties`, which logs to a file as the packaged service does."""
-
-PATHS = [f"/k{i:04d}" for i in range(KEY_COUNT)]
-
-
-@cache
-def _build_requests(load: Load) -> ByteArray:
-    value = b"v" * load.value_bytes
-    return load.mix([encode_set_data(path, value) for path in PATHS], [encode_get_data(path) for path in PATHS])
 
 
 def _find_class_path() -> str | None:
@@ -35,12 +24,12 @@ def _find_class_path() -> str | None:
     return f"{LOG_CONFIG_DIR}:{JAR}" if JAR.exists() else None
 
 
-class ZooKeeper(DaemonSystem, WireSystem):
+class ZooKeeper(WireSystem):
     """A ZooKeeper ensemble with Debian's settings. Clients connect to the leader using the native protocol."""
 
     name = "zookeeper"
     title = "ZooKeeper"
-    warm_up_s = 8.0  # Give the JIT time to compile the hot paths.
+    warm_up_s = 15.0  # Give the JIT time to compile the hot paths.
 
     @classmethod
     def unavailable_reason(cls) -> str | None:
@@ -56,32 +45,46 @@ class ZooKeeper(DaemonSystem, WireSystem):
 
     def settings(self) -> list[str]:
         return [
+            "mutual TLS (Netty)",
             "settings from Debian's zoo.cfg: the log is fsynced before acknowledgment (forceSync)",
             "maxClientCnxns=0 (the default allows 60 connections per address); admin server off",
-            "setData and getData on existing znodes over the native protocol, all connections to the leader",
+            "reads may be stale",
         ]
 
-    def start(self, directory: Path) -> None:
-        super().start(directory)
-        self._create_znodes()
-
     def _prepare(self) -> Iterable[int]:
-        ports = allocate_ports(3 * self.nodes)
+        ports = allocate_ports(4 * self.nodes)
         self._ports = dict(enumerate(ports[: self.nodes], 1))
+        self._status_ports = dict(enumerate(ports[3 * self.nodes :], 1))
+        self._issue_certificates(self._ports)
+        tick_ms = self.timeout_ms // HEARTBEATS_PER_TIMEOUT if self.timeout_ms else 2000
         servers = [
             f"server.{node}=127.0.0.1:{quorum}:{election}"
             for node, quorum, election in zip(
-                self._ports, ports[self.nodes : 2 * self.nodes], ports[2 * self.nodes :], strict=True
+                self._ports, ports[self.nodes : 2 * self.nodes], ports[2 * self.nodes : 3 * self.nodes], strict=True
             )
         ]
         for node, port in self._ports.items():
             data_dir = self._directory / f"n{node}"
             data_dir.mkdir()
             (data_dir / "myid").write_text(f"{node}\n", encoding="ascii")
+            key_store = data_dir / "node.pem"
+            key_store.write_bytes(
+                b"".join((self.cert_dir / f"node-{node}.{kind}").read_bytes() for kind in ("key", "crt"))
+            )
+            stores = (
+                f"keyStore.location={key_store}",
+                f"trustStore.location={self.cert_dir}/ca.crt",
+                "trustStore.type=PEM",
+            )
             lines = [
-                *("tickTime=2000", "initLimit=10", "syncLimit=5"),
-                *(f"dataDir={data_dir}", f"clientPort={port}", "clientPortAddress=127.0.0.1"),
-                *("maxClientCnxns=0", "admin.enableServer=false", *servers),
+                *(f"tickTime={tick_ms}", f"syncLimit={HEARTBEATS_PER_TIMEOUT}"),
+                # These keep their default durations when the tick is shorter.
+                *(f"initLimit={20_000 // tick_ms}", "maxSessionTimeout=40000"),
+                *(f"secureClientPort={port}", "secureClientPortAddress=127.0.0.1"),
+                *(f"clientPort={self._status_ports[node]}", "clientPortAddress=127.0.0.1"),
+                *("sslQuorum=true", "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory"),
+                *(prefix + store for prefix in ("ssl.", "ssl.quorum.") for store in stores),
+                *(f"dataDir={data_dir}", "maxClientCnxns=0", "admin.enableServer=false", *servers),
             ]
             (data_dir / "zoo.cfg").write_text("\n".join(lines) + "\n", encoding="utf-8")
         return self._ports
@@ -97,16 +100,6 @@ class ZooKeeper(DaemonSystem, WireSystem):
             ],
         )
 
-    def _create_znodes(self) -> None:
-        with closing(self.dial(self.addresses()[self.leader()], TIMEOUT_S, Load(1, 1), 0)) as session:
-            session.finish_handshake()
-            try:
-                session.create(PATHS, b"v" * 16)
-            except (LoadError, OSError) as error:
-                raise ClusterError(f"cannot create the znodes: {error}") from error
-            session.socket.sendall(session.encode_close())
-            session.receive()
-
     def _wait_ready(self) -> None:
         for node in self._ports:
             self._daemons.wait_for(partial(self._query_mode, node), f"ZooKeeper node {node} is not ready")
@@ -120,13 +113,22 @@ class ZooKeeper(DaemonSystem, WireSystem):
     def addresses(self) -> dict[int, Address]:
         return {node: ("127.0.0.1", port) for node, port in self._ports.items()}
 
-    def dial(self, address: Address, timeout_s: float, load: Load, first_key: int) -> JuteSession:
-        return JuteSession(address, timeout_s, _build_requests(load._replace(connections=1, outstanding=1)), first_key)
+    def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> JuteSession:
+        return JuteSession(address, timeout_s, bodies, first_body, self.certificate)
+
+    def encode_create(self, key: str, value: bytes) -> bytes:
+        return encode_create(key, value)
+
+    def encode_write(self, key: str, value: bytes) -> bytes:
+        return encode_set_data(key, value)
+
+    def encode_read(self, key: str) -> bytes:
+        return encode_get_data(key)
 
     def _query_mode(self, node: int) -> str | None:
         """Return "leader" or "follower", or None if the node is not ready."""
         try:
-            with socket.create_connection(("127.0.0.1", self._ports[node]), timeout=5) as connection:
+            with socket.create_connection(("127.0.0.1", self._status_ports[node]), timeout=5) as connection:
                 connection.sendall(b"srvr")
                 output = b""
                 while chunk := connection.recv(65536):

@@ -1,7 +1,8 @@
-"""Tests for the closed-loop load generator, outage gaps and resource usage."""
+"""Tests for the load generator and resource usage."""
 
 import socket
 import threading
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -9,7 +10,6 @@ import pytest
 from benchmarks.compiled import ByteArray, IntArray, compiled, pack_ragged, put_uint32, read_uint32
 from benchmarks.load import LoadError, Session, run_load
 from benchmarks.load_loop import ERROR_REPLY, Codec
-from benchmarks.outage import find_longest_gap
 from benchmarks.usage import read_usage
 
 ACK_MARKER = 0x2B2B2B2B
@@ -63,6 +63,7 @@ class EchoServer:
         self.received: list[bytes] = []
         self.replies_max: int | None = None
         self.final_message = b""
+        self.delay_s = 0.0
 
     def dial(self) -> Session:
         session = EchoSession(self.listener.getsockname(), 5.0, pack_ragged([b"?"]), 0)
@@ -82,6 +83,7 @@ class EchoServer:
                 if self.replies_max is not None and reply_count + len(data) // 4 > self.replies_max:
                     connection.sendall(self.final_message)
                     return
+                time.sleep(self.delay_s)
                 connection.sendall(data)
                 reply_count += len(data) // 4
 
@@ -149,18 +151,17 @@ def test_request_times_out() -> None:
         session.close()
 
 
-@pytest.mark.parametrize(
-    ("reply_times", "expected"),
-    [
-        pytest.param([1.0, 2.0, 3.5, 3.6], 1.5, id="gap spans the crash"),
-        pytest.param([1.0, 2.0, 2.1, 5.1, 5.2], 3.0, id="in-flight reply does not end the gap"),
-        pytest.param([0.1, 1.9, 2.3, 2.4], 0.4, id="gaps before the crash are ignored"),
-        pytest.param([1.5], 8.5, id="no reply after the crash"),
-        pytest.param([], 8.0, id="no replies at all"),
-    ],
-)
-def test_longest_gap(reply_times: list[float], expected: float) -> None:
-    assert find_longest_gap(reply_times, killed_at=2.0, ended_at=10.0) == pytest.approx(expected)
+def test_open_loop_follows_its_schedule(echo: EchoServer) -> None:
+    sample = run_load(echo.dial, 3, 4, 0.1, rate=200)
+    assert sample.commands == 20
+    assert sample.seconds >= 19 / 200
+
+
+def test_open_loop_latency_includes_backlog(echo: EchoServer) -> None:
+    echo.delay_s = 0.01
+    sample = run_load(echo.dial, 1, 1, 0.01, rate=1000)
+    assert len(echo.received) == 10, "the window allows one request at a time"
+    assert sample.rtts_s[-1] >= 0.09, "the last request was due after 9 ms and served after 100 ms"
 
 
 def test_usage_of_missing_process_raises() -> None:

@@ -186,7 +186,7 @@ def servers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Server]]:
     with suppress(OSError):
         if shutil.disk_usage("/dev/shm").free > 2**30:  # Containers often have only 64 MiB.
             directory = Path("/dev/shm")
-    etcd, config = Etcd(nodes=1), "security: plaintext\n" + RELAXED_CONFIG
+    etcd, config = Etcd(nodes=1, tls=False), "security: plaintext\n" + RELAXED_CONFIG
     with (
         run_system(etcd, directory) as etcd_dir,
         run_cluster(directory, nodes=1, application="etcd", extra_config=config) as cluster,

@@ -12,7 +12,6 @@ from benchmarks.systems.jute import (
     encode_connect,
     encode_create,
     encode_set_data,
-    iter_replies,
 )
 from tests.benchmarks.fake_socket import install_fake_socket
 from tests.benchmarks.protocol_helpers import encode_requests, parse_replies
@@ -41,7 +40,7 @@ def encode_reply(xid: int, error: int = 0, body: bytes = STAT) -> bytes:
             id="setData: xid 7, opcode 5, path, value, any version",
         ),
         pytest.param(
-            encode_create(3, "/a", b"x"),
+            encode_requests(JuteSession.codec, b"", [encode_create("/a", b"x")], first=3, count=1),
             "00000032 00000003 00000001 00000002 2f61 00000001 78"
             " 00000001 0000001f 00000005 776f726c64 00000006 616e796f6e65 00000000",
             id="create: xid 3, opcode 1, path, value, open ACL, persistent",
@@ -51,16 +50,6 @@ def encode_reply(xid: int, error: int = 0, body: bytes = STAT) -> bytes:
 )
 def test_golden_bytes(packet: bytes, expected: str) -> None:
     assert packet.hex() == expected.replace(" ", "")
-
-
-@pytest.mark.parametrize("length", range(len(encode_reply(1))))
-def test_incomplete_reply_is_not_parsed(length: int) -> None:
-    assert list(iter_replies(encode_reply(1)[:length])) == []
-
-
-def test_consecutive_replies_are_split() -> None:
-    data = encode_reply(1) + encode_reply(2, -101, b"") + encode_reply(3)[:10]
-    assert list(iter_replies(data)) == [(1, 0, 88), (2, -101, 108)]
 
 
 def test_fragmented_replies_are_parsed() -> None:
@@ -105,11 +94,3 @@ def test_handshake(monkeypatch: pytest.MonkeyPatch, response: bytes, is_accepted
     else:
         with pytest.raises(LoadError):
             session.finish_handshake()
-
-
-def test_create_ignores_existing_znodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    fake = install_fake_socket(monkeypatch)
-    session = JuteSession(("", 0), 1.0, EMPTY_BODIES, 0)
-    fake.incoming = [encode_reply(0)[:30], encode_reply(0)[30:] + encode_reply(1, -110, b"")]
-    session.create(["/a", "/b"], b"")
-    assert fake.sent == encode_connect() + encode_create(0, "/a", b"") + encode_create(1, "/b", b"")

@@ -4,13 +4,12 @@ import msgspec
 import pytest
 
 from benchmarks.compiled import pack_ragged
-from benchmarks.load import LoadError, RedirectError
+from benchmarks.load import LoadError
 from benchmarks.systems.paxos_protocol import (
     BatchSession,
     PaxosSession,
     encode_deposit_batch,
     encode_deposits,
-    encode_puts,
 )
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp, BankOpBatch, BankResult
 from paxos_twisted.apps.kv.state_machine import Put, Stored
@@ -65,7 +64,12 @@ def test_multiple_requests_share_one_frame(monkeypatch: pytest.MonkeyPatch) -> N
     session = open_session(monkeypatch)
     (payload,) = split_frames(
         encode_requests(
-            session.codec, session.header, encode_puts(["a", "b"], b"v"), first=0, count=300, outstanding=300
+            session.codec,
+            session.header,
+            [msgspec.msgpack.encode(Put(key, b"v")) for key in "ab"],
+            first=0,
+            count=300,
+            outstanding=300,
         )
     )
     commands = msgspec.msgpack.decode(payload, type=RequestBatch[Put]).commands
@@ -117,6 +121,4 @@ def test_redirect_reports_leader_address(monkeypatch: pytest.MonkeyPatch) -> Non
     session = open_session(monkeypatch, trailing=redirect)
     assert session.unparsed == redirect
     assert parse_replies(session.codec, redirect) is None
-    error = session.decode_error(redirect)
-    assert isinstance(error, RedirectError)
-    assert error.address == ("host", 7)
+    assert "host:7" in str(session.decode_error(redirect))

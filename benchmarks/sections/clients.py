@@ -1,0 +1,91 @@
+"""Sections that measure what real client libraries achieve."""
+
+import json
+import sys
+from functools import partial
+from typing import Final
+
+from benchmarks import python_client
+from benchmarks.load import KEY_COUNT, VALUE_BYTES, Load
+from benchmarks.measure import measure, summarize_sample
+from benchmarks.results import Metrics
+from benchmarks.runner import Runner
+from benchmarks.sample import Sample
+from benchmarks.systems.daemons import PINNED_DIR, run_program
+from benchmarks.systems.etcd import Etcd
+from benchmarks.systems.paxos_cluster import PaxosTwisted
+from benchmarks.systems.pysyncobj import PySyncObj
+from benchmarks.systems.system import WireSystem, format_key
+from benchmarks.usage import read_usage
+
+LIBRARIES: Final = {"ours": ("asyncio", "threads"), "etcd": ("aetcd",), "zookeeper": ("kazoo",)}
+
+ETCDLOAD: Final = PINNED_DIR / "etcdload"
+ETCD_WORKLOADS: Final = {
+    "put": ("-callers=64", "put"),
+    "get": ("-callers=64", "get"),
+    "transaction": ("-callers=64", "txn"),
+    "put, one caller": ("-callers=1", "put"),
+    "put, 1,000 idle watchers": ("-callers=64", "-idle-watchers=1000", "put"),
+}
+
+
+def run_python(runner: Runner) -> None:
+    """Measure one Python process with each library."""
+    plan = runner.plan
+    with (
+        runner.start(runner.create_servers()) as systems,
+        runner.start([PaxosTwisted(application="etcd")], warm_up=False) as etcd_applications,
+    ):
+        clients = [(system, library) for system in systems for library in LIBRARIES[system.name]]
+        clients += [(system, "aetcd") for system in etcd_applications]
+        for writers in plan.writers:
+            for system, library in clients * plan.rounds:
+                measurement = partial(_measure_library, system, library, writers, plan.seconds)
+                runner.record(f"{system.title}, {library}", writers, measurement)
+    # PySyncObj runs alone, because it polls even when it is idle.
+    with runner.start([PySyncObj()]) as embedded:
+        for writers in plan.writers:
+            for peer in embedded * plan.rounds:
+                runner.record(peer.title, writers, partial(measure, peer, Load(writers, 1), plan.seconds))
+
+
+def _measure_library(system: WireSystem, library: str, writers: int, seconds: float) -> Metrics:
+    if isinstance(system, PaxosTwisted) and library in LIBRARIES[system.name]:
+        python, target = system.python, str(system.cluster.config_path)
+    else:
+        python, target = [sys.executable, "-I"], "{}:{}".format(*system.addresses()[system.leader()])
+    keys = [format_key(index) for index in range(KEY_COUNT)]
+    job = python_client.Job(library, target, str(system.cert_dir), writers, keys, VALUE_BYTES, seconds)
+    elapsed_s, cpu_s, rtts_s = json.loads(run_program([*python, python_client.__file__, json.dumps(job)], seconds))
+    return summarize_sample(Sample(len(rtts_s), elapsed_s, rtts_s), cpu_s)
+
+
+def run_etcd_api(runner: Runner) -> None:
+    """Measure the etcd application and etcd with etcd's Go client."""
+    if not ETCDLOAD.exists():
+        runner.skip("etcdload is not built; install Go and run `make bench`")
+        return
+    plan = runner.plan
+    with runner.start([*runner.create_ours(application="etcd"), Etcd()], warm_up=False) as systems:
+        for system in systems:
+            with runner.step(f"{system.title}: warm-up"):
+                _run_etcdload(system, "put", plan.seconds)
+        for workload in ETCD_WORKLOADS:
+            for system in systems * plan.rounds:
+                runner.record(system.title, workload, partial(_run_etcdload, system, workload, plan.seconds))
+
+
+def _run_etcdload(system: WireSystem, workload: str, seconds: float) -> Metrics:
+    options = {
+        "endpoints": ",".join(f"{host}:{port}" for host, port in system.addresses().values()),
+        "cacert": system.cert_dir / "ca.crt",
+        "cert": system.certificate,
+        "key": system.certificate.with_suffix(".key"),
+        "duration": f"{seconds}s",
+    }
+    command = [str(ETCDLOAD), *(f"-{name}={value}" for name, value in options.items()), *ETCD_WORKLOADS[workload]]
+    before_s = read_usage(system.pids()).cpu_s
+    metrics: Metrics = json.loads(run_program(command, seconds))
+    metrics["server_us"] = (read_usage(system.pids()).cpu_s - before_s) / metrics.pop("requests") * 1e6
+    return metrics

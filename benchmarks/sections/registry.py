@@ -1,0 +1,94 @@
+"""The sections by command-line name, and how each is presented."""
+
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from benchmarks.runner import Runner
+from benchmarks.sections import clients, failover, servers, wan
+
+
+class Section(NamedTuple):
+    """A part of the benchmark with its own results file, table and plot."""
+
+    run: Callable[[Runner], None]
+    title: str
+    caption: str
+    case_label: str
+    metrics: Sequence[str]
+    """The columns of the table."""
+    bars: str = ""
+    """The metric to plot as bars, with one panel per case."""
+    curves: Sequence[str] = ()
+    """The metrics to plot against the case, with one panel each."""
+
+
+CLIENT_METRICS: Final = ("rate", "p50_ms", "p99_ms")
+
+SECTIONS: Final = {
+    "capacity": Section(
+        servers.run_capacity,
+        "Server capacity",
+        "A compiled load generator sends requests to the leader. 64 × 1 means 64 connections with one request in "
+        "flight on each. Values are 256 random bytes unless noted. ZooKeeper's reads may be stale.",
+        "Workload",
+        (*CLIENT_METRICS, "server_us", "written_kb"),
+        bars="rate",
+    ),
+    "python": Section(
+        clients.run_python,
+        "Python programs",
+        "One process writes 256-byte values. aetcd uses the etcd API. PySyncObj has no TLS.",
+        "Writers",
+        (*CLIENT_METRICS, "client_us"),
+        bars="rate",
+    ),
+    "etcd-api": Section(
+        clients.run_etcd_api,
+        "The etcd API",
+        "etcd's Go client uses all three endpoints, with 100-byte values and 64 callers unless noted.",
+        "Workload",
+        (*CLIENT_METRICS, "server_us"),
+        bars="rate",
+    ),
+    "failover": Section(
+        failover.run_failover,
+        "Failover",
+        "The time from SIGKILL or SIGSTOP until a surviving node acknowledges a write. A client that is connected to "
+        "a hung leader may wait longer, depending on its own timeout.",
+        "Fault",
+        ("outage_ms",),
+        bars="outage_ms",
+    ),
+    "latency": Section(
+        servers.run_latency,
+        "Latency against offered load",
+        "An open loop sends writes over 64 connections. Latency counts from the time at which a write was due.",
+        "Offered writes/s",
+        CLIENT_METRICS,
+        curves=("p50_ms", "p99_ms"),
+    ),
+    "state": Section(
+        servers.run_state,
+        "Cost against state size",
+        "64 connections overwrite keys in random order. Memory is the mean resident size after that load. Each "
+        "follower is then killed and restarted.",
+        "Keys of 256 bytes",
+        ("rate", "p99_ms", "server_us", "written_kb", "rss_mib", "restart_s"),
+        curves=("rate", "server_us", "rss_mib", "restart_s"),
+    ),
+    "wan": Section(
+        wan.run_wan,
+        "EPaxos at five sites",
+        "One write at a time, with emulated delays between the sites and timeouts raised to suit them.",
+        "Site",
+        ("p50_ms",),
+        bars="p50_ms",
+    ),
+    "stability": Section(
+        failover.run_stability,
+        "False elections",
+        "64 connections write at full speed, with a 100 ms timeout and no faults.",
+        "Duration",
+        ("leader_changes", "interruptions"),
+    ),
+}
