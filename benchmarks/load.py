@@ -284,4 +284,4 @@ def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s
             UNEXPECTED_REPLY: "received a reply to an unknown request",
         }[status]
         raise LoadError(f"{problem} (requests in flight: {in_flight})")
-    return Sample(completed, elapsed, rtts[:completed].tolist())
+    return Sample(completed, float(elapsed), rtts[:completed].tolist())

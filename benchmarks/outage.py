@@ -17,6 +17,8 @@ from benchmarks.compiled import pack_ragged
 from benchmarks.load import REQUEST_TIMEOUT_S, LoadError, Session, run
 from benchmarks.systems.system import Address, WireSystem
 
+WARM_UP_PROBES = 10
+"""Probes per follower before the fault, so that a JVM does not load its TLS code during the outage."""
 STEADY_LOAD_S = 0.5
 PROBE_INTERVAL_S = 0.01
 PROBE_BACKOFF = 0.02
@@ -35,6 +37,7 @@ def measure_outage(system: WireSystem, signal: Signals) -> float:
     key = f"/probe-{secrets.token_hex(4)}"
     creation, bodies = (pack_ragged([encode(key, b"v")]) for encode in (system.encode_create, system.encode_write))
     acknowledged_at: queue.SimpleQueue[float] = queue.SimpleQueue()
+    failed_at = 0.0
     finished = threading.Event()
     threads = ThreadPoolExecutor(system.nodes * int(PROBE_TIMEOUT_S / PROBE_INTERVAL_S))
 
@@ -42,7 +45,8 @@ def measure_outage(system: WireSystem, signal: Signals) -> float:
         with closing(session), suppress(LoadError, OSError):
             session.finish_handshake()
             session.round_trip(PROBE_TIMEOUT_S)
-            acknowledged_at.put(time.monotonic())
+            if failed_at:
+                acknowledged_at.put(time.monotonic())
 
     def start_probes(address: Address) -> None:
         # TLS handshakes do not overlap, which limits the CPU time that they take from the election.
@@ -55,6 +59,8 @@ def measure_outage(system: WireSystem, signal: Signals) -> float:
         writer.finish_handshake()
         writer.round_trip(REQUEST_TIMEOUT_S)
         writer.bodies = bodies
+        for address in [*addresses.values()] * WARM_UP_PROBES:
+            probe(system.dial(address, REQUEST_TIMEOUT_S, bodies, 0))
         run([writer], 1, STEADY_LOAD_S, REQUEST_TIMEOUT_S)
         if system.leader() != leader:
             raise LoadError("the leader changed before the fault")

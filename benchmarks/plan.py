@@ -23,6 +23,8 @@ class Plan(NamedTuple):
     seconds: float = 1.5
     rounds: int = 3
     warm_up_factor: float = 1.0
+    writes: Load = WRITES
+    """The load of warm-ups and of the sections that vary something else."""
     loads: Sequence[Load] = (
         Load(1, 1),
         WRITES,
@@ -47,7 +49,8 @@ class Plan(NamedTuple):
             seconds=0.2,
             rounds=1,
             warm_up_factor=0.05,
-            rates=(100, 300, 1000),
+            writes=Load(4, 1),
+            rates=(30, 100, 300),
             state_seconds={1000: 0.3, 3000: 0.3},
             stability_s=1.0,
             wan_requests=3,

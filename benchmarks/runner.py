@@ -11,7 +11,7 @@ import click
 from benchmarks.clusters import run_system
 from benchmarks.load import LoadError
 from benchmarks.measure import measure
-from benchmarks.plan import WRITES, Plan
+from benchmarks.plan import Plan
 from benchmarks.results import Case, Metrics, Record, Results
 from benchmarks.sample import format_number
 from benchmarks.systems.etcd import Etcd
@@ -64,7 +64,7 @@ class Runner:
                     )
                     starting.enter_context(run_system(system, self.plan.directory))
                     if warm_up:
-                        measure(system, WRITES, system.warm_up_s * self.plan.warm_up_factor)
+                        measure(system, self.plan.writes, system.warm_up_s * self.plan.warm_up_factor)
                     stack.push(starting.pop_all())
                     running.append(system)
             yield running

@@ -4,13 +4,15 @@ from functools import partial
 from typing import Final
 
 from benchmarks.measure import measure
-from benchmarks.plan import WRITES
 from benchmarks.results import Metrics
 from benchmarks.runner import Runner
 from benchmarks.systems.system import System
 
-OPEN_LOOP_WINDOW: Final = 32
-"""Maximum number of requests in flight per connection. Further requests wait, which counts as latency."""
+OPEN_LOOP_WINDOW: Final = 7
+"""Maximum number of requests in flight per connection. Further requests wait, which counts as latency.
+
+The total stays below 500, where a ZooKeeper leader starts to throttle.
+"""
 SUSTAINED_FRACTION: Final = 0.8
 """A system that serves less than this fraction of the offered load is not offered more."""
 
@@ -29,7 +31,7 @@ def run_latency(runner: Runner) -> None:
     plan = runner.plan
     with runner.start(runner.create_servers()) as systems:
         for rate in plan.rates:
-            load = WRITES._replace(outstanding=OPEN_LOOP_WINDOW, rate=rate)
+            load = plan.writes._replace(outstanding=OPEN_LOOP_WINDOW, rate=rate)
             for system in systems.copy():
                 runner.record(system.title, rate, partial(measure, system, load, 2 * plan.seconds))
                 if runner.results.median(system.title, rate, "rate") < SUSTAINED_FRACTION * rate:
@@ -44,7 +46,9 @@ def run_state(runner: Runner) -> None:
                 for keys, seconds in runner.plan.state_seconds.items():
                     with runner.step(f"{system.title}: fill to {keys:,} keys"):
                         system.fill(keys)
-                    runner.record(system.title, keys, partial(measure, system, WRITES._replace(keys=keys), seconds))
+                    runner.record(
+                        system.title, keys, partial(measure, system, runner.plan.writes._replace(keys=keys), seconds)
+                    )
                     for offset in range(1, system.nodes):
                         runner.record(system.title, keys, partial(_restart_follower, system, offset))
 
