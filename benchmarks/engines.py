@@ -15,6 +15,7 @@ import json
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -27,7 +28,7 @@ from benchmarks.measure import describe_host
 from benchmarks.report import ResultTable, format_markdown_table, print_table
 from benchmarks.sample import Summary, summarize
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum, thrifty_peers
+from paxos_twisted.consensus.epaxos.quorums import fast_quorum, slow_quorum
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 CONFLICT_RATES: Final = (0, 2, 10, 50, 100)
@@ -43,6 +44,8 @@ ROUND_TRIPS_MS: Final = {
     ("OR", "JP"): 120,
 }  # fmt: skip
 """Round-trip times between public cloud regions, rounded to even numbers so that one-way delays are integers."""
+
+WAN_HEARTBEAT_MS: Final = 200
 
 
 class Variant(NamedTuple):
@@ -64,7 +67,7 @@ class Variant(NamedTuple):
     @property
     def wan_config(self) -> str:
         """Extra YAML for the cluster configuration, with timeouts suited to round trips of up to 250 ms."""
-        detector = "failure_detector:\n  heartbeat_interval: 200ms\n  timeout: 5s\n"
+        detector = f"failure_detector:\n  heartbeat_interval: {WAN_HEARTBEAT_MS}ms\n  timeout: 5s\n"
         if self.engine == "multipaxos":
             return f"{detector}timeouts:\n  phase1: 2s\n  phase2: 2s\n"
         return f"{detector}{self.config}  retransmit_timeout: 2s\n  recovery_timeout: 5s\n"
@@ -98,8 +101,6 @@ def predict_latency_ms(site: int, variant: Variant, leader: int) -> float:
     if variant.engine == "multipaxos":
         quorum = sorted(round_trip_ms(SITES[leader], target) for target in SITES)[slow_quorum(len(SITES)) - 1]
         return rtts[leader] + quorum
-    if variant.thrifty:
-        return max(rtts[peer] for peer in thrifty_peers(site, len(SITES)))
     return sorted(rtts)[fast_quorum(len(SITES)) - 1]
 
 
@@ -210,6 +211,7 @@ def measure_sites(cluster: LocalCluster, variant: Variant, rounds: int, requests
     for node in cluster.members:
         node_rules = [rule for rule in rules if rule.startswith(f"{node}->")]
         cluster.apis[node].post("fault", {"rules": node_rules, "seed": 0})
+    time.sleep(20 * WAN_HEARTBEAT_MS / 1000)  # Let the nodes measure the new delays.
     medians: list[list[float]] = [[] for _ in SITES]
     for _ in range(rounds):
         for site in range(len(SITES)):

@@ -401,7 +401,9 @@ def _build_engine_settings(file: ClusterFile) -> Settings:
     for section in (file.failure_detector, file.timeouts, getattr(file, file.engine.replace("-", "_"))):
         for name, key in section_keys(type(section)).items():
             values[settings_field(name, key)] = getattr(section, name)
-    if file.engine != "epaxos":  # EPaxos has no leader election.
+    if file.engine == "epaxos":
+        values["uses_ring_order"] = file.profile == "lab"
+    else:
         values["policy"] = file.leader_election or profile.leader_election
     return ENGINE_SETTINGS[file.engine](**values)
 

@@ -73,7 +73,7 @@ class MultiPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
 class EPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Settings specific to the EPaxos engine."""
 
-    thrifty: Annotated[bool, "Send requests to a quorum only, choosing the next replicas by ID."] = (
+    thrifty: Annotated[bool, "Send requests to the [nearest quorum](engines.md#thrifty-quorums) only."] = (
         _EPAXOS_DEFAULTS.thrifty
     )
     retransmit_timeout: Annotated[Duration, "Time to wait for a quorum before retransmitting to all replicas."] = (
@@ -142,7 +142,8 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     ] = False
     profile: Annotated[
         Literal["default", "lab"],
-        "`lab` selects the course's defaults: `alpha: 1`, `leader_election: monarchical` and `read_mode: log`.",
+        "`lab` selects the course's defaults: `alpha: 1`, `leader_election: monarchical` and `read_mode: log`. "
+        "With EPaxos, it selects thrifty quorums by node ID.",
     ] = "default"
     alpha: (
         Annotated[

@@ -133,8 +133,6 @@ def _check_epaxos(file: ClusterFile, settings: Settings, report: ValidationRepor
         report.error(("leader_election",), "epaxos has no leader election; remove the key")
     if file.read_mode == "read-index":
         report.error(("read_mode",), "epaxos has no leader and does not support read-index; remove the key")
-    if file.profile == "lab":
-        report.error(("profile",), "the lab profile is for Multi-Paxos and does not apply to epaxos; remove the key")
     if file.alpha is not None:
         report.error(("alpha",), "epaxos has no pipeline window; remove the key")
     for name, value in (

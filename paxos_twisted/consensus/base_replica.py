@@ -15,6 +15,7 @@ from paxos_twisted.consensus.events import Restored, Suspected
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.readiness import ReadinessTracker
 from paxos_twisted.consensus.records import AduRecord, TruncationRecord
+from paxos_twisted.consensus.rtt import RttEstimator
 from paxos_twisted.consensus.runs import RunMap
 from paxos_twisted.consensus.settings import Settings
 
@@ -45,6 +46,7 @@ class BaseReplica:
         self.limits = settings.limits
         self.outbox = outbox
         self.failure_detector = FailureDetector(node, self.members, settings.delay_ms, settings.delta_ms)
+        self.rtt = RttEstimator(self.peers)
         self.readiness = ReadinessTracker()
         self.catch_up_bytes_sent = 0
         self.now_ms = 0
@@ -79,6 +81,10 @@ class BaseReplica:
         """Whether the first tick has arrived."""
         return self._clock_ms is not None
 
+    def on_clock(self, now_s: float) -> None:
+        """Record the time of the next input, for measuring round trips."""
+        self.rtt.clock_ms = now_s * 1000
+
     def advance_time(self, now_ms: int) -> None:
         """Advance engine time and suspect peers that have timed out."""
         if self._clock_ms is None:
@@ -109,13 +115,15 @@ class BaseReplica:
             self.outbox.send((node,), self.make_heartbeat())
             return
         self.links_up.discard(node)
+        self.rtt.forget(node)
         if state is LinkState.REFUSED:
             suspicion = self.failure_detector.on_refused(node)
             if suspicion is not None:
                 self.on_suspected(suspicion)
 
     def on_suspected(self, suspicion: Suspected) -> None:
-        """Emit an event for a newly suspected peer."""
+        """Emit an event for a newly suspected peer, and discard its round-trip times."""
+        self.rtt.forget(suspicion.node)
         self.outbox.output.events.append(suspicion)
 
     def on_peer_alive(self, node: NodeId) -> None:

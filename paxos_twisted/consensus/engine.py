@@ -238,11 +238,19 @@ class Engine(Protocol):
         """
         ...
 
+    def on_clock(self, now_s: float) -> None:
+        """Record the time of the next input, because ticks are too coarse for measuring round trips.
+
+        Args:
+            now_s: Monotonic time in seconds, with any origin. Without this input, all peers appear equally near.
+        """
+        ...
+
     def on_tick(self, now_ms: int) -> None:
         """Advance the engine's clock. The driver calls this every few milliseconds.
 
         Args:
-            now_ms: Monotonic time in milliseconds. The engine has no other time source.
+            now_ms: Monotonic time in milliseconds. It drives all of the engine's timers.
         """
         ...
 

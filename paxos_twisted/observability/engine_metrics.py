@@ -1,11 +1,13 @@
-"""Metrics that are specific to one consensus engine."""
+"""Metrics that are specific to some consensus engines."""
 
 from typing import Any, Final
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.epaxos.replica import EPaxos
+from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
+from paxos_twisted.consensus.rtt import RttEstimator
 from paxos_twisted.observability.metric_types import (
     PEERS,
     Histogram,
@@ -33,6 +35,26 @@ class EngineMetrics(MetricGroup):
     def refresh(self) -> None:
         """Read the current values from the engine before a scrape."""
         raise NotImplementedError
+
+
+class ThriftyMetrics(EngineMetrics):
+    """The ranking from which thrifty quorums are chosen. Multi-Paxos updates it only while the node proposes."""
+
+    rtt: dict[str, float] = gauge(
+        "paxos_thrifty_peer_rtt_seconds",
+        "Median time until the peer answers an Accept (Multi-Paxos) or a heartbeat (EPaxos). 0 if unknown.",
+        peer=PEERS,
+    )
+    rank: dict[str, int] = gauge(
+        "paxos_thrifty_peer_rank", "Position of the peer in the ranking by round-trip time, starting at 1.", peer=PEERS
+    )
+    changes: int = counter("paxos_thrifty_ranking_changes_total", "Total changes of the ranking by round-trip time.")
+
+    def refresh(self) -> None:
+        estimator: RttEstimator = self.engine.rtt
+        self.changes = estimator.ranking_changes
+        for rank, peer in enumerate(estimator.ranking, 1):
+            self.rank[str(peer)], self.rtt[str(peer)] = rank, estimator.estimate_ms(peer) / 1000
 
 
 class PrimaryBackupMetrics(EngineMetrics):
@@ -138,11 +160,14 @@ class EPaxosMetrics(EngineMetrics):
         engine.execution_lags_ms.clear()
 
 
-ENGINE_GROUPS: dict[type[Any], type[EngineMetrics]] = {PrimaryBackup: PrimaryBackupMetrics, EPaxos: EPaxosMetrics}
-"""The metric group class for each engine class."""
+ENGINE_GROUPS: dict[type[Any], tuple[type[EngineMetrics], ...]] = {
+    MultiPaxos: (ThriftyMetrics,),
+    PrimaryBackup: (PrimaryBackupMetrics,),
+    EPaxos: (ThriftyMetrics, EPaxosMetrics),
+}
+"""The metric group classes for each engine class."""
 
 
-def make_engine_metrics(engine: Engine, labels: NodeLabels) -> EngineMetrics | None:
-    """Create the engine's metric group, or return None if it has no metrics of its own."""
-    group_class = ENGINE_GROUPS.get(type(engine))
-    return None if group_class is None else group_class(labels, engine)
+def make_engine_metrics(engine: Engine, labels: NodeLabels) -> list[EngineMetrics]:
+    """Create the engine's metric groups."""
+    return [group_class(labels, engine) for group_class in ENGINE_GROUPS.get(type(engine), ())]

@@ -17,7 +17,7 @@ import paxos_twisted
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.observability.application_metrics import make_application_group
 from paxos_twisted.observability.buckets import COMMIT_BOUNDS, GAP_BOUNDS
-from paxos_twisted.observability.engine_metrics import EPaxosMetrics, PrimaryBackupMetrics
+from paxos_twisted.observability.engine_metrics import EPaxosMetrics, PrimaryBackupMetrics, ThriftyMetrics
 from paxos_twisted.observability.etcd_metrics import EtcdPortMetrics
 from paxos_twisted.observability.metric_types import (
     APP,
@@ -277,6 +277,7 @@ GROUPS: tuple[type[MetricGroup], ...] = (
     PeerMetrics,
     DiskMetrics,
     ProcessMetrics,
+    ThriftyMetrics,
     PrimaryBackupMetrics,
     EPaxosMetrics,
     EtcdPortMetrics,

@@ -161,6 +161,7 @@ class Driver:
                 self._progress.record_peer_time(message)
             return
         elif handler is None:
+            self.engine.on_clock(self._clock())
             self.engine.on_message(src, message)
         else:
             handler(message)
@@ -220,6 +221,7 @@ class Driver:
         if not self.join_guard.is_participating:
             return
         self._report_disk_state()
+        self.engine.on_clock(self._clock())
         self.engine.on_tick(now_ms)
         if self.is_ordered and self.state.application.has_deadlines:
             self._detect_outage()

@@ -158,13 +158,15 @@ class ProposalQueue:
         """Submit a run directly to the engine and cache its decoded commands."""
         self.pop_decoded(body)  # A client retry may have cached identical bytes.
         self._last_proposal_ms = self._now_ms
-        self._decoded[body] = commands, self._clock()
+        now_s = self._clock()
+        self._decoded[body] = commands, now_s
         self._decoded_count += len(commands)
         self._decoded_bytes += len(body)
         # Runs that the engine splits or merges never match their cache entries, which must be evicted here.
         while self._decoded_count > DECODED_COMMANDS_MAX or self._decoded_bytes > PROPOSED_BYTES_MAX:
             self.pop_decoded(next(iter(self._decoded)))
         self._on_proposed(len(body))
+        self._engine.on_clock(now_s)
         self._engine.on_propose(Batch(body, len(commands), avoid_split))
 
     def pop_decoded(self, body: bytes) -> tuple[list[Entry], float] | None:

@@ -36,7 +36,7 @@ class HealthMonitor:
         metrics.set_peers(tuple(str(peer) for peer in sorted(driver.addresses) if peer != driver.node))
         groups, refresh_hooks = metrics.collector.groups, metrics.collector.before_scrape
         del groups[1:], refresh_hooks[1:]  # Drop the previous epoch's metric groups.
-        if (engine_metrics := make_engine_metrics(driver.engine, metrics.labels)) is not None:
+        for engine_metrics in make_engine_metrics(driver.engine, metrics.labels):
             groups.append(engine_metrics)
             refresh_hooks.append(engine_metrics.refresh)
         app_metrics = make_application_group(application)(metrics.labels, application)

@@ -35,7 +35,7 @@ def test_link_delay_is_half_the_round_trip() -> None:
 @pytest.mark.parametrize(
     ("site", "variant", "leader", "expected"),
     [
-        pytest.param(0, THRIFTY, 0, 150, id="thrifty CA waits for VA and EU, the next two by ID"),
+        pytest.param(0, THRIFTY, 0, 72, id="thrifty CA asks OR and VA, the nearest two"),
         pytest.param(0, BROADCAST, 0, 72, id="broadcasting CA waits for OR and VA, the nearest two"),
         pytest.param(3, MULTI_PAXOS, 3, 70, id="leader at OR waits for CA and VA"),
         pytest.param(2, MULTI_PAXOS, 3, 214, id="EU adds a round trip to the leader at OR"),

@@ -715,6 +715,13 @@ def test_mutated_config_is_rejected_or_round_trips(data: st.DataObject) -> None:
         assert parse(render_effective(config)).shared == config.shared
 
 
+@pytest.mark.parametrize(("profile", "uses_ring_order"), [("default", False), ("lab", True)])
+def test_lab_profile_fixes_epaxos_quorums(profile: str, uses_ring_order: bool) -> None:
+    config = parse(HEADER + f"engine: epaxos\nprofile: {profile}\n" + SINGLE_NODE)
+    assert config.settings.uses_ring_order == uses_ring_order
+    assert parse(render_effective(config)).settings == config.settings
+
+
 def test_epaxos_accepts_only_its_own_settings() -> None:
     config = parse(HEADER + "engine: epaxos\nepaxos: {thrifty: false, recovery_timeout: 2s}\n" + SINGLE_NODE)
     assert (config.settings.thrifty, config.settings.recovery_timeout_ms, config.settings.policy) == (
@@ -726,7 +733,6 @@ def test_epaxos_accepts_only_its_own_settings() -> None:
     for lines, key in (
         ("engine: epaxos\nalpha: 3\n", "alpha"),
         ("engine: epaxos\nleader_election: sticky\n", "leader_election"),
-        ("engine: epaxos\nprofile: lab\n", "profile"),
         ("engine: epaxos\nepaxos: {recovery_timeout: 100ms}\n", "epaxos.recovery_timeout"),
         ("engine: epaxos\nepaxos: {execution_stall_timeout: 1ms}\n", "epaxos.execution_stall_timeout"),
         ("engine: epaxos\nepaxos: {thrifty: maybe}\n", "epaxos.thrifty"),

@@ -4,6 +4,7 @@ import re
 import subprocess
 import time
 from pathlib import Path
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -12,6 +13,8 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 from paxos_twisted.consensus.events import LeaderChanged
+from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
+from paxos_twisted.observability.engine_metrics import ThriftyMetrics, make_engine_metrics
 from paxos_twisted.observability.metric_types import (
     Histogram,
     MetricFamily,
@@ -28,6 +31,7 @@ from paxos_twisted.observability.metrics import (
     render_reference,
 )
 from paxos_twisted.observability.registry import new_registry
+from tests.consensus.test_rtt import probe
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -246,3 +250,12 @@ def test_promtool_reports_no_problems() -> None:
         ["promtool", "check", "metrics"], input=generate_latest(registry), capture_output=True, timeout=60, check=False
     )
     assert (result.returncode, result.stdout, result.stderr) == (0, b"", b"")
+
+
+def test_thrifty_metrics_report_ranking() -> None:
+    engine = MultiPaxos(1, (1, 2, 3), Settings(), Random(1))
+    probe(engine.rtt, {2: 70, 3: 20})
+    (group,) = make_engine_metrics(engine, LABELS)
+    group.refresh()
+    assert isinstance(group, ThriftyMetrics)
+    assert (group.rtt["2"], group.rank["2"], group.rank["3"], group.changes) == (0.07, 2, 1, 1)

@@ -180,6 +180,7 @@ def epaxos_examples(**options: Any) -> None:
         title,
         examples_script,
         extra_config=EXAMPLES_CONFIG,
+        profile="lab",
         engine="epaxos",
         application="kv",
         **options,

@@ -18,6 +18,7 @@ from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import Instance, InstanceId, InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import COMMITTED
 from paxos_twisted.consensus.epaxos.settings import Settings
+from paxos_twisted.consensus.rtt import RttEstimator
 
 RECOVERY_STAGGER_MS = 40
 """Delay between successive replicas' recoveries of an instance, in addition to one round trip.
@@ -54,6 +55,7 @@ class OverdueTracker:
         members: Node IDs by replica index.
         replica_index: This replica's index.
         settings: The engine settings.
+        rtt: The round-trip times to the peers.
     """
 
     def __init__(
@@ -63,6 +65,7 @@ class OverdueTracker:
         members: tuple[NodeId, ...],
         replica_index: int,
         settings: Settings,
+        rtt: RttEstimator,
     ) -> None:
         self.instances = instances
         self.gossip = gossip
@@ -72,7 +75,7 @@ class OverdueTracker:
         self.catch_up = CommitFetcher(gossip, settings.catch_up_ms, settings.limits.catch_up_bytes)
         self._not_before: dict[InstanceId, int] = {}
         self._suspected_ms: dict[NodeId, int] = {}
-        self._rtt_ms: dict[NodeId, int] = {}
+        self._rtt = rtt
         self._fetch_attempts: dict[InstanceId, tuple[int, int]] = {}  # Pairs of (last request time, attempts).
 
     @property
@@ -90,10 +93,6 @@ class OverdueTracker:
     def on_restored(self, node: NodeId) -> None:
         """Apply the normal timeouts to the instances of `node` again."""
         self._suspected_ms.pop(node, None)
-
-    def record_rtt(self, node: NodeId, rtt_ms: int) -> None:
-        """Record the latest heartbeat round-trip time to `node`."""
-        self._rtt_ms[node] = rtt_ms
 
     def postpone(self, instance: InstanceId, until_ms: int) -> None:
         """Delay recovery of an instance until `until_ms`, after a failed or competing attempt."""
@@ -160,4 +159,4 @@ class OverdueTracker:
         n = len(self.members)
         offsets = range(1, (self.replica_index - command_leader) % n)
         rank = sum(self.members[(command_leader + offset) % n] in connected for offset in offsets)
-        return rank * (RECOVERY_STAGGER_MS + max((self._rtt_ms.get(node, 0) for node in connected), default=0))
+        return rank * (RECOVERY_STAGGER_MS + round(max(map(self._rtt.estimate_ms, connected), default=0)))

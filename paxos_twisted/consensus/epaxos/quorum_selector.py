@@ -1,4 +1,7 @@
-"""Thrifty quorum selection: the next responsive replicas in ring order [rule 68].
+"""Thrifty quorum selection: the responsive replicas with the lowest round-trip times [rule 68].
+
+Any choice is safe, and it may differ for each message, because recovery makes no assumption about the members of a fast
+quorum. See `paxos_twisted.consensus.epaxos.recovery`.
 
 A failed replica must not cost every command a timeout. Suspected and disconnected peers are excluded. A peer that times
 out for another reason, such as a pause, power loss or slow disk, is deprioritized for long enough that the failure
@@ -10,6 +13,7 @@ from collections.abc import Set
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum, next_replicas, slow_quorum
+from paxos_twisted.consensus.rtt import RttEstimator
 
 TIMEOUT_PENALTY_MS = 5000
 """Time for which a peer is deprioritized after a timeout.
@@ -28,6 +32,7 @@ class QuorumSelector:
         detector: The failure detector.
         links_up: A live view of the connected peers.
         is_thrifty: Whether to select only as many peers as a quorum requires.
+        rtt: The estimator that ranks the peers, or None to use ring order.
     """
 
     def __init__(
@@ -38,10 +43,12 @@ class QuorumSelector:
         links_up: Set[NodeId],
         *,
         is_thrifty: bool,
+        rtt: RttEstimator | None = None,
     ) -> None:
         self._links_up = links_up
         self._n = len(members)
         self._peers = tuple(members[replica] for replica in next_replicas(replica_index, self._n))
+        self._rtt = rtt
         self._detector = detector
         self._is_thrifty = is_thrifty
         self._penalized_until_ms: dict[NodeId, int] = {}
@@ -63,7 +70,7 @@ class QuorumSelector:
         return self._choose(slow_quorum(self._n), now_ms)
 
     def responsive_peers(self, now_ms: int) -> tuple[NodeId, ...]:
-        """Return the reachable peers that have no penalty, in ring order."""
+        """Return the reachable peers that have no penalty, in order of preference."""
         return tuple(node for node in self._reachable_peers() if now_ms >= self._penalized_until_ms.get(node, 0))
 
     def _choose(self, quorum: int, now_ms: int) -> tuple[NodeId, ...]:
@@ -76,4 +83,5 @@ class QuorumSelector:
         ]
 
     def _reachable_peers(self) -> list[NodeId]:
-        return [node for node in self._peers if node in self._links_up and node not in self._detector.suspected]
+        peers = self._peers if self._rtt is None else self._rtt.ranking
+        return [node for node in peers if node in self._links_up and node not in self._detector.suspected]

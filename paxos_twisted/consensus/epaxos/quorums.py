@@ -37,7 +37,7 @@ def next_replicas(replica: int, n: int) -> tuple[int, ...]:
 
 
 def thrifty_peers(replica: int, n: int) -> tuple[int, ...]:
-    """Return the peers that receive thrifty PreAccepts from `replica` when all `n` replicas are healthy.
+    """Return the peers that initially receive thrifty PreAccepts from `replica`, if all `n` replicas are healthy.
 
     They are the next replicas in ring order that complete a fast quorum, so `thrifty_peers(0, 5) == (1, 2)`.
 

@@ -16,6 +16,10 @@
 
 Votes are compared by `vbal`, the ballot in which they were cast, and never by a ballot joined later. Validation uses
 the command leader's initial dependencies, and never those known to the recovering node.
+
+Recovery must not assume which replicas received the PreAccept, because the command leader may choose different ones for
+each instance. It relies only on sizes: any fast quorum omits at most e replicas, so it has at least |Q| - e members in
+Q. If exactly that many voted, it must also contain every replica outside Q. [rule 68]
 """
 
 from collections.abc import Container, Iterable

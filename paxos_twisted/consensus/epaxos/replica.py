@@ -132,7 +132,7 @@ class EPaxos(BaseReplica):
         ready = restore(self.acceptor, stored.records, decoded)
         self.acceptor.dirty.clear()
         self.gossip = Gossip(self.peers, self.instances, self.index)
-        self.overdue = OverdueTracker(self.instances, self.gossip, self.members, self.replica_index, settings)
+        self.overdue = OverdueTracker(self.instances, self.gossip, self.members, self.replica_index, settings, self.rtt)
         self.recovering = RecoveringState(node, self.peers, rng.getrandbits(53)) if lost_votes else None
         """The corruption recovery state while the replica abstains because of lost votes, and None otherwise."""
 
@@ -159,7 +159,12 @@ class EPaxos(BaseReplica):
             outbox=self.outbox,
             queue=ProposalQueue(footprints, self.limits),
             quorum_selector=QuorumSelector(
-                self.members, self.replica_index, self.failure_detector, self.links_up, is_thrifty=settings.thrifty
+                self.members,
+                self.replica_index,
+                self.failure_detector,
+                self.links_up,
+                is_thrifty=settings.thrifty,
+                rtt=None if settings.uses_ring_order else self.rtt,
             ),
             settings=settings,
             on_decided=self._on_decided,
@@ -770,6 +775,7 @@ class EPaxos(BaseReplica):
         index.sweep(SWEEP_KEYS)
         if len(index) > EPAXOS_KEYS_MAX:
             index.start_eviction(self.instances.executed)
+        self.rtt.on_probe(self.now_ms)
         self.outbox.send(self.peers, self.make_heartbeat())
         self._update_caught_up()
 
@@ -791,7 +797,7 @@ class EPaxos(BaseReplica):
 
     def _on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
         """Record a peer's liveness and round-trip time."""
-        self.overdue.record_rtt(reply.sender, self.now_ms - reply.stamp)
+        self.rtt.on_reply(reply.sender, reply.stamp)
         self.on_peer_alive(reply.sender)
         self._update_caught_up()  # Check immediately, because clients are waiting when an epoch starts.
         self._check_serving()

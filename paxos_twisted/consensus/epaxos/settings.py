@@ -15,6 +15,8 @@ class Settings(CommonSettings, frozen=True, kw_only=True):
 
     policy: str = LEADERLESS
     """A label for display only, since there is no leader election."""
+    uses_ring_order: bool = False
+    """Whether thrifty quorums consist of the next replicas by ID, as in the course lab, instead of the nearest ones."""
     retransmit_timeout_ms: int = 250
     """Base timeout after which a PreAccept or Accept is retransmitted to all peers."""
     recovery_timeout_ms: int = 1000

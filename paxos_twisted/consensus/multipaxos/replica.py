@@ -138,7 +138,7 @@ class MultiPaxos(LogReplica):
             self.monarchical.subscribe(self._on_trust)
         is_thrifty = settings.thrifty and self.monarchical is None
         required_peers = self.quorum_size - 1 if is_thrifty else len(self.peers)
-        self.thrifty_sender = ThriftySender(self.peers, required_peers, settings.limits.run_bytes)
+        self.thrifty_sender = ThriftySender(self.peers, required_peers, settings.limits.run_bytes, self.rtt)
         self._rng = rng
         self._phase1_deadline_ms = 0
         self._phase1_failures = 0
@@ -473,9 +473,8 @@ class MultiPaxos(LogReplica):
 
     def _on_learn(self, learn: Learn) -> None:
         self._yield_to_round(learn.rnd)  # A vote in a higher round implies another leader.
-        thrifty_sender = self.thrifty_sender
-        if learn.slot == thrifty_sender.probe_slot and learn.sender != self.node:
-            thrifty_sender.on_vote(learn.sender)
+        if learn.sender != self.node:
+            self.thrifty_sender.on_vote(learn.sender, learn.slot)
         stop = learn.slot + learn.count
         # Limit the start of the run, not its end. A run at adu + 1 must be handled regardless of its length.
         if learn.slot > self.adu + self.limits.decisions_buffered or stop <= self.adu + 1:

@@ -5,12 +5,15 @@
     flush ─────────────────────────────────────── flush, at most five ticks later ────
       run 1 ─> all peers                            runs 3-9, merged ─> deferred peers
       run 2 ─> all peers (no replies yet)           run 10 ─> all peers
-      runs 3-9 ─> the first to reply to run 1
+      runs 3-9 ─> the fastest quorum, once it has replied to run 1
 
 Votes beyond a quorum do not speed up a decision, but each costs a wakeup, a disk commit and a reply. Batching reduces
 that cost under load. A slow or failed quorum member delays decisions by only a tick or two. At low load, or when
 replies take longer than a tick, all peers receive every Accept immediately. Safety does not depend on the choice of
 receivers.
+
+The first run after each flush is a probe for the `RttEstimator`, so the ranking includes the peers' disk latency. Until
+enough peers are measured, the first ones to reply form the quorum.
 
 The term comes from Moraru et al., "There Is More Consensus in Egalitarian Parliaments" (SOSP 2013), where the other
 peers are contacted only after a timeout.
@@ -21,6 +24,7 @@ from typing import Final
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept
+from paxos_twisted.consensus.rtt import RttEstimator
 
 FLUSH_TICKS_MAX: Final = 5
 """Maximum number of ticks between flushes."""
@@ -36,19 +40,21 @@ class ThriftySender:
         peers: All members except the leader.
         required_peers: The number of peers that receive every Accept immediately.
         run_bytes: The size limit of a merged Accept.
+        rtt: The estimator that times the probes and ranks the peers.
     """
 
-    def __init__(self, peers: tuple[NodeId, ...], required_peers: int, run_bytes: int) -> None:
+    def __init__(self, peers: tuple[NodeId, ...], required_peers: int, run_bytes: int, rtt: RttEstimator) -> None:
         self.peers = peers
         self.required_peers = required_peers
         self.receivers = peers
         """The peers that receive the next Accept immediately."""
         self.probe_slot: Slot = NO_SLOT
-        """The first slot of the run whose replies select the fastest peers, or `NO_SLOT`."""
+        """The first slot of the run that the quorum must vote for before the other peers are deferred, or `NO_SLOT`."""
         self._ticks_since_flush = 0
         self._last_proposed: Slot = NO_SLOT
         self._last_proposed_at_tick: Slot = NO_SLOT
-        self._fastest_peers: list[NodeId] = []
+        self._rtt = rtt
+        self._probe_voters: list[NodeId] = []
         self._buffered: list[Accept] = []
         self._buffered_bytes = 0
         self._run_bytes = run_bytes
@@ -62,15 +68,21 @@ class ThriftySender:
             return self._buffered_bytes >= BUFFERED_BYTES_MAX
         if self.probe_slot == NO_SLOT:
             self.probe_slot = accept.slot
+            self._rtt.on_probe(accept.slot)
         return False
 
-    def on_vote(self, node: NodeId) -> None:
-        """Record a vote for the run at `probe_slot`, and narrow `receivers` once enough peers have voted."""
-        if node not in self._fastest_peers:
-            self._fastest_peers.append(node)
-            if len(self._fastest_peers) == self.required_peers < len(self.peers):
-                self.receivers = tuple(self._fastest_peers)
-                self.probe_slot = NO_SLOT
+    def on_vote(self, node: NodeId, slot: Slot) -> None:
+        """Record a peer's vote, and narrow `receivers` once the fastest quorum has voted for the probe."""
+        self._rtt.on_reply(node, slot)
+        voters = self._probe_voters
+        if slot != self.probe_slot or node in voters:
+            return
+        voters.append(node)
+        measured = self._rtt.measured_peers()
+        quorum = (measured if len(measured) >= self.required_peers else voters)[: self.required_peers]
+        if len(quorum) == self.required_peers < len(self.peers) and all(peer in voters for peer in quorum):
+            self.receivers = tuple(quorum)
+            self.probe_slot = NO_SLOT
 
     def poll_flush(self, adu: Slot) -> bool:
         """Count a tick and return whether a flush is due.
@@ -97,7 +109,7 @@ class ThriftySender:
         self._buffered_bytes = self._ticks_since_flush = 0
         self.receivers = self.peers
         self.probe_slot = NO_SLOT
-        self._fastest_peers.clear()
+        self._probe_voters.clear()
         return deferred_peers, accepts
 
 

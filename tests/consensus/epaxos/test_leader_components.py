@@ -25,6 +25,7 @@ from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.epaxos.recovery_manager import RecoveryManager
 from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.consensus.epaxos.snapshot_state import empty_executed_set
+from paxos_twisted.consensus.rtt import RttEstimator
 from paxos_twisted.protocol.command import NOOP, Command
 
 MEMBERS = (1, 2, 3)
@@ -57,7 +58,7 @@ class Harness:
             acceptor=self.acceptor,
             journal=journal,
             outbox=self.outbox,
-            overdue=OverdueTracker(self.acceptor.instances, gossip, MEMBERS, 0, SETTINGS),
+            overdue=OverdueTracker(self.acceptor.instances, gossip, MEMBERS, 0, SETTINGS, RttEstimator((2, 3))),
             settings=SETTINGS,
             rng=Random(1),
             on_decided=self.decided.append,

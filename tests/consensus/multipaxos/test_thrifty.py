@@ -10,6 +10,7 @@ from paxos_twisted.consensus.engine import Batch, LinkState
 from paxos_twisted.consensus.multipaxos import Accept, Learn, MultiPaxos, Promise, Settings, thrifty
 from paxos_twisted.consensus.multipaxos.messages import Decided, HeartbeatRequest, PreVote, PreVoteReply
 from paxos_twisted.consensus.multipaxos.thrifty import ThriftySender, merge_accepts
+from paxos_twisted.consensus.rtt import WINDOW_SAMPLES, RttEstimator
 
 LEADER = NodeId(9)
 
@@ -100,7 +101,7 @@ def test_flushed_accepts_carry_adu() -> None:
 
 
 def test_flush_conditions() -> None:
-    sender = ThriftySender((NodeId(1), NodeId(2)), 1, 1000)
+    sender = ThriftySender((NodeId(1), NodeId(2)), 1, 1000, RttEstimator((1, 2)))
 
     def tick(last_slot: int, adu: int) -> bool:
         """Propose `last_slot`, tick with the given `adu`, and return whether that caused a flush."""
@@ -171,7 +172,7 @@ def test_all_peers_receive_accepts_when_thrifty_is_disabled(settings: Settings) 
     sender = engine.thrifty_sender
     for slot in range(3):
         assert not sender.propose(Accept(LEADER, slot, 9, b"\x01"))
-        sender.on_vote(NodeId(1))
+        sender.on_vote(NodeId(1), slot)
         assert sender.receivers == (1, 2)
 
 
@@ -183,11 +184,30 @@ def test_peers_are_in_ring_order(leader: int, nodes: int, peers: tuple[int, ...]
     assert MultiPaxos(NodeId(leader), members, Settings(), random.Random(1)).peers == peers
 
 
+def test_quorum_changes_only_for_clearly_faster_peer() -> None:
+    rtt = RttEstimator((1, 2))
+    sender, slots = ThriftySender((1, 2), 1, 1000, rtt), iter(range(1000))
+
+    def probe(*votes: tuple[NodeId, float]) -> tuple[NodeId, ...]:
+        slot = next(slots)
+        sender.flush(slot - 1)
+        sender.propose(Accept(LEADER, slot, 9, b"\x01"))
+        for node, delay_ms in votes:
+            rtt.clock_ms += delay_ms
+            sender.on_vote(node, slot)
+        return sender.receivers
+
+    assert {probe((1, 1), (2, 0.2)) for _ in range(WINDOW_SAMPLES)} == {(1,)}
+    assert {probe((2, 1), (1, 0.2)) for _ in range(WINDOW_SAMPLES)} == {(1,)}
+    assert probe((2, 1)) == (1, 2)  # A silent quorum member must not delay decisions.
+    assert [probe((2, 1), (1, 5)) for _ in range(WINDOW_SAMPLES)][-1] == (2,)
+
+
 def test_duplicate_vote_counts_once() -> None:
-    sender = ThriftySender((NodeId(1), NodeId(2), NodeId(3), NodeId(4)), 2, 1000)
+    sender = ThriftySender((NodeId(1), NodeId(2), NodeId(3), NodeId(4)), 2, 1000, RttEstimator((1, 2, 3, 4)))
     sender.propose(Accept(LEADER, 0, 9, b"\x01"))
-    sender.on_vote(NodeId(3))
-    sender.on_vote(NodeId(3))
+    sender.on_vote(NodeId(3), 0)
+    sender.on_vote(NodeId(3), 0)
     assert sender.receivers is sender.peers
 
 

@@ -26,6 +26,7 @@ from paxos_twisted.consensus.epaxos.messages import (
 )
 from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.proposal import Proposal, ProposalStep
+from paxos_twisted.consensus.epaxos.quorums import thrifty_peers
 from paxos_twisted.consensus.epaxos.recovery import Recovery, RecoveryPhase
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.records import InstanceRecord
@@ -312,6 +313,26 @@ def _noop_whenever_possible(patch: Any) -> None:
     def mutated(self: Recovery) -> None:
         evaluate(self)
         if self.phase is RecoveryPhase.VALIDATE:
+            self._accept(self.noop)
+
+    patch(Recovery, "_evaluate_prepare_quorum", mutated)
+
+
+@epaxos(
+    "epaxos-fixed-quorum-assumed",
+    "Recovery allows for any fast quorum, not only the command leader's next replicas by ID.",
+    5,
+    scenario="epaxos-changing-quorums",
+)
+def _fixed_quorum_assumed(patch: Any) -> None:
+    evaluate = Recovery._evaluate_prepare_quorum
+
+    def mutated(self: Recovery) -> None:
+        evaluate(self)
+        assumed = {self._members[index] for index in thrifty_peers(self.instance.replica, self._n)}
+        if self.phase is RecoveryPhase.VALIDATE and any(
+            reply.status != PREACCEPTED for node, reply in self.prepare_replies.items() if node in assumed
+        ):
             self._accept(self.noop)
 
     patch(Recovery, "_evaluate_prepare_quorum", mutated)
