@@ -10,6 +10,9 @@ import msgspec
 ALPHA_MAX: Final = 65_536
 """Maximum number of in-flight slots above `adu`."""
 
+LOG_SCALE_MAX: Final = 8
+"""Maximum factor by which a large state extends the snapshot interval. It bounds the log's memory and replay time."""
+
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """Per-node limits on memory, message sizes and work per reactor turn.
@@ -64,6 +67,8 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes that a catching-up peer must fetch every few seconds for clients to be throttled on its behalf."""
     snapshot_backoff_ms: int = 1000
     """Base delay before retrying an aborted snapshot. It is scaled by the node ID to stagger retries."""
+    large_snapshot_bytes: int = 64 * 1024 * 1024
+    """Snapshot size above which the interval between snapshots grows in proportion. See `compute_log_scale`."""
     chunk_bytes: int = 64 * 1024
     """Target size of a snapshot chunk: a few thousand rows, which take a few milliseconds to encode."""
     hash_checkpoint_interval_ms: int = 60_000
@@ -110,6 +115,14 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
 
     Above it, a new key is rejected unless its user has reached one of the two limits above.
     """
+
+    def compute_log_scale(self, snapshot_bytes: int) -> float:
+        """Return the factor by which the log after a snapshot of this size may exceed its usual length.
+
+        Every snapshot rewrites the whole state, so at a fixed interval its cost per command would grow with the state
+        (Ongaro, "Consensus: Bridging Theory and Practice", section 5.1.2).
+        """
+        return min(max(snapshot_bytes / self.large_snapshot_bytes, 1), LOG_SCALE_MAX)
 
 
 LIMITS: Final = Limits()

@@ -77,8 +77,10 @@ class ApplyQueue:
             UnsupportedCommandError: This version cannot decode a decided command.
         """
         state, limits, metrics = self._state, self._limits, self._metrics
+        # After a restart, the queue holds the whole log since the snapshot.
+        bytes_max = limits.log_retention_bytes * limits.compute_log_scale(state.snapshot_bytes)
         while self.command_count and state.reconfiguration is None:
-            budget, is_over_limit = self.remaining_budget, self.size_bytes > limits.log_retention_bytes
+            budget, is_over_limit = self.remaining_budget, self.size_bytes > bytes_max
             if budget <= 0 and not is_over_limit:
                 return
             start = self._clock()

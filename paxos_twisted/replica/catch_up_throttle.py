@@ -8,7 +8,7 @@ can fetch, they are throttled::
 
 Catch-up terminates: by the time a snapshot of N bytes is transferred, clients have written at most
 `log_retention_bytes` + N / 2. While the peer fetches that, they write half as much again, and so on. The sum bounds the
-log at 2 * `log_retention_bytes` + N.
+log at 2 * `log_retention_bytes` + N. The longer snapshot interval of a large state adds at most N.
 
 A peer that fetches less than `min_transfer_bytes` per `TRANSFER_WINDOW_MS` is served on a best-effort basis, without
 throttling.

@@ -35,6 +35,9 @@ A small state fits entirely, so its snapshot takes only a few ticks even on a sl
 TURN_BUDGET_S = 0.003
 """Time per reactor turn after which no further chunk is serialized, which bounds client latency."""
 
+SPARE_SNAPSHOTS_MIN = 4
+"""Free disk space, in multiples of the latest snapshot, below which the snapshot interval is not extended."""
+
 TRANSITION_PREPARATION_TTL_MS = 10_000
 """Time after the last request at which the preparation for a membership change expires."""
 
@@ -194,13 +197,28 @@ class SnapshotWriter:
         # Also block if a snapshot is possible but has not started, for example because a lagging peer delays it.
         return is_active or (is_stale and self._store.has_free_space(self.next_snapshot_bytes))
 
+    @property
+    def _log_scale(self) -> float:
+        """The factor by which the snapshot interval is extended.
+
+        EPaxos keeps the usual interval, because its compaction visits every retained instance in one reactor turn.
+        """
+        size = self._store.latest_bytes
+        may_extend = self._state.is_ordered and self._store.has_free_space(SPARE_SNAPSHOTS_MIN * size)
+        return self._limits.compute_log_scale(size) if may_extend else 1
+
+    @property
+    def unscaled_log_bytes(self) -> int:
+        """`log_bytes` without the extension for a large state, which is no reason to throttle clients."""
+        return self.log_bytes - int((self._log_scale - 1) * (self._limits.log_retention_bytes // 2))
+
     def is_due(self) -> bool:
         """Return whether a new snapshot should start."""
         last_slot = NO_SLOT if self._store.latest is None else self._store.latest.slot
         slots = self._state.applied - last_slot
         if not slots or self._is_saving or self.is_starting or self._store.now_ms < self._store.not_before_ms:
             return False
-        if self._store.catch_up_throttle.should_retain_log(self.log_bytes) and (
+        if self._store.catch_up_throttle.should_retain_log(self.unscaled_log_bytes) and (
             self._store.catch_up_throttle.is_snapshot_in_use or not self._store.is_requested
         ):
             return False  # A new snapshot would force lagging peers to start over.
@@ -208,8 +226,8 @@ class SnapshotWriter:
             return True
         return (
             self._store.is_requested
-            or slots >= self._next_interval_slots
-            or self.log_bytes >= self._limits.log_retention_bytes // 2
+            or slots >= self._next_interval_slots * self._log_scale
+            or self.unscaled_log_bytes >= self._limits.log_retention_bytes // 2
         )
 
     def begin(self, engine_state: bytes) -> None:
@@ -503,7 +521,7 @@ class SnapshotManager:
     @property
     def should_throttle_for_peer(self) -> bool:
         """Whether all nodes should throttle clients for a peer that is catching up from this node."""
-        return self._store.catch_up_throttle.should_throttle(self.writer.log_bytes)
+        return self._store.catch_up_throttle.should_throttle(self.writer.unscaled_log_bytes)
 
     def request_snapshot(self) -> None:
         """Request a snapshot regardless of the configured interval."""

@@ -194,6 +194,47 @@ def test_snapshots_are_staggered_across_nodes() -> None:
     assert len(start_slots) >= 9
 
 
+def take_snapshot(node: SingleNode) -> None:
+    node.driver.snapshots.request_snapshot()
+    while node.driver.snapshots.latest is None:
+        node.tick()
+        node.sync()
+    node.records.clear()
+
+
+@pytest.mark.parametrize(("interval", "retained_commands"), [(10, 1000), (1000, 20)], ids=["slots", "bytes"])
+@pytest.mark.parametrize(
+    ("keys", "is_space_short", "expected"),
+    [(2, False, 10), (15, False, 30), (60, False, 80), (15, True, 10)],
+    ids=["small", "large", "capped", "little disk space"],
+)
+def test_interval_grows_with_state(
+    interval: int, retained_commands: int, keys: int, is_space_short: bool, expected: int
+) -> None:
+    limits = Limits(large_snapshot_bytes=5 * len(VALUE), log_retention_bytes=retained_commands * len(VALUE))
+    node = SingleNode(keys, snapshot_interval_slots=interval, limits=limits)
+    take_snapshot(node)
+    run_load(node, expected - 1)
+    assert not node.chunk_sizes
+    if is_space_short:
+        node.free_bytes = SNAPSHOT_FREE_BYTES_MIN + 50 * len(VALUE)
+    run_load(node, 4)
+    assert node.chunk_sizes
+
+
+def test_extended_log_does_not_throttle_clients_for_a_peer() -> None:
+    node = SingleNode(keys=20, limits=Limits(large_snapshot_bytes=5 * len(VALUE), log_retention_bytes=20 * len(VALUE)))
+    take_snapshot(node)
+    snapshots = node.driver.snapshots
+    assert snapshots.latest is not None
+    node.read_chunk = lambda slot, index, callback: callback(b"chunk")  # type: ignore[method-assign]
+    snapshots.on_message(SnapshotRequest(NodeId(2), snapshots.latest.slot, 0))
+    run_load(node, 45)
+    assert not snapshots.should_throttle_for_peer
+    run_load(node, 10)
+    assert snapshots.should_throttle_for_peer
+
+
 def test_small_snapshot_does_not_wait_for_slow_disk() -> None:
     node = SingleNode(keys=1)
     node.driver.snapshots.request_snapshot()
