@@ -1,12 +1,12 @@
 """The replicated state machine, which applies decided commands, and its snapshots."""
 
-import hashlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Annotated, Any, Final
 from zlib import crc32
 
 import msgspec
+from blake3 import blake3
 from msgspec import Meta
 
 from paxos_twisted.common.incarnation import extract_start_ms
@@ -47,6 +47,9 @@ USERS_TABLE_ID, TOKENS_TABLE_ID, OWNERS_TABLE_ID, SETTINGS_TABLE_ID = 254, 253, 
 
 IDEMPOTENCY_KEYS_TABLE_ID, IDEMPOTENCY_COUNTERS_TABLE_ID = 245, 244
 """Snapshot IDs of the tables of the `IdempotencyStore`."""
+
+Chunk = bytes | memoryview
+"""An encoded part of a snapshot."""
 
 
 class SnapshotError(Exception):
@@ -643,7 +646,7 @@ class ReplicatedState:
         """Start a copy-on-write snapshot of the state as of slot `applied`."""
         return SnapshotBuilder(self, self.applied)
 
-    def install(self, slot: Slot, chunks: Sequence[bytes], digest: str) -> None:
+    def install(self, slot: Slot, chunks: Iterable[Chunk], digest: str) -> None:
         """Atomically replace the state with a snapshot.
 
         Raises:
@@ -687,7 +690,7 @@ class SnapshotLoader:
         self._engine_state_parts: list[bytes] = []
         self._error: Exception | None = None  # First error from loading a row.
 
-    def add(self, chunk: bytes) -> None:
+    def add(self, chunk: Chunk) -> None:
         """Load the next chunk.
 
         Raises:
@@ -790,14 +793,14 @@ class StateDigest:
 
     def __init__(self, slot: Slot) -> None:
         self._slot = slot
-        self._hashes: dict[int, hashlib._Hash] = {}  # By table ID.
+        self._hashes: dict[int, blake3] = {}  # By table ID.
 
     def add(self, sections: "list[_Section]") -> None:
         """Hash the sections of a decoded chunk."""
         for table_id, _, body in sections:
-            self._hashes.setdefault(table_id, hashlib.sha256()).update(body)
+            self._hashes.setdefault(table_id, blake3()).update(body)
 
-    def add_chunk(self, chunk: bytes) -> None:
+    def add_chunk(self, chunk: Chunk) -> None:
         """Decode and hash a chunk.
 
         Raises:
@@ -809,14 +812,14 @@ class StateDigest:
             raise SnapshotError(f"a chunk of the snapshot of slot {self._slot} cannot be decoded: {error}") from error
 
     def digest(self) -> str:
-        """Return the hex SHA-256 digest of the slot and all sections added so far."""
-        combined = hashlib.sha256(self._slot.to_bytes(8, "big", signed=True))
+        """Return the hex BLAKE3 digest of the slot and all sections added so far."""
+        combined = blake3(self._slot.to_bytes(8, "big", signed=True))
         for table_id, table_hash in sorted(self._hashes.items()):
             combined.update(bytes([table_id]) + table_hash.digest())
         return combined.hexdigest()
 
 
-def compute_snapshot_digest(slot: Slot, chunks: Sequence[bytes]) -> str:
+def compute_snapshot_digest(slot: Slot, chunks: Sequence[Chunk]) -> str:
     """Compute the digest of a serialized snapshot.
 
     Raises:
@@ -869,5 +872,5 @@ _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
 """Exceptions caused by malformed data: wrong types, invalid UTF-8, excessive nesting or unsorted rows."""
 
 
-def _decode_chunk(chunk: bytes) -> list[_Section]:
+def _decode_chunk(chunk: Chunk) -> list[_Section]:
     return msgspec.msgpack.decode(chunk, type=list[_Section])

@@ -140,7 +140,7 @@ class ChecksumCodec:
     def decode_settings(self, row: bytes) -> dict[str, str]:
         return _decode_row(row, self._settings_seed, _settings_decoder)
 
-    def compute_chunk_crc(self, slot: Slot, index: int, data: bytes) -> int:
+    def compute_chunk_crc(self, slot: Slot, index: int, data: bytes | memoryview) -> int:
         """Return the checksum stored with chunk `index` of the snapshot at `slot`."""
         return crc32(data, crc32(b"%d %d " % (slot, index), self._chunk_seed))
 

@@ -1,6 +1,7 @@
 """The SQLite schema, connection settings and the queries used during recovery."""
 
 import errno
+import mmap
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing
@@ -270,7 +271,17 @@ def _read_chunks(connection: sqlite3.Connection, snapshot: bytes | None, codec: 
     except ChecksumError:
         return
     for index, data, crc in connection.execute("SELECT idx, data, crc FROM chunks WHERE slot = ?", (slot,)):
-        yield StoredChunk(slot, index, data if type(data) is bytes else b"", crc)
+        yield StoredChunk(slot, index, _copy_off_heap(data) if data and type(data) is bytes else b"", crc)
+
+
+def _copy_off_heap(data: bytes) -> memoryview:
+    """Copy data into memory that returns to the operating system when it is freed.
+
+    The C allocator would keep the chunks of a whole snapshot resident, in a heap that only this thread reuses.
+    """
+    pages = mmap.mmap(-1, len(data), flags=mmap.MAP_PRIVATE | getattr(mmap, "MAP_POPULATE", 0))
+    pages.write(data)
+    return memoryview(pages)
 
 
 def _read_meta(connection: sqlite3.Connection, name: str) -> bytes | None:

@@ -15,7 +15,7 @@ The cases are:
 - If that copy or the end marker is lost, the node's promises are unknown and it must not start.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -30,7 +30,13 @@ from paxos_twisted.consensus.records import (
     SnapshotCompleteRecord,
     is_view_header,
 )
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, compute_snapshot_digest, replay
+from paxos_twisted.statemachine.replicated_state import (
+    Chunk,
+    ReplicatedState,
+    SnapshotError,
+    compute_snapshot_digest,
+    replay,
+)
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker
 from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
 from paxos_twisted.storage.truncation import TruncationIndex
@@ -41,7 +47,7 @@ class StoredChunk(msgspec.Struct, frozen=True, gc=False):
 
     slot: Slot
     index: int
-    data: bytes
+    data: Chunk
     crc: int
 
 
@@ -78,7 +84,7 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
     """
     snapshot: SnapshotCompleteRecord | None
     """The verified durable snapshot, or None if there is none or it is corrupt."""
-    chunks: list[bytes]
+    chunks: list[Chunk]
     """The chunks of `snapshot`."""
     lost_snapshot_slot: Slot | None
     """The slot covered by an unreadable snapshot, or None if no snapshot was lost.
@@ -111,6 +117,8 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
     def restore_state(self, state: ReplicatedState) -> None:
         """Load the snapshot and any epoch transition into `state`, so that `records` can be replayed on it.
 
+        This consumes `chunks`, so that the state is not in memory twice.
+
         Raises:
             SnapshotError: The snapshot is intact but cannot be decoded by this version.
             ApplicationVersionError: The data was written by application code that is not installed.
@@ -126,7 +134,7 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
         if self.transition is not None and self.transition.format_versions is not None:
             state.application.format, _ = self.transition.format_versions
         if self.snapshot is not None:
-            state.install(self.snapshot.slot, self.chunks, self.snapshot.digest)
+            state.install(self.snapshot.slot, _drain(self.chunks), self.snapshot.digest)
         if self.transition is not None:
             state.start_epoch(self.metadata.epoch - 1)
             for run in self.transition.runs:
@@ -135,6 +143,12 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
             state.finish_epoch(state.reconfiguration)
             assert state.applied == self.metadata.epoch_base_slot
         state.start_epoch(self.metadata.epoch)
+
+
+def _drain(chunks: list[Chunk]) -> Iterator[Chunk]:
+    chunks.reverse()
+    while chunks:
+        yield chunks.pop()
 
 
 def make_post_transition_result(storage_id: str, last_seq: int, metadata: NodeMetadata) -> RecoveryResult:
@@ -309,7 +323,7 @@ class _LogScanner:
 
 def _read_snapshot(
     row: bytes | None, chunks_by_index: dict[int, StoredChunk], end_marker: LogEndMarker, codec: ChecksumCodec
-) -> tuple[SnapshotCompleteRecord | None, list[bytes], str]:
+) -> tuple[SnapshotCompleteRecord | None, list[Chunk], str]:
     """Return the verified snapshot, its chunks and an error message, which is "" on success."""
     if end_marker.snapshot == NO_SLOT:
         return None, [], ""
@@ -323,7 +337,7 @@ def _read_snapshot(
         return None, [], f"the descriptor of {name} {error}: {consequence}"
     if snapshot.slot != end_marker.snapshot:
         return None, [], f"the descriptor of {name} is for slot {snapshot.slot} instead: {consequence}"
-    chunks: list[bytes] = []
+    chunks: list[Chunk] = []
     for index in range(snapshot.chunk_count):
         chunk = chunks_by_index.get(index)
         if chunk is None:

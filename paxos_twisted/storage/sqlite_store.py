@@ -186,8 +186,9 @@ class SqliteStore:
         Returns:
             A future for the result or exception of `open`. It is completed on the writer thread.
         """
+        recovered = self._recovered
         self._thread.start()
-        return self._recovered
+        return recovered
 
     def open(self) -> RecoveryResult:
         """Start the writer thread and wait for recovery.
@@ -306,6 +307,7 @@ class SqliteStore:
             self._recovered.set_exception(error)
         else:
             self._recovered.set_result(recovered)
+            del self._recovered, recovered  # They would keep the snapshot and the log in memory until the store closes.
             try:
                 self._run_write_loop()
             except BaseException as error:

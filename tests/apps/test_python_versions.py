@@ -17,7 +17,7 @@ SUPPORTED_VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 CURRENT_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 PACKAGES_DIR = Path(sys.prefix) / "other-pythons"
 """The directory in which the state machines' dependencies are installed for other interpreters."""
-REQUIREMENTS = [f"{name}=={metadata.version(name)}" for name in ("msgspec", "sortedcontainers")]
+REQUIREMENTS = [f"{name}=={metadata.version(name)}" for name in ("blake3", "msgspec", "sortedcontainers")]
 
 
 def find_interpreter(version: str) -> str | None:
@@ -30,7 +30,10 @@ def replay_with(interpreter: str, packages: Path) -> dict[str, dict[str, str]] |
     """Return the replay digests computed by `interpreter`, or None if a dependency is missing."""
     environment = os.environ | {"PYTHONPATH": str(packages), "PYTHONDONTWRITEBYTECODE": "1"}
     if subprocess.run(
-        [interpreter, "-c", "import msgspec, sortedcontainers"], env=environment, capture_output=True, check=False
+        [interpreter, "-c", "import blake3, msgspec, sortedcontainers"],
+        env=environment,
+        capture_output=True,
+        check=False,
     ).returncode:
         return None
     process = subprocess.run(

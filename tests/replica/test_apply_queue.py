@@ -40,6 +40,17 @@ def encode_command(seq: int, cost: int) -> bytes:
     return encode(Command(ClientId(1), -1, seq, seq, op))
 
 
+def test_extended_log_of_large_state_is_applied_within_budget() -> None:
+    body = b"".join(encode_command(seq, 1) for seq in range(1, 31))
+    state = ReplicatedState(Bank(), 10**6)
+    queue = ApplyQueue(state, Limits(apply_cost_per_turn=5, log_retention_bytes=len(body) // 2), lambda: 0.0)
+    queue.add(DecidedRun(Slot(0), 30, body), None)
+    state.snapshot_bytes = 3 * LIMITS.large_snapshot_bytes
+    assert len(run_turn(queue)) == 5
+    state.snapshot_bytes = 0
+    assert len(run_turn(queue)) == 25
+
+
 @given(st.lists(st.lists(st.integers(1, 40), min_size=1, max_size=20), max_size=8), st.integers(1, 60))
 def test_batch_exceeds_budget_only_as_single_command(runs: list[list[int]], max_cost: int) -> None:
     queue, state = make_queue(VariableCostBank(), max_cost)

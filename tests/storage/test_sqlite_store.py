@@ -4,6 +4,7 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+import weakref
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -583,6 +584,18 @@ def test_idle_store_deletes_truncated_rows(tmp_path: Path) -> None:
 
 
 # Snapshots
+
+
+def test_open_store_does_not_retain_recovered_snapshot(tmp_path: Path) -> None:
+    store = create_store(tmp_path)
+    store.write(*make_snapshot(5))
+    store.close()
+    store = StoreHarness(tmp_path)
+    chunk = weakref.ref(store.open().chunks[0])
+    store.write(make_vote(6))
+    is_retained = chunk() is not None
+    store.close()
+    assert not is_retained
 
 
 def test_only_chunks_of_durable_snapshot_are_readable(tmp_path: Path) -> None:

@@ -151,7 +151,7 @@ class KeyValueStore(Application):
 
     def rebuild_indexes(self) -> None:
         self.total_bytes = sum(
-            _utf8_length(key) + len(value) for shard in self.entries.shards for key, value in shard.items()
+            _utf8_length("".join(shard)) + sum(map(len, shard.values())) for shard in self.entries.shards
         )
 
     def find_invalid_rows(self) -> Iterator[InvalidRow]:
