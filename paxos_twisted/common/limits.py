@@ -67,7 +67,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes that a catching-up peer must fetch every few seconds for clients to be throttled on its behalf."""
     snapshot_backoff_ms: int = 1000
     """Base delay before retrying an aborted snapshot. It is scaled by the node ID to stagger retries."""
-    large_snapshot_bytes: int = 64 * 1024 * 1024
+    large_snapshot_bytes: int = 96 * 1024 * 1024
     """Snapshot size above which the interval between snapshots grows in proportion. See `compute_log_scale`."""
     chunk_bytes: int = 64 * 1024
     """Target size of a snapshot chunk: a few thousand rows, which take a few milliseconds to encode."""
