@@ -7,6 +7,7 @@ from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.divergence import DivergenceDetector, hash_executed_set
 from paxos_twisted.replica.driver import Driver, ReplicaComponents
+from paxos_twisted.replica.expediter import DecisionExpediter
 from paxos_twisted.replica.flow_control import FlowControl
 from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
 from paxos_twisted.replica.interfaces import NO_OBSERVERS, ReplicaIO, ReplicaObservers
@@ -136,9 +137,10 @@ def build_replica(
         proposal_queue=proposal_queue,
         flow_control=flow_control,
         request_handler=make_handler(io.clients.reply),
+        expediter=DecisionExpediter(node, engine, join_guard),
         forwarder=Forwarder(config, engine, join_guard, io, observers.forwarded_requests or Counter()),
         forward_receiver=ForwardReceiver(
-            config, engine, state, join_guard, enqueue=io.enqueue_forwarded, make_handler=make_handler
+            config, state, join_guard, enqueue=io.enqueue_forwarded, make_handler=make_handler
         ),
         reconfiguration_proposer=reconfiguration_proposer,
     )

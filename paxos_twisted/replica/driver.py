@@ -35,6 +35,7 @@ from paxos_twisted.protocol.forwarding import ExpediteDecisions, ForwardedRun, F
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.divergence import DivergenceDetector, hash_executed_set
+from paxos_twisted.replica.expediter import DecisionExpediter
 from paxos_twisted.replica.flow_control import FlowControl, LoadSample
 from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
@@ -81,6 +82,7 @@ class ReplicaComponents(msgspec.Struct, frozen=True, kw_only=True):
     proposal_queue: ProposalQueue
     flow_control: FlowControl
     request_handler: RequestHandler
+    expediter: DecisionExpediter
     forwarder: Forwarder
     forward_receiver: ForwardReceiver
     reconfiguration_proposer: ReconfigurationProposer
@@ -123,6 +125,7 @@ class Driver:
         self.snapshots = components.snapshots
         self.reads = components.reads
         self.proposal_queue = components.proposal_queue
+        self.expediter = components.expediter
         self.forwarder = components.forwarder
         self._forward_receiver = components.forward_receiver
         self.divergence = components.divergence
@@ -146,7 +149,7 @@ class Driver:
             Throttle: self._on_throttle,
             ForwardedRun: self._forward_receiver.on_run,
             ForwardRejected: self.forwarder.on_rejected,
-            ExpediteDecisions: self._forward_receiver.on_expedite,
+            ExpediteDecisions: self.expediter.on_request,
         }
 
     # Inputs
@@ -183,6 +186,7 @@ class Driver:
 
     def forward(self, body: Run, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
         """Send commands of one user, or a single `OpBatch`, to the leader instead of redirecting their clients."""
+        self.expediter.request()
         self.forwarder.submit(body, commands, cost)
         self.host.flush_soon()
 
@@ -193,6 +197,7 @@ class Driver:
     def on_reads(self, batch: ReadBatch) -> None:
         """Handle reads that bypass the log."""
         if self.join_guard.is_participating:
+            self.expediter.request()
             self.reads.submit(batch)
             self.host.flush_soon()
         else:
@@ -216,7 +221,7 @@ class Driver:
         self.proposal_queue.on_tick(now_ms)
         self._flow_control.on_tick(now_ms)
         self.forwarder.on_tick(now_ms)
-        self._forward_receiver.on_tick(now_ms)
+        self.expediter.on_tick(now_ms)
         self.join_guard.on_tick(now_ms)
         if not self.join_guard.is_participating:
             return
@@ -428,16 +433,18 @@ class Driver:
         self.proposal_queue.flush()
         if self.forwarder.pending_cost:
             self.forwarder.flush()
-        receiver = self._forward_receiver
-        if receiver.expedited_peers:
-            receiver.announce_decisions()
+        expediter = self.expediter
+        if self._subscriptions is not None and self._subscriptions.has_subscribers:
+            expediter.request()
+        if expediter.peers:
+            expediter.announce()
         output = self.engine.take_output(urgent_only=True)
         self._process_output(output)
         # If messages are waiting for this write, leave deferred work for the flush that sends them. Doing it now would
         # delay noticing that the write is durable.
         if output.is_partial and not output.sends_after:
             self._process_output(self.engine.take_output())
-        if receiver.expedited_peers and receiver.announce_decisions():  # Taking the output can decide more slots.
+        if expediter.peers and expediter.announce():  # Taking the output can decide more slots.
             self.host.flush_soon()
         self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
         self._report_failures()

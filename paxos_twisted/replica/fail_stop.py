@@ -79,7 +79,7 @@ class FailStopDriver:
         self.call(self.driver.on_forwarded, run, is_draining)
 
     def expedite_decisions(self) -> None:
-        self.call(self.driver.forwarder.expedite)
+        self.call(self.driver.expediter.request)
 
     def on_reads(self, batch: ReadBatch) -> None:
         self.call(self.driver.on_reads, batch)

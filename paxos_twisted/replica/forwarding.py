@@ -23,11 +23,11 @@ from typing import Any, Final
 import msgspec
 
 from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX, CHEAP_RESERVE_COST
-from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, ClientId, NodeId
+from paxos_twisted.common.types import NO_NODE, NO_ROUND, ClientId, NodeId
 from paxos_twisted.consensus.engine import Engine, LinkState
 from paxos_twisted.protocol.client import NoLeader, OutcomeUnknown, Reply, RequestRejected
 from paxos_twisted.protocol.command import Command, OpBatch, Run, wrap_in_array
-from paxos_twisted.protocol.forwarding import UNAVAILABLE, ExpediteDecisions, ForwardedRun, ForwardRejected
+from paxos_twisted.protocol.forwarding import UNAVAILABLE, ForwardedRun, ForwardRejected
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.interfaces import Network, ReplicaIO
 from paxos_twisted.replica.join_guard import JoinGuard
@@ -38,9 +38,6 @@ from paxos_twisted.statemachine.users import extract_user_id
 
 FORWARD_TIMEOUT_MS: Final = 2000
 """Time after which a follower abandons a forwarded command that it has not applied."""
-
-EXPEDITE_DURATION_MS: Final = 1000
-"""Duration of the effect of `ExpediteDecisions`. An active follower repeats the message after half of it."""
 
 QUEUED_BUDGETS_MAX: Final = 4
 """Maximum cost that the leader queues per follower, in admission budgets.
@@ -88,7 +85,7 @@ class Forwarder:
         self._clients = io.clients
         self._make_nonce = io.make_nonce
         self._counts = counts
-        self._now_ms = self._expedited_until_ms = self._last_run_id = 0
+        self._now_ms = self._last_run_id = 0
         self._leader, self._round = NO_NODE, NO_ROUND  # The destination of all pending runs.
         self._runs: dict[int, _PendingRun] = {}  # By ID, oldest first.
         self._requests: dict[RequestId, _PendingRun] = {}
@@ -98,7 +95,7 @@ class Forwarder:
 
     def submit(self, body: Run, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
         """Forward commands of one user, or a single `OpBatch`. Call `flush` at the end of the turn."""
-        self.expedite()
+        self._check_leader()
         if problem := self._describe_problem():
             text = f"node {self._node} cannot forward requests: {problem}"
             for command in commands:
@@ -121,13 +118,6 @@ class Forwarder:
             run.requests[request] = None
         if is_op_batch:
             self._send_run()
-
-    def expedite(self) -> None:
-        """Ask the leader to announce its decisions to this node immediately instead of at its next tick."""
-        self._check_leader()
-        if self._now_ms >= self._expedited_until_ms and not self._describe_problem():
-            self._expedited_until_ms = self._now_ms + EXPEDITE_DURATION_MS // 2
-            self._join_guard.send((self._leader,), ExpediteDecisions(self._node))
 
     def flush(self) -> None:
         """Send this turn's commands, and abandon those that went to a former leader."""
@@ -185,7 +175,7 @@ class Forwarder:
         leader, rnd = self._engine.leader, self._engine.round
         if leader != self._leader or rnd != self._round:
             self.abandon_all("saw the leader change")
-            self._leader, self._round, self._expedited_until_ms = leader, rnd, 0
+            self._leader, self._round = leader, rnd
 
     def _start_run(self, user_id: int) -> _PendingRun:
         self._send_run()
@@ -223,7 +213,6 @@ class ForwardReceiver:
 
     Args:
         config: The replica's settings.
-        engine: Announces decisions.
         state: Decodes commands.
         network: Transport to peers.
         enqueue: Hands a run to admission control, which later calls `on_admitted`.
@@ -233,25 +222,19 @@ class ForwardReceiver:
     def __init__(
         self,
         config: ReplicaConfig,
-        engine: Engine,
         state: ReplicatedState,
         network: Network,
         *,
         enqueue: Callable[[ForwardedRun], None],
         make_handler: Callable[[Callable[[int, Reply], None]], RequestHandler],
     ) -> None:
-        self.expedited_peers: dict[NodeId, int] = {}
-        """The peers that receive each decision immediately, with the time at which that ends."""
         self._node = config.node
         self._queued_cost_max = QUEUED_BUDGETS_MAX * (config.limits.inflight_cost + CHEAP_RESERVE_COST)
-        self._engine = engine
         self._state = state
         self._network = network
         self._enqueue = enqueue
         self._rejections: list[Reply] = []
         self._handler = make_handler(lambda _, reply: self._rejections.append(reply))
-        self._now_ms = 0
-        self._announced_slot = NO_SLOT
         self._recent: OrderedDict[tuple[NodeId, int], None] = OrderedDict()
         self._queued: set[tuple[NodeId, int]] = set()
         self._queued_cost: Counter[NodeId] = Counter()
@@ -295,24 +278,6 @@ class ForwardReceiver:
             reason = reply.reason if isinstance(reply, RequestRejected) else UNAVAILABLE
             self._reject(run, reason, reply.text, (reply.client, reply.seq))
         self._rejections.clear()
-
-    def on_expedite(self, message: ExpediteDecisions) -> None:
-        """Start announcing decisions to the sender, beginning with those already made."""
-        self.expedited_peers[message.sender] = self._now_ms + EXPEDITE_DURATION_MS
-        self._announced_slot = NO_SLOT
-
-    def on_tick(self, now_ms: int) -> None:
-        """Stop announcing decisions to peers whose `ExpediteDecisions` request has expired."""
-        self._now_ms = now_ms
-        self.expedited_peers = {peer: end_ms for peer, end_ms in self.expedited_peers.items() if end_ms > now_ms}
-
-    def announce_decisions(self) -> bool:
-        """Have the engine announce new decisions to the expedited peers, and return whether there were any."""
-        if self._engine.adu <= self._announced_slot:
-            return False
-        self._announced_slot = self._engine.adu
-        self._engine.announce_decisions(tuple(self.expedited_peers))
-        return True
 
     def _decode(self, run: ForwardedRun) -> list[Any]:
         commands: list[Any] = self._state.decoder.decode(wrap_in_array(run.body, run.count))

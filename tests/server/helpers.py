@@ -176,7 +176,6 @@ class FakeRequestSink:
         self.leader = NODE_1
         self.submitted: list[tuple[bytes, Any]] = []
         self.forwarded: list[bytes] = []
-        self.is_expedited = False
         self.read_batches: list[ReadBatch] = []
         self.on_command: Callable[[Command[Any] | OpBatch[Any]], None] = lambda command: None
 
@@ -195,7 +194,7 @@ class FakeRequestSink:
         self.submitted.append((run.body, run))
 
     def expedite_decisions(self) -> None:
-        self.is_expedited = True
+        pass
 
     def on_reads(self, batch: ReadBatch) -> None:
         self.read_batches.append(batch)

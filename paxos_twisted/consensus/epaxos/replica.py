@@ -331,7 +331,7 @@ class EPaxos(BaseReplica):
         """Do nothing, because EPaxos has no leader."""
 
     def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
-        """Do nothing, because no replica forwards commands to another."""
+        """Do nothing, because a command leader always broadcasts its commits immediately."""
 
     def resign(self, cause: str) -> None:
         """Reject proposals for two failure detector timeouts, so that clients move to other replicas."""

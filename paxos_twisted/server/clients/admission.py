@@ -310,9 +310,8 @@ class AdmissionController:
         if not self._pending.check_reads(source, run.reads):
             return
         max_staleness_ms = run.max_staleness_ms
-        if source.uses_forwarding and max_staleness_ms in (0, LEADER_ONLY):
+        if source.uses_forwarding and max_staleness_ms == LEADER_ONLY:
             max_staleness_ms = 0
-            self._request_sink.expedite_decisions()  # The read waits until this node has applied its read index.
         elif max_staleness_ms == LEADER_ONLY:
             leader, max_staleness_ms = self._request_sink.leader, 0
             if leader != self.availability.node:

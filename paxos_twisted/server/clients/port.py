@@ -232,15 +232,13 @@ class ClientPort:
                 yield subscriber.connection, sum(SUBSCRIPTION_BYTES + 4 * len(topic) for topic in topics)
 
     def _update_forwarding_streams(self) -> None:
-        """Announce a new leader to the clients that use forwarding, and keep their subscriptions prompt."""
+        """Announce a new leader to the clients that use forwarding."""
         leader = self.request_sink.leader
         if leader not in self.availability.addresses:
             return
         for stream in self.streams:
             if stream.uses_forwarding:
                 stream.announce_leader(leader)
-                if self.subscriptions is not None and stream in self.subscriptions.subscribers:
-                    self.request_sink.expedite_decisions()
 
     def send_busy_keepalives(self) -> None:
         """Send keepalives to clients whose requests are delayed only by load. Call this on every tick.

@@ -171,7 +171,6 @@ def test_follower_forwards_only_for_sources_that_ask(leader: NodeId, uses_forwar
     pipeline.admission.admit_pending()
     is_forwarded = uses_forwarding and leader != NODE_1
     assert (len(pipeline.sink.forwarded), len(pipeline.sink.submitted)) == (is_forwarded, not is_forwarded)
-    assert pipeline.sink.is_expedited is uses_forwarding
 
 
 def test_session_of_another_user_is_not_forwarded() -> None:
