@@ -17,10 +17,19 @@ from paxos_twisted.consensus.readiness import ReadinessTracker
 from paxos_twisted.consensus.records import AduRecord, TruncationRecord
 from paxos_twisted.consensus.rtt import RttEstimator
 from paxos_twisted.consensus.runs import RunMap
-from paxos_twisted.consensus.settings import Settings
+from paxos_twisted.consensus.settings import TICK_MS, Settings
 
 TICK_ELAPSED_MS_MAX = 100
-"""Maximum engine time that one tick can add. A node that was paused must not suspect its peers because of it."""
+"""Maximum engine time that one tick can add. A node that was paused must not suspect its peers because of it.
+
+For the same reason, a tick never adds more than a third of the failure detector's timeout.
+"""
+
+CHECK_QUORUM_MS_MIN = 300
+"""Minimum time without a quorum before a leader steps down.
+
+Followers replace an unreachable leader on their own, so a shorter time would mainly turn their stalls into elections.
+"""
 
 ADU_PERSIST_IDLE_MS = 200
 """Idle time after which a node persists its `adu`, so that it has less to fetch after a restart."""
@@ -90,14 +99,15 @@ class BaseReplica:
         if self._clock_ms is None:
             self._clock_ms = now_ms
             self.failure_detector.start(0)
-        self.now_ms += min(max(now_ms - self._clock_ms, 0), TICK_ELAPSED_MS_MAX)
+        self.now_ms += min(max(now_ms - self._clock_ms, 0), TICK_ELAPSED_MS_MAX, self.settings.delay_ms // 3)
         self._clock_ms = now_ms
         for suspicion in self.failure_detector.check(self.now_ms):
             self.on_suspected(suspicion)
 
     def poll_heartbeat_timer(self) -> bool:
         """Return whether a heartbeat is due, and restart the timer if it is."""
-        if self.now_ms < self._next_heartbeat_ms:
+        # Ticks jitter, so timing an interval of one tick would skip many heartbeats.
+        if self.now_ms < self._next_heartbeat_ms and self.settings.heartbeat_ms > TICK_MS:
             return False
         self._next_heartbeat_ms = self.now_ms + self.settings.heartbeat_ms
         return True
@@ -137,8 +147,8 @@ class BaseReplica:
         self.outbox.output.events.append(restored)
 
     def is_quorum_active(self) -> bool:
-        """Return whether a quorum, including this node, has replied within the failure detector's timeout."""
-        delay = self.failure_detector.delay_ms
+        """Return whether a quorum, including this node, has replied recently enough for a leader to continue."""
+        delay = max(self.failure_detector.delay_ms, CHECK_QUORUM_MS_MIN)
         active_count = sum(self.failure_detector.ms_since_reply(node, self.now_ms) <= delay for node in self.members)
         return active_count >= self.quorum_size
 

@@ -4,6 +4,9 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 
+TICK_MS = 20
+"""Interval between calls to `on_tick`."""
+
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Engine settings. All except `policy` and `limits` may differ between nodes."""

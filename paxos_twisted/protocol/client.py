@@ -54,8 +54,8 @@ class RequestRejected(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=Fa
 class Redirect(msgspec.Struct, array_like=True, tag=4, frozen=True, gc=False):
     """An instruction to retry the request at the leader, with the same `seq`.
 
-    This node did not apply the request. A redirect with `seq` 0 is sent on connecting. After a membership change, a
-    node may redirect to itself.
+    This node did not apply the request. A redirect with `seq` 0 is sent on connecting, and when another node
+    becomes the leader. After a membership change, a node may redirect to itself.
     """
 
     client: WireClientId

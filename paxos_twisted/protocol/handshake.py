@@ -43,6 +43,8 @@ class ClientWelcome(msgspec.Struct, array_like=True, tag=101, frozen=True):
 
     It is "" if the node has not joined a cluster. The node closes the connection when the value changes.
     """
+    leader_timeout_ms: int = 0
+    """Time after which the cluster replaces an unresponsive leader, or 0 if the engine has no leader."""
 
 
 class UserWelcome(ClientWelcome, array_like=True, tag=105, frozen=True):

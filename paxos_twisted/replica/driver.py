@@ -18,6 +18,7 @@ from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output
 from paxos_twisted.consensus.events import StateDiverged
 from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.read_index import ReadIndexMessage
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotMessage, Throttle, TransferMessage
 from paxos_twisted.protocol.command import (
     ApplicationVersion,
@@ -52,9 +53,6 @@ from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, UnsupportedCommandError
 from paxos_twisted.statemachine.users import UserChangeOutcome
-
-TICK_MS = 20
-"""Interval between calls to `on_tick`."""
 
 THROTTLE_DURATION_MS = 3 * TICK_MS
 """Duration of the backpressure from one `Throttle` message. The sender repeats it every tick as needed."""

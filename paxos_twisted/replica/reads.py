@@ -163,15 +163,14 @@ class ReadCoordinator:
             if self._engine.leader == self._leader and _claim_key(self._get_leader_claim()) == _claim_key(self._claim):
                 self._send()  # Keep the request ID, so that a slow reply to the first attempt still counts.
             else:
-                self._in_flight = None
-                self._next_request.reads[:0] = request.reads
-                self._next_request.peer_requests[:0] = request.peer_requests
-                self._start_request()
+                self._restart_request(request)
         elif request is None and (self._fresh_as_of_ms is None or now_ms - self._fresh_as_of_ms >= REFRESH_INTERVAL_MS):
             self._start_request()
 
     def flush(self, max_cost: int) -> int:
         """Start the next request, execute ready reads up to about `max_cost`, and return their cost."""
+        if self._in_flight is not None and self._engine.leader not in (self._leader, NO_NODE):
+            self._restart_request(self._in_flight)
         if self._in_flight is None and (self._next_request.reads or self._next_request.peer_requests):
             self._start_request()
         awaiting_apply, applied, ready = self._awaiting_apply, self._state.applied, self._ready
@@ -245,6 +244,13 @@ class ReadCoordinator:
             self._complete_request(claim.slot)
         else:
             self._send()
+
+    def _restart_request(self, request: PendingReadIndex) -> None:
+        """Replace the in-flight request after a change of leadership."""
+        self._in_flight, self._preferred_voters = None, ()
+        self._next_request.reads[:0] = request.reads
+        self._next_request.peer_requests[:0] = request.peer_requests
+        self._start_request()
 
     def _send(self) -> None:
         self._last_sent_ms = self._clock()

@@ -133,6 +133,7 @@ class ComponentFactory:
             forced_recovery_id=recovered.metadata.forced_recovery_id,
             format_version=application.format,
             application_version=state.application_version,
+            leader_timeout_ms=shared.settings.delay_ms if engine_spec.is_totally_ordered else 0,
             identity=self.network.identity,
         )
         metadata = recovered.metadata

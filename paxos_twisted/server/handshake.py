@@ -43,6 +43,8 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     format_version: int = LATEST_FORMAT
     """The cluster format version (see `paxos_twisted.common.format_version`)."""
     application_version: ApplicationVersion = ApplicationVersion(1, "")
+    leader_timeout_ms: int = 0
+    """The failure detector's timeout, or 0 if the engine has no leader."""
     identity: Identity | None = None
     """The TLS identity for mutual authentication, or None if TLS is disabled."""
 

@@ -4,10 +4,11 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.observability.application_metrics import make_application_group
 from paxos_twisted.observability.engine_metrics import make_engine_metrics
 from paxos_twisted.observability.metrics import Metrics
-from paxos_twisted.replica.driver import TICK_MS, Driver
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted.server.assemble import NodeComponents
 
 RTT_SAMPLE_INTERVAL_S: Final = 1.0

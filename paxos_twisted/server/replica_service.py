@@ -22,8 +22,8 @@ from paxos_twisted.common.process import tune_garbage_collection
 from paxos_twisted.common.types import NO_NODE
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.events import Event
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.command import Reconfiguration
-from paxos_twisted.replica.driver import TICK_MS
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.learner import ReconfigurationConfig
 from paxos_twisted.replica.peer_requests import LogMessage, RequestError

@@ -80,6 +80,7 @@ class FakeNode:
         self.pending_dials: list[tuple[Deferred[Any], Any]] = []
         self.dial_count = 0
         self.incarnation = ""
+        self.leader_timeout_ms = 0
         self.transport: FakeTransport | None = None
         self.reader = FrameReader(1 << 20)
 
@@ -140,7 +141,15 @@ class FakeNode:
         if self.pending_dials:
             self.accept()
         return self.send(
-            ClientWelcome(PROTOCOL_VERSION, "demo", self.node, applied, window, incarnation=self.incarnation),
+            ClientWelcome(
+                PROTOCOL_VERSION,
+                "demo",
+                self.node,
+                applied,
+                window,
+                incarnation=self.incarnation,
+                leader_timeout_ms=self.leader_timeout_ms,
+            ),
             *extra_messages,
         )
 

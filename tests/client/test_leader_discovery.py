@@ -425,3 +425,25 @@ def test_switch_to_resends_requests_to_chosen_node(harness: ClientHarness) -> No
     harness.clock.advance(0)
     assert not first.is_connected
     assert third.welcome().read_commands() == [command]
+
+
+@pytest.mark.parametrize(
+    ("silence_s", "announced", "is_left"),
+    [(0.1, 2, True), (0.1, 0, False), (0.01, 2, False)],
+    ids=["hung", "same leader", "responsive"],
+)
+def test_announcement_on_standby_replaces_only_a_silent_leader(silence_s: float, announced: int, is_left: bool) -> None:
+    harness = ClientHarness(is_encrypted=True)
+    first, second, third = harness.nodes
+    first.leader_timeout_ms = 100
+    session = harness.establish_session(first)
+    harness.advance(STANDBY_DIAL_DELAY_S)
+    for standby in second, third:
+        standby.welcome(standby.make_redirect(first))
+    harness.submit(session, OP)
+    first.send_result(*first.read_commands())
+    harness.submit(session, OP)
+    harness.advance(silence_s)
+    second.send(second.make_redirect(harness.nodes[announced]))
+    assert (first.is_connected, len(third.read_commands())) == (not is_left, is_left)
+    harness.end()

@@ -19,8 +19,7 @@ from paxos_twisted.config.reference import iter_keys, update_table
 from paxos_twisted.config.schema import ClusterFile, section_keys
 from paxos_twisted.config.validation import DURATION_MS_MIN
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.settings import Settings
-from paxos_twisted.replica import driver
+from paxos_twisted.consensus.settings import TICK_MS, Settings
 from paxos_twisted_client.cluster_file import ClusterFileError, read_cluster_file
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -647,7 +646,7 @@ def test_documented_examples_are_valid() -> None:
 
 
 def test_minimum_duration_is_one_tick() -> None:
-    assert DURATION_MS_MIN == driver.TICK_MS
+    assert DURATION_MS_MIN == TICK_MS
 
 
 # Fuzzing: any input yields a configuration or a ConfigError.

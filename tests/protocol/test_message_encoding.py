@@ -148,13 +148,13 @@ GOLDEN = [
     pytest.param(
         ClientWelcome(1, "demo", 2, 41, 16384),  # type: ignore[arg-type]
         ClientHandshakeReply,
-        "98 65 01 a464656d6f 02 29 cd4000 c2 a0",
+        "99 65 01 a464656d6f 02 29 cd4000 c2 a0 00",
         id="ClientWelcome",
     ),
     pytest.param(
-        UserWelcome(1, "demo", 2, 41, 16384, True, "i", 3),  # type: ignore[arg-type]
+        UserWelcome(1, "demo", 2, 41, 16384, True, "i", 100, 3),  # type: ignore[arg-type]
         ClientHandshakeReply,
-        "99 69 01 a464656d6f 02 29 cd4000 c3 a169 03",
+        "9a 69 01 a464656d6f 02 29 cd4000 c3 a169 64 03",
         id="UserWelcome",
     ),
     pytest.param(

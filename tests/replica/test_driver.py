@@ -19,6 +19,7 @@ from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
 from paxos_twisted.consensus.records import Record, SnapshotChunkRecord, SnapshotCompleteRecord, VoteRecord
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import Throttle
 from paxos_twisted.protocol.client import (
     NoLeader,
@@ -35,7 +36,7 @@ from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica import flow_control, proposal_queue
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
-from paxos_twisted.replica.driver import THROTTLE_DURATION_MS, TICK_MS, Driver
+from paxos_twisted.replica.driver import THROTTLE_DURATION_MS, Driver
 from paxos_twisted.replica.interfaces import ReplicaIO
 from paxos_twisted.replica.status import RETRY_AFTER_MS
 from paxos_twisted.statemachine.failures import ApplicationFailed

@@ -8,8 +8,8 @@ import pytest
 from paxos_twisted.common.limits import TAIL_BYTES_MAX
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.replica.catch_up_throttle import TRANSFER_WINDOW_MS
-from paxos_twisted.replica.driver import TICK_MS
 from paxos_twisted.replica.log_tail import LogTail
 
 MIB = bytes(2**20)

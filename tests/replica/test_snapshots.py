@@ -14,12 +14,12 @@ from paxos_twisted.common.types import ClientId, NodeId, Slot
 from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import EpochTransitionRecord, Record, SnapshotChunkRecord, SnapshotCompleteRecord
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import SnapshotRequest
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica import snapshots as snapshots_module
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
-from paxos_twisted.replica.driver import TICK_MS
 from paxos_twisted.replica.epoch_transition import switch_epoch
 from paxos_twisted.replica.interfaces import ReplicaIO
 from paxos_twisted.replica.snapshots import TRANSITION_PREPARATION_TTL_MS

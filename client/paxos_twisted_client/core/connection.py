@@ -1,6 +1,7 @@
 """A connection to one node, with handshake, framing and separate dial, read and write timeouts."""
 
 from collections.abc import Callable, Container, Iterable, Mapping
+from math import inf
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -118,6 +119,10 @@ class ConnectionObserver(Protocol):
         """Resume sending after the transport's write buffer has drained."""
         ...
 
+    def on_stalled(self, connection: "NodeConnection") -> None:
+        """Prepare for a failover, because the node has been silent for half of the cluster's leader timeout."""
+        ...
+
     def get_oldest_pending_ns(self, connection: "NodeConnection") -> int | None:
         """Return the send time of the oldest request in flight on `connection`, or None if there is none."""
         ...
@@ -203,6 +208,7 @@ class NodeConnection:
         self._read_timer: Timer | None = None
         self._write_timer: Timer | None = None
         self._last_received_ns = 0
+        self._stall_s = inf  # Half of the cluster's leader timeout.
         self._busy_until_ns = 0  # Expiry time of the last busy keepalive.
         self._read_due_ns = 0  # Scheduled firing time of `_read_timer`.
         self._leader_hint: Redirect | NoLeader | None = None
@@ -217,6 +223,11 @@ class NodeConnection:
     def is_node_busy(self) -> bool:
         """Whether the node recently sent a busy keepalive, which makes retransmission unnecessary."""
         return self._now_ns() < self._busy_until_ns
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether the node has sent nothing for half of the cluster's leader timeout."""
+        return self._now_ns() - self._last_received_ns >= self._stall_s * NS_PER_S
 
     @property
     def is_open(self) -> bool:
@@ -275,6 +286,14 @@ class NodeConnection:
     def close_as_outdated(self) -> None:
         """Abort the connection because the node belongs to a superseded incarnation."""
         self._abort(ERROR, f"{self.address} is left over from before a recovery (incarnation {self.incarnation})")
+
+    def close_as_deposed(self, successor: int) -> None:
+        """Abort the connection because another node has reported a new leader."""
+        text = f"{self.address} was replaced as the leader by node {successor}"
+        if (idle_s := self._get_idle_s()) >= self._stall_s:
+            self._abort(TIMEOUT_READ, text, idle_s)
+        else:
+            self._abort(REDIRECT, text)
 
     def close_if_revoked(self, revoked: Container[str]) -> None:
         """Abort the connection if the name in the node's certificate is in `revoked`."""
@@ -376,6 +395,8 @@ class NodeConnection:
                 reply.window,
                 reply.supports_read_index,
             )
+            if reply.leader_timeout_ms > 0:
+                self._stall_s = reply.leader_timeout_ms / 2000
             if isinstance(reply, UserWelcome):
                 self.user_id = reply.user
             if self._dial_timer is not None:
@@ -460,17 +481,27 @@ class NodeConnection:
         if self._observer.get_oldest_pending_ns(self) is None:
             return
         read_s = self._timeouts.read_s
-        remaining_s = read_s - self._get_idle_s()
+        idle_s = self._get_idle_s()
+        if self._reports_stalls and idle_s >= self._stall_s:
+            self._observer.on_stalled(self)
+        remaining_s = read_s - idle_s
         if self.is_paused:  # While writes are blocked, the write timeout applies instead.
             remaining_s = read_s
         elif remaining_s <= 0 and self._now_ns() - self._read_due_ns > read_s / TIMEOUT_SLICES * NS_PER_S:
             remaining_s = read_s / TIMEOUT_SLICES
         if remaining_s > 0:
-            self._start_read_timer(remaining_s)
+            self._start_read_timer(remaining_s, idle_s)
         else:
             self._read_timer = self._io.call_later(0, self._confirm_read_timeout)
 
-    def _start_read_timer(self, delay_s: float) -> None:
+    @property
+    def _reports_stalls(self) -> bool:
+        """Whether the cluster replaces a hung leader within half a read timeout, which justifies extra connections."""
+        return 4 * self._stall_s <= self._timeouts.configured.read_s
+
+    def _start_read_timer(self, delay_s: float, idle_s: float = 0.0) -> None:
+        if self._reports_stalls and idle_s < self._stall_s:
+            delay_s = min(delay_s, max(self._stall_s - idle_s, 0.001))
         delay_s = min(delay_s, self._timeouts.configured.read_s)  # An extended timeout may shrink again.
         self._read_due_ns = self._now_ns() + int(delay_s * NS_PER_S)
         self._read_timer = self._io.call_later(delay_s, self._check_read_timeout)

@@ -11,6 +11,9 @@ connection is lost, because a redirect to a dead process fails immediately and c
 
 If the leader is unreachable, the pool asks another node to forward its requests; see `ForwardingPolicy`. It then dials
 the leader only in the background, and returns to it once that succeeds.
+
+A hung leader neither closes its connections nor redirects. The pool leaves it as soon as a follower announces its
+successor on a standby connection, and otherwise after the read timeout.
 """
 
 from collections import deque
@@ -416,6 +419,8 @@ class Pool:
             return
         self.follow_incarnation()
         if connection is not self._candidate:
+            if isinstance(leader_hint, Redirect):
+                self._leave_deposed_leader(leader_hint)
             self._schedule_probe()
             return  # A standby connection or a probe.
         self._candidate = None
@@ -447,6 +452,9 @@ class Pool:
         if reply.seq == 0 and isinstance(reply, Redirect) and connection.uses_forwarding:
             self._record_redirect(reply)
             self._schedule_probe()
+            return
+        if reply.seq == 0 and isinstance(reply, Redirect) and connection is not self.current:
+            self._leave_deposed_leader(reply)
             return
         if reply.seq == 0:
             # If requests are in flight, wait for their replies before leaving the node.
@@ -504,6 +512,11 @@ class Pool:
         if connection is self.current:
             self._send_pending()
 
+    def on_stalled(self, connection: NodeConnection) -> None:
+        if connection is self._direct_leader:
+            addresses = [address for address in self._finder.usable_addresses if address not in self._rejections]
+            self._dial_missing(addresses, STANDBY_CONNECTIONS_MAX)
+
     def on_lost(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
         """Requeue the connection's requests, and continue discovery if the connection was in use."""
         address, text = connection.address, escape_control_chars(text)
@@ -540,6 +553,21 @@ class Pool:
             self._try_next_node()
 
     # Internals
+
+    @property
+    def _direct_leader(self) -> NodeConnection | None:
+        """The current connection, if it has served requests and is meant to lead to the leader itself."""
+        current = self.current
+        if current is None or not self.is_confirmed or current.uses_forwarding or self.max_staleness_ms is not None:
+            return None
+        return current
+
+    def _leave_deposed_leader(self, notice: Redirect) -> None:
+        """Follow another node's notice of a different leader. It may be stale, so a responsive node takes priority."""
+        current = self._direct_leader
+        if current is not None and current.is_silent and self._get_node_at(current.address) != notice.leader:
+            self._finder.leader_hint = self._record_redirect(notice)
+            current.close_as_deposed(notice.leader)
 
     def _on_not_leader(self, connection: NodeConnection, reply: Redirect | NoLeader | OutcomeUnknown) -> None:
         """Switch away from a node that is not the leader, keeping its connection for pending replies and reuse."""
@@ -714,9 +742,12 @@ class Pool:
         """Connect to other nodes ahead of a failover, because each TLS handshake costs a busy node milliseconds."""
         self._standby_timer = None
         if self.is_confirmed:
-            missing = [address for address in self._finder.usable_addresses if address not in self._connections]
-            for address in missing[: max(self._standby_limit + 1 - len(self._connections), 0)]:
-                self._dial(address, STANDBY_CLIENT_ID)
+            self._dial_missing(self._finder.usable_addresses, self._standby_limit)
+
+    def _dial_missing(self, addresses: Sequence[Address], standby_limit: int) -> None:
+        missing = [address for address in addresses if address not in self._connections]
+        for address in missing[: max(standby_limit + 1 - len(self._connections), 0)]:
+            self._dial(address, STANDBY_CLIENT_ID)
 
     def _end_round(self, now_ns: int) -> None:
         """Back off after an unsuccessful round, or fail all requests if every node rejected the handshake."""

@@ -17,13 +17,14 @@ from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata
 from paxos_twisted.consensus.records import EpochTransitionRecord, Record, RecordHeader
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import ReplicaConfig
-from paxos_twisted.replica.driver import TICK_MS, Driver
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.learner import ReconfigurationConfig
@@ -235,6 +236,7 @@ class SimNode:
             settings={},
             epoch=self.epoch,
             format_version=format_version,
+            leader_timeout_ms=spec.engine_settings.delay_ms if spec.adapter.has_leader else 0,
         )
 
     def _open_port(self, state: ReplicatedState, inputs: FailStopDriver) -> ClientPort:

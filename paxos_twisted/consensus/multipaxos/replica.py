@@ -618,6 +618,7 @@ class MultiPaxos(LogReplica):
                 now_ms - self.election.last_contact_ms > self.failure_detector.delay_ms
             ):
                 self._lose_leader("suspect")
+                self._reconsider_pre_vote()
             self._campaign_if_due()
         elif self.monarchical.leader == self.node and now_ms >= self._electable_from_ms:
             self._start_phase1()

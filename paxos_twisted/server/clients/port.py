@@ -15,7 +15,7 @@ from paxos_twisted.common.limits import (
     Limits,
 )
 from paxos_twisted.common.principal import AuthenticationError
-from paxos_twisted.common.types import ClientId, NodeId
+from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.protocol.client import (
     MembershipUpdate,
     Redirect,
@@ -97,7 +97,6 @@ class ClientPort:
         self.authenticator = Authenticator(self.users, connections.clock, local_node.identity)
         self.availability = Availability(local_node.node, addresses)
         self.admission = AdmissionController(request_sink, pending, self.availability, turn, connections.clock, limits)
-        self.admit_pending = self.admission.admit_pending
         self.subscriptions: SubscriptionManager | None = None
         """The subscription manager, or None if the application publishes no events."""
         if application.event_type is not None:
@@ -111,6 +110,9 @@ class ClientPort:
             )
         self.on_users_changed: Callable[[], None] = lambda: None
         """Hook with which another client API reauthorizes its calls. It must not raise."""
+        self.on_leader_elected: Callable[[], None] = lambda: None
+        """Hook with which another client API resubmits its requests. It must not raise."""
+        self._leader = NO_NODE
         self._state = state
         self._limits = limits
         self._members = MembershipUpdate((), self._revoked_nodes())
@@ -149,6 +151,7 @@ class ClientPort:
             self._limits.session_window,
             self.codec.supports_read_index,
             self._state.incarnation,
+            self.local_node.leader_timeout_ms,
         )
         connection.send(
             self.codec.encode(UserWelcome(*welcome_fields, user_id) if user_id else ClientWelcome(*welcome_fields))
@@ -176,6 +179,19 @@ class ClientPort:
         )
         self.streams[stream] = None
         return stream
+
+    def admit_pending(self) -> None:
+        """Announce a new leader, and submit the pending requests. Call this before and after each flush.
+
+        A hung leader cannot redirect its clients, so they rely on the announcement on their standby connections.
+        """
+        if (leader := self.request_sink.leader) != self._leader:
+            self._leader = leader
+            if leader in self.availability.addresses:
+                for stream in list(self.streams):
+                    stream.announce_leader(leader)
+                self.on_leader_elected()
+        self.admission.admit_pending()
 
     def announce_members(self, members: Sequence[MemberInfo]) -> None:
         """Announce the member addresses to all current and future clients."""
@@ -232,7 +248,7 @@ class ClientPort:
                 yield subscriber.connection, sum(SUBSCRIPTION_BYTES + 4 * len(topic) for topic in topics)
 
     def _update_forwarding_streams(self) -> None:
-        """Announce a new leader to the clients that use forwarding."""
+        """Announce the leader to the clients that have enabled forwarding since its election."""
         leader = self.request_sink.leader
         if leader not in self.availability.addresses:
             return

@@ -219,9 +219,9 @@ class ClientProtocol:
         return reply
 
     def announce_leader(self, leader: NodeId) -> None:
-        """Send the address of a new leader, which a forwarding client may be able to reach directly."""
-        if leader != self._announced_leader:
-            self._announced_leader = leader
+        """Send the address of the leader, unless it is this node or has been announced already."""
+        previous, self._announced_leader = self._announced_leader, leader
+        if leader not in (previous, self._admission.availability.node):
             self.send(self._admission.availability.make_redirect(leader, self._client_id, 0))
 
     def mark_active(self) -> None:

@@ -12,7 +12,7 @@ from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED
 from paxos_twisted.apps.etcd.operations import Failure, LeaseTimeToLive
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.common.types import NO_NODE
-from paxos_twisted.replica.driver import TICK_MS
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.authentication import CallAuthenticator
@@ -85,6 +85,7 @@ class EtcdApi:
                 failures.fail_call(call, failures.STOPPED)
             self._attach_state()
         components.driver.applied_hooks.append(lambda _slot, _commands: self._watches.push())
+        components.clients.on_leader_elected = self._submitter.retry
         components.clients.on_users_changed = partial(components.driver.call_guarded, "subscription", self._recheck)
 
     def on_tick(self, components: NodeComponents) -> None:
