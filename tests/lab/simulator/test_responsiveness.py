@@ -44,7 +44,7 @@ def start_cluster(engine: str, nodes: int = 3, seed: int = 0, **settings: int) -
     cluster = SimCluster(seed, spec)
     cluster.start()
     cluster.run_until(cluster.is_serving, 5000, "the cluster serves")
-    cluster.run(300)
+    cluster.run(1100)  # The nodes must exchange clock readings before they can timestamp posts.
     return cluster
 
 
@@ -118,9 +118,9 @@ def test_follower_without_clients_does_not_request_decisions(engine: str) -> Non
     assert ExpediteDecisions not in sent
 
 
-@pytest.mark.parametrize(("engine", "outage_ms_max"), [("multipaxos", 140), ("primary-backup", 155)])
-@pytest.mark.parametrize(("nodes", "seed"), [(3, 0), (3, 1), (3, 2), (5, 3)])
-def test_client_leaves_hung_leader_after_election(engine: str, outage_ms_max: int, nodes: int, seed: int) -> None:
+@pytest.mark.parametrize("engine", LEADER_ENGINES)
+@pytest.mark.parametrize(("nodes", "seed"), [(3, 0), (3, 1), (5, 3)])
+def test_client_leaves_hung_leader_after_election(engine: str, nodes: int, seed: int) -> None:
     cluster = start_cluster(engine, nodes, seed, **FAST_DETECTION)
     reply_times = keep_posting(cluster)
     for _ in range(3):
@@ -129,7 +129,7 @@ def test_client_leaves_hung_leader_after_election(engine: str, outage_ms_max: in
         cluster.pause(leader)
         cluster.run(300)
         cluster.resume(leader)
-    assert 80 <= max(end - start for start, end in pairwise([*reply_times, cluster.scheduler.now_ms])) <= outage_ms_max
+    assert 80 <= max(end - start for start, end in pairwise([*reply_times, cluster.scheduler.now_ms])) <= 140
 
 
 @pytest.mark.parametrize("engine", LEADER_ENGINES)

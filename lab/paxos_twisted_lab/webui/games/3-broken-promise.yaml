@@ -17,8 +17,8 @@ tasks:
     solution:
       - request leader
       - pause leader
-      - deliver Prepare
+      - deliver Prepare 2>1
       - deliver Promise
       - request leader
-      - deliver Accept 1>2
-      - deliver Accept 3>2
+      - deliver Accept 2>1
+      - deliver Accept 3>1

@@ -2,7 +2,7 @@ title: Picking the wrong vote
 text:
   - >-
     Disabled rule: among the votes reported in phase 1, the proposer must pick the one with the highest round (vrnd).
-    Here it may pick any.
+    Here it picks the last.
   - >-
     You control the network: each message waits until you deliver or drop it. This game is harder, and takes three
     successive leaders.
@@ -19,11 +19,11 @@ tasks:
     solution:
       - request leader
       - pause leader
-      - deliver Prepare
+      - deliver Prepare 2>1
       - deliver Promise
       - request leader
-      - deliver Accept 1>2
+      - deliver Accept 2>1
+      - kill leader
       - resume paused
-      - pause leader
-      - deliver Prepare 2>3
-      - deliver Promise 3>2
+      - deliver Prepare 1>3
+      - deliver Promise 3>1

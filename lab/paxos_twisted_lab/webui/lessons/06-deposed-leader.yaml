@@ -21,7 +21,7 @@ tasks:
     goal: {event: elected}
     explanation: >-
       A new leader is elected in a higher round (ballot). A quorum of acceptors has promised to reject all lower rounds.
-    solution: [deliver Prepare, deliver Promise]
+    solution: [deliver Prepare 2>1, deliver Promise]
   - instruction: Deliver one of the old Accepts.
     goal: {delivered: Accept}
     explanation: The acceptor rejects the proposal, because its round is lower than the promised round, rnd.
