@@ -177,21 +177,23 @@ class ClientPort:
             connections=self.connections,
             on_closed=self.streams.pop,
         )
+        self._announce_new_leader()  # Otherwise, the new client could receive the same redirect twice.
         self.streams[stream] = None
         return stream
 
     def admit_pending(self) -> None:
-        """Announce a new leader, and submit the pending requests. Call this before and after each flush.
+        """Announce a new leader, and submit the pending requests. Call this before and after each flush."""
+        self._announce_new_leader()
+        self.admission.admit_pending()
 
-        A hung leader cannot redirect its clients, so they rely on the announcement on their standby connections.
-        """
+    def _announce_new_leader(self) -> None:
+        """Notify all clients of a leader change, because a hung leader cannot redirect them itself."""
         if (leader := self.request_sink.leader) != self._leader:
             self._leader = leader
             if leader in self.availability.addresses:
                 for stream in list(self.streams):
                     stream.announce_leader(leader)
                 self.on_leader_elected()
-        self.admission.admit_pending()
 
     def announce_members(self, members: Sequence[MemberInfo]) -> None:
         """Announce the member addresses to all current and future clients."""
