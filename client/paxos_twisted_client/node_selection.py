@@ -75,6 +75,9 @@ class LatencyProbe:
     def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
         return None
 
+    def on_stalled(self, connection: NodeConnection) -> None:
+        pass
+
     def on_writable(self, connection: NodeConnection) -> None:
         pass
 
