@@ -128,7 +128,7 @@ class PeerFetcher:
 
     def _fetch_log(self, request: FetchLog) -> LogSegment:
         log_id, slot = request.position
-        body = {"log": log_id, "slot": slot, "learner": request.learner, "wait": False}
+        body = {"log": log_id, "slot": slot, "learner": request.learner}
         with self._make_client(request.source, request.timeout_s).post_streaming("archive", body) as response:
             return decode_segment(response.read())
 

@@ -188,7 +188,6 @@ class AdminApi:
         log_name, slot = params.pop("log", None), params.pop("slot", None)
         if not isinstance(log_name, str) or type(slot) is not int:
             raise ValueError("log and slot are required")
-        params.pop("wait", None)  # Ignored, but still part of the 0.2.0 request format.
         learner = _pop_learner_id(params)
         driver = self._require_running(params).driver
         entries = driver.tail.read_page(log_name, Slot(slot), learner)
