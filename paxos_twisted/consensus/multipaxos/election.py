@@ -79,6 +79,7 @@ class StickyElection:
         """
         old_leader, self.leader = self.leader, NO_NODE
         self.link_lost = False
+        self._denied.clear()
         rank = sum(1 for peer in connected if peer > self.node and peer != old_leader)
         if is_behind:
             rank += len(connected)
@@ -106,8 +107,12 @@ class StickyElection:
         return PreVote(self.node, self._campaign_id, adu)
 
     def record_vote(self, reply: PreVoteReply | None = None) -> bool:
-        """Count `reply`, if given, and return True once per campaign when a majority has granted the pre-vote."""
-        if self._deadline_ms is None:
+        """Count `reply`, if given, and return True once per campaign when a majority has granted the pre-vote.
+
+        A reversed denial counts even after the campaign was lost, because its sender now yields to this node.
+        """
+        is_reversal = reply is not None and reply.granted and reply.sender in self._denied and self.leader == NO_NODE
+        if self._deadline_ms is None and not is_reversal:
             return False
         if reply is not None:
             if reply.campaign_id != self._campaign_id:
@@ -116,6 +121,7 @@ class StickyElection:
         if len(self._granted) < self.quorum_size:
             return False
         self._deadline_ms = None
+        self._denied.clear()
         return True
 
     def is_lost(self, cluster_size: int) -> bool:
