@@ -447,3 +447,35 @@ def test_announcement_on_standby_replaces_only_a_silent_leader(silence_s: float,
     second.send(second.make_redirect(harness.nodes[announced]))
     assert (first.is_connected, len(third.read_commands())) == (not is_left, is_left)
     harness.end()
+
+
+@pytest.mark.parametrize("leader_timeout_ms", [100, 800])
+@pytest.mark.parametrize("is_waiting", [False, True], ids=["idle", "just sent"])
+@pytest.mark.parametrize("is_hung", [False, True], ids=["healthy", "hung"])
+def test_announcement_after_idling_is_kept_until_leader_replies_or_stalls(
+    leader_timeout_ms: int, is_waiting: bool, is_hung: bool
+) -> None:
+    harness = ClientHarness(is_encrypted=True)
+    first, second, third = harness.nodes
+    first.leader_timeout_ms = leader_timeout_ms
+    stall_s = leader_timeout_ms / 2000
+    session = harness.establish_session(first)
+    harness.advance(STANDBY_DIAL_DELAY_S)
+    for standby in second, third:
+        standby.welcome(standby.make_redirect(first))
+    harness.advance(5)
+    if is_waiting:
+        harness.submit(session, OP)
+    second.send(second.make_redirect(third))
+    if not is_waiting:
+        harness.submit(session, OP)
+    harness.advance(0.8 * stall_s)
+    assert first.is_connected
+    if is_hung:
+        harness.advance(0.3 * stall_s)
+    else:
+        first.send_result(first.read_commands()[0])
+        harness.submit(session, OP)
+        harness.advance(1.1 * stall_s)
+    assert (first.is_connected, len(third.read_commands())) == (not is_hung, is_hung)
+    harness.end()

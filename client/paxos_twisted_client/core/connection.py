@@ -209,6 +209,7 @@ class NodeConnection:
         self._write_timer: Timer | None = None
         self._last_received_ns = 0
         self._stall_s = inf  # Half of the cluster's leader timeout.
+        self._on_silent: Callable[[], object] | None = None
         self._busy_until_ns = 0  # Expiry time of the last busy keepalive.
         self._read_due_ns = 0  # Scheduled firing time of `_read_timer`.
         self._leader_hint: Redirect | NoLeader | None = None
@@ -223,11 +224,6 @@ class NodeConnection:
     def is_node_busy(self) -> bool:
         """Whether the node recently sent a busy keepalive, which makes retransmission unnecessary."""
         return self._now_ns() < self._busy_until_ns
-
-    @property
-    def is_silent(self) -> bool:
-        """Whether the node has sent nothing for half of the cluster's leader timeout."""
-        return self._now_ns() - self._last_received_ns >= self._stall_s * NS_PER_S
 
     @property
     def is_open(self) -> bool:
@@ -266,6 +262,21 @@ class NodeConnection:
         if not self._is_flush_due:
             self._schedule_flush()
 
+    def call_when_silent(self, on_silent: Callable[[], object]) -> None:
+        """Call `on_silent` once a request has waited for half of the cluster's leader timeout, which may be now.
+
+        Any data from the node cancels the callback, and a later call replaces it.
+        """
+        idle_s = self._get_idle_s()
+        if idle_s >= self._stall_s:
+            self._on_silent = None
+            on_silent()
+            return
+        self._on_silent = on_silent
+        if self._read_timer is not None and self._read_due_ns - self._now_ns() > (self._stall_s - idle_s) * NS_PER_S:
+            self._read_timer.cancel()
+            self._start_read_timer(self._stall_s - idle_s, idle_s)
+
     def close(self, on_closed: Callable[[], object] = lambda: None) -> None:
         """Close the connection without notifying the observer, and call `on_closed` when the socket is closed."""
         if self.is_closed:
@@ -290,10 +301,7 @@ class NodeConnection:
     def close_as_deposed(self, successor: int) -> None:
         """Abort the connection because another node has reported a new leader."""
         text = f"{self.address} was replaced as the leader by node {successor}"
-        if (idle_s := self._get_idle_s()) >= self._stall_s:
-            self._abort(TIMEOUT_READ, text, idle_s)
-        else:
-            self._abort(REDIRECT, text)
+        self._abort(TIMEOUT_READ, text, self._get_idle_s())
 
     def close_if_revoked(self, revoked: Container[str]) -> None:
         """Abort the connection if the name in the node's certificate is in `revoked`."""
@@ -317,6 +325,7 @@ class NodeConnection:
         if self.is_closed:
             return
         self._last_received_ns = self._now_ns()
+        self._on_silent = None
         self._is_flush_due = True
         try:
             for payload in self._reader.feed(data):
@@ -482,6 +491,9 @@ class NodeConnection:
             return
         read_s = self._timeouts.read_s
         idle_s = self._get_idle_s()
+        if self._on_silent is not None and idle_s >= self._stall_s:
+            self._read_timer = self._io.call_later(0, self._confirm_silence)
+            return
         if self._reports_stalls and idle_s >= self._stall_s:
             self._observer.on_stalled(self)
         remaining_s = read_s - idle_s
@@ -500,11 +512,18 @@ class NodeConnection:
         return 4 * self._stall_s <= self._timeouts.configured.read_s
 
     def _start_read_timer(self, delay_s: float, idle_s: float = 0.0) -> None:
-        if self._reports_stalls and idle_s < self._stall_s:
+        if (self._reports_stalls or self._on_silent is not None) and idle_s < self._stall_s:
             delay_s = min(delay_s, max(self._stall_s - idle_s, 0.001))
         delay_s = min(delay_s, self._timeouts.configured.read_s)  # An extended timeout may shrink again.
         self._read_due_ns = self._now_ns() + int(delay_s * NS_PER_S)
         self._read_timer = self._io.call_later(delay_s, self._check_read_timeout)
+
+    def _confirm_silence(self) -> None:
+        self._read_timer = None
+        if self._on_silent is not None:
+            self.call_when_silent(self._on_silent)
+        if not self.is_closed:
+            self._check_read_timeout()
 
     def _confirm_read_timeout(self) -> None:
         self._read_timer = None

@@ -565,9 +565,15 @@ class Pool:
     def _leave_deposed_leader(self, notice: Redirect) -> None:
         """Follow another node's notice of a different leader. It may be stale, so a responsive node takes priority."""
         current = self._direct_leader
-        if current is not None and current.is_silent and self._get_node_at(current.address) != notice.leader:
-            self._finder.leader_hint = self._record_redirect(notice)
-            current.close_as_deposed(notice.leader)
+        if current is None or self._get_node_at(current.address) == notice.leader:
+            return
+
+        def leave() -> None:
+            if current is self._direct_leader:
+                self._finder.leader_hint = self._record_redirect(notice)
+                current.close_as_deposed(notice.leader)
+
+        current.call_when_silent(leave)
 
     def _on_not_leader(self, connection: NodeConnection, reply: Redirect | NoLeader | OutcomeUnknown) -> None:
         """Switch away from a node that is not the leader, keeping its connection for pending replies and reuse."""
