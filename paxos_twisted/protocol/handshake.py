@@ -26,8 +26,8 @@ class ClientHello(msgspec.Struct, array_like=True, tag=100, frozen=True):
     """Authentication token of a user without a certificate."""
 
 
-class ClientWelcome(msgspec.Struct, array_like=True, tag=101, frozen=True):
-    """The reply that accepts a client. A node that is not the leader then sends `Redirect` or `NoLeader` with seq 0."""
+class BaseWelcome(msgspec.Struct, array_like=True, frozen=True):
+    """The fixed prefix of both welcomes. Append new fields to the subclasses, because one here would move `user`."""
 
     version: int
     cluster: Name
@@ -47,7 +47,11 @@ class ClientWelcome(msgspec.Struct, array_like=True, tag=101, frozen=True):
     """Time after which the cluster replaces an unresponsive leader, or 0 if the engine has no leader."""
 
 
-class UserWelcome(ClientWelcome, array_like=True, tag=105, frozen=True):
+class ClientWelcome(BaseWelcome, array_like=True, tag=101, frozen=True):
+    """The reply that accepts a client. A node that is not the leader then sends `Redirect` or `NoLeader` with seq 0."""
+
+
+class UserWelcome(BaseWelcome, array_like=True, tag=105, frozen=True):
     """A `ClientWelcome` for a user other than the operator."""
 
     user: int = 0

@@ -234,3 +234,9 @@ def test_hello_with_invalid_field_is_rejected(field: dict[str, Any]) -> None:
     hello = msgspec.structs.replace(ClientHello(1, "demo", "bank", 7), **field)
     with pytest.raises(msgspec.ValidationError):
         msgspec.msgpack.decode(msgspec.msgpack.encode(hello), type=Hello)
+
+
+def test_user_keeps_its_index_when_fields_are_appended() -> None:
+    payload = msgspec.msgpack.encode([105, 2, "demo", 1, 41, 1024, True, "i", 100, 3, "future"])
+    assert msgspec.msgpack.decode(payload, type=UserWelcome).user == 3
+    assert not issubclass(UserWelcome, ClientWelcome)

@@ -168,7 +168,7 @@ class NodeConnection:
             identity: The TLS credentials, or None for plaintext.
         """
         self.address = address
-        self.welcome: ClientWelcome | None = None
+        self.welcome: ClientWelcome | UserWelcome | None = None
         self.rejection: HandshakeRejected | None = None
         self.protocol_error = ""
         self.applied_slot = -1
