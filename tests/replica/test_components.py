@@ -157,7 +157,13 @@ def test_leader_serves_no_reads_after_proposing_reconfiguration() -> None:
     io, config, state, proposed, outcomes = RecordingIO(), make_config(), ReplicatedState(Bank(), 1000), [], []
     claim = LeaderClaim(rnd=1, slot=NO_SLOT, voters=(), required_acks=0)
     engine = SimpleNamespace(
-        leader=ONE, leader_claim=claim, round=1, accepts_proposals=True, pending_count=0, on_propose=proposed.append
+        leader=ONE,
+        leader_claim=claim,
+        round=1,
+        accepts_proposals=True,
+        pending_count=0,
+        on_propose=proposed.append,
+        on_clock=lambda now_s: None,
     )
     reads = ReadCoordinator(
         node=ONE,

@@ -38,7 +38,7 @@ def test_overdue_barrier_does_not_wait_for_dead_node() -> None:
 
 def test_full_run_is_proposed_and_cached() -> None:
     proposed, sizes = list[Batch](), list[int]()
-    engine = SimpleNamespace(on_propose=proposed.append)
+    engine = SimpleNamespace(on_propose=proposed.append, on_clock=lambda now_s: None)
     raw, command = make_deposit(1)
     config = make_config(limits=Limits(run_bytes=2 * len(raw)))
     queue = ProposalQueue(config, engine, ReplicatedState(Bank(), 1000), RecordingIO().io, sizes.append)
