@@ -306,8 +306,7 @@ def _all_skip_phase1(patch: Any) -> None:
 @mutant(
     "pb-first-view-mismatch",
     "All nodes derive the same first view, even those that missed the reconfiguration.",
-    200,
-    scenario="initial-primary-crash",
+    scenario="first-view-outsider",
     engine="primary-backup",
 )
 def _first_view_mismatch(patch: Any) -> None:

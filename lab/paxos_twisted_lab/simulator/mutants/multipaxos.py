@@ -181,9 +181,7 @@ def _promise_omits_decided(patch: Any) -> None:
 @mutant(
     "truncated-looks-empty",
     "A promise reports the acceptor's first uncompacted slot.",
-    200,
-    "snapshots",
-    nodes=5,
+    scenario="truncated-after-pre-vote",
     consequence="The candidate mistakes a compacted slot for an empty one and may propose a different command for it.",
 )
 def _truncated_looks_empty(patch: Any) -> None:

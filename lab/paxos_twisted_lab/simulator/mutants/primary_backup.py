@@ -85,7 +85,9 @@ def _stale_update_accepted(patch: Any) -> None:
     patch(PrimaryBackup, "_on_update", mutated)
 
 
-@primary_backup("pb-view-without-vote", "A majority decides which node is the primary.", stress="partial broadcast")
+@primary_backup(
+    "pb-view-without-vote", "A majority decides which node is the primary.", scenario="pb-competing-takeovers"
+)
 def _view_without_vote(patch: Any) -> None:
     request_change = PaxosViewService.request_change
 

@@ -5,7 +5,14 @@ from typing import Any
 from paxos_twisted.apps.auction.state_machine import Bid, BidResult
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.catch_up import CatchUpReply
-from paxos_twisted.consensus.primary_backup.messages import Commit, NewView, Update, ViewPreVote
+from paxos_twisted.consensus.primary_backup.messages import (
+    Commit,
+    Heartbeat,
+    NewView,
+    Update,
+    ViewLogMessage,
+    ViewPreVote,
+)
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -77,6 +84,39 @@ def initial_primary_crash(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(33, "first-view-outsider", "agreement, only a member of the view takes over", engine=PRIMARY_BACKUP)
+def first_view_outsider(harness: Harness) -> None:
+    """Kill the primary of an epoch's first view, and allow only a lagging node outside that view to campaign."""
+    cluster = harness.start_cluster(3)
+    cluster.add_clients(3, LOAD)
+    primary = _wait_for_full_view(cluster)
+    outsider = min(node for node in cluster.ids if node != primary)
+    cluster.kill(outsider)
+    harness.wait_for_replies(cluster, 10)
+    is_primary_killed = False
+
+    def keep_outsider_behind(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        if is_primary_killed and isinstance(message, ViewPreVote) and src != outsider:
+            return None
+        return None if dst == outsider and isinstance(message, NewView | Update | CatchUpReply) else 0
+
+    cluster.network.filter = keep_outsider_behind
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: cluster.nodes[primary].epoch == 1, cluster.liveness_timeout_ms(), "the epoch starts")
+    cluster.restart(outsider)
+    cluster.run_until(
+        lambda: cluster.nodes[outsider].epoch == 1, cluster.liveness_timeout_ms(), f"node {outsider} enters the epoch"
+    )
+    harness.wait_for_replies(cluster, 10)
+    cluster.kill(cluster.wait_for_leader())
+    is_primary_killed = True
+    cluster.run(4 * cluster.settings.delay_ms)
+    harness.check(cluster.leader() != outsider, "the node outside the view does not take over")
+    cluster.network.filter = None
+    harness.wait_for_replies(cluster, 10)
+    cluster.finish()
+
+
 @scenario(70, "primary-dies-sending", "one primary, state-equality afterwards", engine=PRIMARY_BACKUP)
 def primary_dies_sending(harness: Harness) -> None:
     """Kill the primary when only one of its two backups has its latest updates."""
@@ -143,6 +183,20 @@ def _deliver_view_to(cluster: SimCluster, receiver: NodeId) -> NodeId:
     cluster.network.filter = filter_new_views
     cluster.run_until(lambda: bool(senders), cluster.liveness_timeout_ms(), "a new view is announced")
     return senders[0]
+
+
+@scenario(70, "pb-competing-takeovers", "uniqueness, a pre-vote does not decide a view", engine=PRIMARY_BACKUP)
+def pb_competing_takeovers(harness: Harness) -> None:
+    """Block heartbeats and view decisions in a new cluster, so that several nodes win a pre-vote for one view."""
+    cluster = harness.start_cluster(5, wait=False)
+    cluster.add_clients(2, LOAD)
+    cluster.network.filter = lambda src, dst, message: (
+        None if isinstance(message, Heartbeat | NewView | ViewLogMessage) else 0
+    )
+    cluster.run(4 * cluster.settings.delay_ms)
+    cluster.network.filter = None
+    harness.wait_for_replies(cluster, 10)
+    cluster.finish()
 
 
 def _partition_primary(harness: Harness, cluster: SimCluster) -> NodeId:

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.multipaxos.messages import CatchUpReply, PreVote
+from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, Prepare, PreVote
 from paxos_twisted.consensus.state_transfer import RETRIES_MAX, RETRY_MS, SnapshotData, SnapshotOffer, SnapshotRequest
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -154,6 +154,45 @@ def truncated_promise_starved(harness: Harness) -> None:
     cluster.run(4000)
     harness.check(cluster.leader() != lagging, "the lagging node is not elected")
     cluster.network.filter = None
+    cluster.finish()
+
+
+@scenario(
+    29,
+    "truncated-after-pre-vote",
+    "agreement, the promise reports the compaction",
+    make_reduced_limits(log_retention_slots=0),
+)
+def truncated_after_pre_vote(harness: Harness) -> None:
+    """Compact an acceptor's log after it grants a lagging candidate's pre-vote, but before the Prepare arrives."""
+    prepare_delay_ms = 300
+    cluster = harness.start_cluster(3, overrides={"phase1_ms": 2 * prepare_delay_ms})
+    leader = cluster.wait_for_leader()
+    lagging, acceptor = cluster.followers()
+    is_prepare_sent = False
+
+    def delay_prepare(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        nonlocal is_prepare_sent
+        if isinstance(message, Prepare) and src == lagging:
+            is_prepare_sent = True
+            return prepare_delay_ms
+        if isinstance(message, PreVote) and src != lagging:
+            return None
+        return None if dst == lagging and isinstance(message, Accept | Learn | SnapshotOffer | CatchUpReply) else 0
+
+    cluster.network.filter = delay_prepare
+    cluster.add_clients(1, WorkloadProfile(requests=100_000, think_ms=60, reads=False))
+    harness.wait_for_replies(cluster, 2)
+    _wait_for_catch_up(cluster, acceptor)
+    cluster.kill(leader)
+    cluster.run_until(lambda: is_prepare_sent, cluster.liveness_timeout_ms(), "the lagging node starts phase 1")
+    driver = cluster.nodes[acceptor].driver
+    assert driver is not None
+    driver.snapshots.request_snapshot()
+    cluster.run(2 * prepare_delay_ms)
+    harness.check(cluster.leader() != lagging, "the lagging node is not elected")
+    cluster.network.filter = None
+    harness.wait_for_replies(cluster, 5)
     cluster.finish()
 
 
