@@ -35,7 +35,7 @@ RUNS_MAX: Final = 40
 EXTRA_RUNS: Final = 4
 """The number of further seeds to try after the first failure. The shortest failing run is then shrunk."""
 
-FIRST_SEEDS: Final = {"any-vrnd": 227, "phase1-minority": 49}
+FIRST_SEEDS: Final = {"any-vrnd": 252, "phase1-minority": 49}
 """Starting seeds that are known to give a simple counterexample, by mutant. The default is 0."""
 
 RUN_DURATION_MS: Final = 900
@@ -79,14 +79,9 @@ power loss after a message is ("power", *message key).
 """
 
 SHRUNK_CASES: Final[Mapping[str, tuple[int, frozenset[EventKey]]]] = {
-    "any-vrnd": (234, frozenset({
-        ("crash", 1, 4), (1, 2, "Accept", 1), (1, 2, "Accept", 3), (1, 2, "Accept", 4),
-        (1, 2, "Accept", 8), (1, 2, "Accept", 9), (1, 3, "Accept", 1), (1, 3, "Accept", 2),
-        (1, 3, "Learn", 1), (1, 3, "Learn", 2), (1, 3, "PreVote", 1), (1, 3, "Prepare", 1),
-        (2, 1, "Learn", 1), (2, 1, "Learn", 2), (2, 1, "Learn", 3), (2, 1, "PreVote", 1),
-        (2, 3, "Learn", 3), (2, 3, "PreVote", 1), (2, 3, "PreVoteReply", 4), (3, 1, "Accept", 4),
-        (3, 1, "PreVote", 1), (3, 1, "Prepare", 1), (3, 2, "PreVote", 2), (3, 2, "PreVote", 3),
-        (3, 2, "PreVote", 4),
+    "any-vrnd": (252, frozenset({
+        (1, 2, "Accept", 2), (2, 1, "CatchUpRequest", 1), (2, 1, "Learn", 1), (2, 1, "PreVote", 2),
+        (2, 1, "Prepare", 2),
     })),
 }  # fmt: skip
 """The seed and excluded events from `find_minimal_case`, for core rules whose search is too slow for the web UI.
