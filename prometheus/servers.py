@@ -21,7 +21,7 @@ from paxos_twisted_lab.local.ports import allocate_ports
 HERE: Final = Path(__file__).parent
 
 STARTUP_TIMEOUT_S: Final = 20.0
-REQUEST_TIMEOUT_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.2
 
 PROGRAMS: Final = {
