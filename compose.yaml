@@ -93,7 +93,7 @@ services:
     image: ${ETCDCTL_IMAGE:-gcr.io/etcd-development/etcd:v3.6.4}
     pull_policy: missing
     user: "10001:10001" # The owner of the operator's key.
-    # The nodes may still be starting. etcdctl 3.4 ignores ETCDCTL_COMMAND_TIMEOUT for a put, so use the flags.
+    # Allow for a busy host. etcdctl 3.4 ignores ETCDCTL_COMMAND_TIMEOUT for a put, so use the flags.
     entrypoint: [etcdctl, --dial-timeout=60s, --command-timeout=60s]
     environment:
       ETCDCTL_ENDPOINTS: https://${PAXOS_PREFIX:-172.28.7}.11:2379,https://${PAXOS_PREFIX:-172.28.7}.12:2379,https://${PAXOS_PREFIX:-172.28.7}.13:2379

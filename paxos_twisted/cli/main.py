@@ -91,8 +91,9 @@ def main() -> None:
 @cli.command()
 @click.option("--watch", is_flag=True, help="Refresh until interrupted.")
 @click.option("--interval", type=DurationType(), default="500ms", show_default=True, help="Refresh interval.")
+@click.option("--wait", type=DurationType(), help="First wait up to this long for all nodes to be ready.")
 @pass_options
-def status(options: GlobalOptions, watch: bool, interval: float) -> None:
+def status(options: GlobalOptions, watch: bool, interval: float, wait: float | None) -> None:
     """Show the status of all nodes."""
     config = options.config()
     apis = options.apis(config)
@@ -100,16 +101,24 @@ def status(options: GlobalOptions, watch: bool, interval: float) -> None:
     if watch:
         if options.is_json:
             raise click.UsageError("--watch cannot be combined with JSON output")
+        if wait is not None:
+            raise click.UsageError("--watch cannot be combined with --wait")
         _refresh_until_interrupted(lambda: render_cluster_status(name, fetch_statuses(apis)), interval)
         return
-    statuses = fetch_statuses(apis)
+    deadline = time.monotonic() + (wait or 0)
+    while True:
+        statuses = fetch_statuses(apis)
+        is_healthy = is_available(statuses.values()) and all(
+            isinstance(node_status, NodeStatus) and (wait is None or node_status.ready)
+            for node_status in statuses.values()
+        )
+        if is_healthy or (remaining_s := deadline - time.monotonic()) <= 0:
+            break
+        time.sleep(min(interval, remaining_s))
     if options.is_json:
         print_json({"cluster": name, "leader": find_leader(statuses.values()), "nodes": _with_string_keys(statuses)})
     else:
         Console(markup=False, highlight=False).print(render_cluster_status(name, statuses))
-    is_healthy = is_available(statuses.values()) and not any(
-        isinstance(node_status, NodeError) for node_status in statuses.values()
-    )
     raise SystemExit(EXIT_OK if is_healthy else EXIT_UNKNOWN)
 
 

@@ -101,6 +101,16 @@ def test_status_exit_code_reflects_cluster_health(
     assert result.exit_code == code, result.output
 
 
+def test_status_waits_until_every_node_is_ready(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    starting = make_statuses(n3=make_status(3, ready=False))
+    samples = [make_statuses(n3=UNREACHABLE), make_statuses(**FULL_DISKS), starting, make_statuses()]
+    monkeypatch.setattr(main, "fetch_statuses", lambda apis: samples.pop(0) if samples else starting)
+    command = ["status", "--config", str(config), "--interval", "1ms", "--wait"]
+    assert CliRunner().invoke(main.cli, [*command, "1m"]).exit_code == 0
+    assert not samples
+    assert CliRunner().invoke(main.cli, [*command, "10ms"]).exit_code == 4
+
+
 @pytest.mark.integration
 def test_status_watch_appends_tables_when_redirected(config: Path, tmp_path: Path) -> None:
     args = [*program_argv("paxosctl"), "status", "--watch", "--interval", "10ms"]
