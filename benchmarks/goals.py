@@ -70,7 +70,7 @@ GOALS: Final = (
     ),
     Goal("Restart with 1,000,000 keys, relative to 10,000", "state", partial(_compare_sizes, "restart_s"), 2),
     Goal(
-        "Memory per node with 1,000,000 keys",
+        "Peak memory per node with 1,000,000 keys",
         "state",
         lambda results, system: results.median(system, LARGE_STATE, "rss_mib"),
         616,

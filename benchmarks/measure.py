@@ -40,7 +40,7 @@ def measure(system: System, load: Load, seconds: float) -> Metrics:
     return summarize_sample(sample, client_after - client_before) | {
         "server_us": (after.cpu_s - before.cpu_s) / sample.commands * 1e6,
         "written_kb": (after.written_bytes - before.written_bytes) / sample.commands / 1e3,
-        "rss_mib": after.rss_bytes / system.nodes / 2**20,
+        "rss_mib": after.peak_rss_bytes / 2**20,
     }
 
 

@@ -38,7 +38,7 @@ class Plan(NamedTuple):
     timeouts_ms: Sequence[int | None] = (None, EQUAL_TIMEOUT_MS)
     faults: Sequence[str] = ("killed", "hung")
     rates: Sequence[int] = (500, 1000, 2000, 4000, 6000, 9000, 13_000, 18_000, 25_000, 35_000, 50_000)
-    state_seconds: Mapping[int, float] = {10_000: 6.0, 100_000: 6.0, 1_000_000: 25.0}
+    state_seconds: Mapping[int, float] = {10_000: 6.0, 100_000: 6.0, 1_000_000: 60.0}
     """The duration of the write load for each number of keys. Snapshots of a larger state take longer."""
     stability_s: float = 600.0
     wan_requests: int = 15

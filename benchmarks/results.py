@@ -18,7 +18,7 @@ METRIC_LABELS: Final = {
     "server_us": "Server CPU (µs/request)",
     "client_us": "Client CPU (µs/request)",
     "written_kb": "Disk writes (KB/request)",
-    "rss_mib": "Memory per node (MiB)",
+    "rss_mib": "Peak memory per node (MiB)",
     "restart_s": "Restart (s)",
     "outage_ms": "Outage (ms)",
     "leader_changes": "Leader changes",

@@ -7,18 +7,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class Usage(NamedTuple):
-    """Resource usage summed over processes. All fields except `rss_bytes` are cumulative."""
+    """Resource usage of a group of processes since they started."""
 
     cpu_s: float
     """User and system time of all threads, with a resolution of 10 ms."""
     written_bytes: int
     """Bytes sent to the storage layer, in whole pages and excluding file system overhead, or 0 if unavailable."""
-    rss_bytes: int
-    """Resident memory. Shared pages are counted once per process."""
+    peak_rss_bytes: int
+    """The largest resident size that any one of the processes has reached."""
 
 
 def read_usage(pids: Iterable[int]) -> Usage:
@@ -27,14 +26,18 @@ def read_usage(pids: Iterable[int]) -> Usage:
     Raises:
         OSError: A process does not exist.
     """
-    cpu, written, rss = 0, 0, 0
+    cpu, written, peak_kib = 0, 0, 0
     for pid in pids:
         proc_dir = Path("/proc") / str(pid)
         fields = (proc_dir / "stat").read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()
         cpu += int(fields[11]) + int(fields[12])
-        rss += int(fields[21]) * _PAGE_BYTES
+        peak_kib = max(peak_kib, _read_field(proc_dir / "status", "VmHWM"))
         # Some containers deny access to this file.
         with contextlib.suppress(PermissionError):
-            lines = (proc_dir / "io").read_text(encoding="ascii").splitlines()
-            written += next(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
-    return Usage(cpu / _TICKS_PER_S, written, rss)
+            written += _read_field(proc_dir / "io", "write_bytes")
+    return Usage(cpu / _TICKS_PER_S, written, peak_kib * 1024)
+
+
+def _read_field(path: Path, name: str) -> int:
+    lines = path.read_text(encoding="utf-8", errors="replace").splitlines()
+    return next((int(line.split()[1]) for line in lines if line.startswith(f"{name}:")), 0)

@@ -70,7 +70,7 @@ SECTIONS: Final = {
     "state": Section(
         servers.run_state,
         "Cost against state size",
-        "64 connections overwrite keys in random order. Memory is the mean resident size after that load. Each "
+        "64 connections overwrite keys in random order. Memory is the peak resident size of any node. Each "
         "follower is then killed and restarted.",
         "Keys of 256 bytes",
         ("rate", "p99_ms", "server_us", "written_kb", "rss_mib", "restart_s"),
@@ -79,7 +79,7 @@ SECTIONS: Final = {
     "wan": Section(
         wan.run_wan,
         "EPaxos at five sites",
-        "One write at a time, with emulated delays between the sites and timeouts raised to suit them.",
+        "One write at a time, with emulated delays between the sites.",
         "Site",
         ("p50_ms",),
         bars="p50_ms",

@@ -12,7 +12,7 @@ VARIANTS: Final = {"thrifty": Variant("epaxos"), "all replicas": Variant("epaxos
 def run_wan(runner: Runner) -> None:
     """Measure the commit latency at each site, with and without thrifty mode."""
     for name, variant in VARIANTS.items():
-        for server in runner.create_ours(nodes=len(SITES), engine=variant.engine, config=variant.wan_config):
+        for server in runner.create_ours(nodes=len(SITES), engine=variant.engine, config=variant.config):
             with runner.start([server], warm_up=False) as systems:
                 for system in systems:
                     title = f"{system.title}, {name}"
