@@ -37,6 +37,8 @@ class SimClient:
         """The authenticated user's name, or "" for the operator."""
         self.profile = profile
         self.reply_count = 0
+        self.served_count = 0
+        """The number of requests that succeeded, or that a state quota or session expiry rejected."""
         self.redirects = 0
         self.pending = 0
         """The number of requests in flight."""
@@ -147,6 +149,7 @@ class SimClient:
 
     def _on_completed(self, request: Request, *, is_stale: bool) -> None:
         self.pending -= 1
+        self.served_count += request.outcome == OK or request.reason in ("quota", "expired")
         env, client, seq, end_ns = self._env, request.client, request.seq, request.finished_ns
         env.tracer.log(
             lambda: f"client {self.index}: {client}/{seq} is {request.outcome} {request.reason} {request.result!r}"

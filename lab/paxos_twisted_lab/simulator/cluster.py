@@ -39,8 +39,8 @@ EVENTS_MAX = 400_000
 """The event limit of a run. Exceeding it indicates a livelock and counts as a liveness violation."""
 
 
-PROBE_PROFILE = WorkloadProfile(requests=3, think_ms=1, timeout_ms=300)
-"""The workload of the client that verifies availability after healing."""
+PROBE_PROFILE = WorkloadProfile(requests=3, think_ms=1, timeout_ms=300, restart_share=0)
+"""The workload of the client that verifies availability after healing. A crash would abandon its requests."""
 
 
 class SimCluster:
@@ -375,8 +375,12 @@ class SimCluster:
         is_quiescent, are_fenced = self._is_quiescent, self._are_banned_nodes_fenced
         elapsed_ms = self.run_until(is_quiescent, timeout_ms, "all requests complete and all nodes converge")
         self.run_until(are_fenced, timeout_ms, "every node that lost its disk is fenced")
-        self.add_clients(1, PROBE_PROFILE)
-        self.run_until(is_quiescent, timeout_ms, "a new client is served and all nodes converge")
+        (probe,) = self.add_clients(1, PROBE_PROFILE)
+        self.run_until(
+            lambda: probe.served_count == PROBE_PROFILE.requests and is_quiescent(),
+            timeout_ms,
+            "a new client is served and all nodes converge",
+        )
         return elapsed_ms
 
     def _check_final_state(self) -> None:

@@ -378,12 +378,12 @@ class Nemesis:
         cluster = self.cluster
         if cluster.membership.is_changing():  # A removed member may have the only copy of the state. [rule 38]
             return False
+        for members in cluster.membership.requested:
+            intact = set(members) - cluster.banned - {self._corrupted_node, node}
+            if node in members and len(intact) <= len(members) // 2:
+                return False
         if node in cluster.banned:
             return True
-        for members in cluster.membership.requested:
-            intact = set(members) - cluster.banned - {self._corrupted_node}
-            if node in intact and len(intact) - 1 <= len(members) // 2:
-                return False
         healthy = [other for other in cluster.members if other not in self._damaged]
         stored_metadata = [cluster.disk(other).read_metadata() for other in healthy]
         have_joined = all(

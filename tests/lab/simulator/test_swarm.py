@@ -14,7 +14,7 @@ from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.gallery import build_entries
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
-from paxos_twisted_lab.simulator.invariants import LogInvariants
+from paxos_twisted_lab.simulator.invariants import InvariantError, LogInvariants
 from paxos_twisted_lab.simulator.main import cli
 from paxos_twisted_lab.simulator.nemesis import FaultMix
 from paxos_twisted_lab.simulator.scenario import Scenario
@@ -75,6 +75,22 @@ def test_empty_node_retries_join_after_lost_rejections() -> None:
 def test_restored_copy_may_wait_for_member_with_corrupt_log() -> None:
     """A member with a corrupt log cannot start, so the final checks must treat it as lost."""
     assert not run_seed(712, config=SimConfig("epaxos", "kv")).error
+
+
+def test_nemesis_spares_a_removed_node_that_a_requested_membership_needs() -> None:
+    """Another of the three requested members has a corrupt log."""
+    assert not run_seed(20228, config=SimConfig("epaxos", nodes=5, membership_changes=True)).error
+
+
+def test_final_checks_fail_if_clients_give_up_without_being_served() -> None:
+    cluster = SimCluster(1, ClusterSpec(nodes=3))
+    cluster.start()
+    leader = cluster.wait_for_leader()
+    cluster.run(500)
+    for node in set(cluster.ids) - {leader}:
+        cluster.lose_disk(node)
+    with pytest.raises(InvariantError, match="a new client is served"):
+        cluster.finish(timeout_ms=40_000)
 
 
 def test_stale_join_handshake_does_not_fence_sender() -> None:
