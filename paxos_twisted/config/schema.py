@@ -119,7 +119,7 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         ),
         "Name of the cluster. Nodes and clients of other clusters are rejected.",
     ]
-    application: Annotated[str, "`bank`, `kv`, `chat`, `auction`, or [your own](new-application.md)."]
+    application: Annotated[str, "`bank`, `kv`, `chat`, `auction`, `etcd`, or [your own](new-application.md)."]
     engine: Annotated[
         Literal["multipaxos", "epaxos", "primary-backup"],
         "`multipaxos`, `epaxos` or `primary-backup`: see [engines](engines.md).",
