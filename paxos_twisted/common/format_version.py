@@ -19,10 +19,10 @@ from typing import Final
 
 from paxos_twisted import __version__
 
-OLDEST_FORMAT: Final = 5
+OLDEST_FORMAT: Final = 6
 """Oldest format that this release can read."""
 
-LATEST_FORMAT: Final = 5
+LATEST_FORMAT: Final = 6
 """Format of newly created clusters."""
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from paxos_twisted import __version__
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.storage.directory import DATABASE_FILE, get_file_id
 from paxos_twisted_lab.local.cluster import LocalCluster
@@ -48,7 +49,7 @@ def test_new_format_activates_only_after_all_nodes_upgrade(tmp_path: Path, monke
             "all logs were replaced"
         )
         deposit(400, tally=1)
-        assert {status.format for status in wait_for_convergence(cluster).values()} == {6}
+        assert {status.format for status in wait_for_convergence(cluster).values()} == {LATEST_FORMAT + 1}
         restart(NEXT_VERSION_PATH, 1, 2)  # Recover from records in the new format.
         deposit(500, tally=2)
 
@@ -56,5 +57,7 @@ def test_new_format_activates_only_after_all_nodes_upgrade(tmp_path: Path, monke
         monkeypatch.setenv("PYTHONPATH", "")
         cluster.start(NodeId(3))
         cluster.wait_until(
-            lambda: "has format 6, which is too new" in cluster.read_log_tail(NodeId(3)), 60, "downgrade was allowed"
+            lambda: f"has format {LATEST_FORMAT + 1}, which is too new" in cluster.read_log_tail(NodeId(3)),
+            60,
+            "downgrade was allowed",
         )
