@@ -46,7 +46,7 @@ from paxos_twisted.statemachine.replicated_state import (
 )
 from paxos_twisted.storage.archive import UNFINISHED_SUFFIX
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader, ByteSource
-from paxos_twisted.storage.directory import bootstrap, create, list_contents, sync_directory
+from paxos_twisted.storage.directory import bootstrap, create, describe_obsolete_format, list_contents, sync_directory
 from paxos_twisted.storage.errors import StoreError
 
 DOWNLOAD_TIMEOUT_S = 30.0
@@ -274,6 +274,8 @@ def _check_directory(config: Config, node: NodeId) -> None:
     except ConfigError as error:
         exit_with_problems(error)
     path = config.node(node).data_dir
+    if problem := describe_obsolete_format(path):
+        fail(f"node {node}: {problem}. Nothing was restored; a restore requires empty directories")
     if entries := list_contents(path):
         fail(
             f"node {node}: {path} is not empty (it contains {', '.join(entries[:5])}); nothing was "

@@ -61,7 +61,10 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
         raise click.UsageError("Specify a single node, preferably the most up-to-date one.")
     (node_id,) = select_nodes(config, node)
     path = config.node(node_id).data_dir
-    metadata = read_metadata(path)
+    try:
+        metadata = read_metadata(path)
+    except StoreError as error:
+        fail(f"node {node_id}: {error}")
     member_infos = config.resolve_members(node_id, metadata, load_initial_members(path))
     last_config = config.with_members(node_id, member_infos)
     _check_cluster_unavailable(

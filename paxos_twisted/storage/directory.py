@@ -20,7 +20,13 @@ from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.storage import database
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, encode_store_header
-from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreLockedError, StoreNotEmptyError
+from paxos_twisted.storage.errors import (
+    ChecksumError,
+    StorageCorruptError,
+    StoreLockedError,
+    StoreMismatchError,
+    StoreNotEmptyError,
+)
 
 DATABASE_FILE = "node.db"
 WAL_FILE = "node.db-wal"
@@ -195,7 +201,12 @@ def read_format_and_metadata(path: Path) -> tuple[int, NodeMetadata]:
     """Read the format version and node metadata of a data directory that is not in use.
 
     Defaults are returned for a missing or corrupt directory. The error is reported when the store is opened.
+
+    Raises:
+        StoreMismatchError: The directory is too old for this version. It is left unchanged.
     """
+    if problem := describe_obsolete_format(path):
+        raise StoreMismatchError(problem)
     try:
         if (path / DATABASE_FILE).exists():
             store_header, metadata = database.read_header_and_metadata(path / DATABASE_FILE)

@@ -9,7 +9,7 @@ from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.storage import database
 from paxos_twisted.storage.checksum import ChecksumCodec, StoreHeader
-from paxos_twisted.storage.directory import DATABASE_FILE
+from paxos_twisted.storage.directory import DATABASE_FILE, describe_obsolete_format
 from paxos_twisted.storage.errors import StoreMismatchError, StoreMissingError
 from paxos_twisted.storage.recovery import RecoveryResult, recover
 
@@ -29,7 +29,7 @@ def open_log(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection)
     Raises:
         StoreMissingError: There is no database.
         StorageCorruptError: The database is corrupt.
-        StoreMismatchError: The database has the schema of an unsupported format.
+        StoreMismatchError: The database is too old, in which case it is left unchanged, or has a newer schema.
         sqlite3.Error: The disk failed.
     """
     if not (path / DATABASE_FILE).exists():
@@ -38,6 +38,8 @@ def open_log(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection)
             "with --init. Otherwise its disk is lost: do not initialize it under its old ID, because its "
             "promises would be lost"
         )
+    if problem := describe_obsolete_format(path):  # Closing a writable connection would checkpoint the WAL.
+        raise StoreMismatchError(problem)
     try:
         return database.connect(path / DATABASE_FILE, factory)
     # SQLite's message can quote a corrupt schema that is not valid UTF-8.

@@ -3,6 +3,9 @@
 The files in `unsupported` were written by 0.2.0 (commit 744a54e9). `0.2.0.tar.xz` has the database of a node that
 stopped cleanly, and `0.2.0-killed.tar.xz` has the directory of one that received SIGKILL, without its ballast file.
 The exports are the output of `paxosctl export` for backups of running nodes.
+
+The exception is `0.2.0-format5.tar.xz`, from a later build that also reported version 0.2.0. Its database and backup
+have SHA-256 state digests, which must not be mistaken for corruption.
 """
 
 import hashlib
@@ -10,6 +13,7 @@ import json
 import subprocess
 import sys
 import tarfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -20,10 +24,16 @@ from paxos_twisted.cli import main
 from paxos_twisted.cli.force_new_cluster import read_surviving_state
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load
+from paxos_twisted.storage import dump
+from paxos_twisted.storage.directory import read_metadata
+from paxos_twisted.storage.errors import StoreMismatchError
+from paxos_twisted.storage.verify import open_log
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.golden import HERE
 
 FIXTURES = HERE / "unsupported"
+
+FORMATS = {"0.2.0": 4, "0.2.0-killed": 4, "0.2.0-format5": 5}
 
 
 def write_config(directory: Path, application: str) -> Path:
@@ -56,15 +66,29 @@ def assert_restores(config: Path, export: Path) -> None:
     assert json.loads(msgspec.json.encode(rows)) == [json.loads(line) for line in export.read_bytes().splitlines()]
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize(("name", "has_wal"), [("0.2.0", False), ("0.2.0-killed", True)])
-def test_node_rejects_old_directory_without_modifying_it(tmp_path: Path, name: str, has_wal: bool) -> None:
+def extract(name: str, directory: Path) -> None:
     with tarfile.open(FIXTURES / f"{name}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(tmp_path)
-    before = hash_files(tmp_path / "data/1")
-    assert ("node.db-wal" in before) == has_wal
+        archive.extractall(directory)
 
+
+def assert_explains_migration(message: str, name: str) -> None:
+    for text in (f"has format {FORMATS[name]}", "paxosctl backup", "paxosctl export", "paxosctl restore"):
+        assert text in message
+
+
+@pytest.fixture(params=FORMATS)
+def old_release(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
+    """Extract an archive, yield its name and check that the test leaves the data directory unchanged."""
+    extract(request.param, tmp_path)
+    before = hash_files(tmp_path / "data/1")
+    assert ("node.db-wal" in before) == (request.param == "0.2.0-killed")
+    yield request.param
+    assert hash_files(tmp_path / "data/1") == before
+
+
+@pytest.mark.integration
+def test_node_rejects_old_directory_without_modifying_it(tmp_path: Path, old_release: str) -> None:
     node = subprocess.run(
         [Path(sys.executable).with_name("paxosnode"), "--config", write_config(tmp_path, "bank"), "--node-id", "1"],
         capture_output=True,
@@ -73,10 +97,39 @@ def test_node_rejects_old_directory_without_modifying_it(tmp_path: Path, name: s
         check=False,
     )
 
-    assert hash_files(tmp_path / "data/1") == before
     assert node.returncode == 2
-    for text in ("has format 4", "paxosctl backup", "paxosctl export", "paxosctl restore"):
-        assert text in node.stderr
+    assert_explains_migration(node.stderr, old_release)
+
+
+@pytest.mark.parametrize(
+    "command", [["force-new-cluster", "1", "--yes"], ["restore", str(FIXTURES / "0.2.0-bank.jsonl"), "1"]]
+)
+def test_paxosctl_rejects_old_directory(tmp_path: Path, old_release: str, command: list[str]) -> None:
+    result = CliRunner().invoke(main.cli, ["--config", str(write_config(tmp_path, "bank")), *command])
+    assert result.exit_code != 0
+    assert_explains_migration(result.output, old_release)
+
+
+def test_dump_rejects_old_directory(tmp_path: Path, old_release: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert dump.main([str(tmp_path / "data/1")]) != 0
+    assert_explains_migration("".join(capsys.readouterr()), old_release)
+
+
+@pytest.mark.parametrize("open_directory", [open_log, read_metadata])
+def test_storage_rejects_old_directory(
+    tmp_path: Path, old_release: str, open_directory: Callable[[Path], object]
+) -> None:
+    with pytest.raises(StoreMismatchError) as error:
+        open_directory(tmp_path / "data/1")
+    assert_explains_migration(str(error.value), old_release)
+
+
+@pytest.mark.parametrize("name", ["0.2.0", "0.2.0-format5"])
+def test_old_backup_is_rejected(tmp_path: Path, name: str) -> None:
+    extract(name, tmp_path / "old")
+    result = restore(write_config(tmp_path, "bank"), tmp_path / "old/bank.backup")
+    assert result.exit_code != 0
+    assert_explains_migration(result.output, name)
 
 
 @pytest.mark.parametrize("application", ["bank", "kv", "chat", "auction"])

@@ -128,7 +128,8 @@ def test_copy_of_learner_directory_is_detected_in_first_epoch(tmp_path: Path) ->
         )
 
 
-def test_restored_directory_keeps_backup_format(tmp_path: Path) -> None:
+def test_restored_directory_keeps_backup_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(directory, "OLDEST_FORMAT", PREVIOUS_FORMAT)
     create(tmp_path, "demo", TWO, INITIAL_STATE._replace(format=PREVIOUS_FORMAT))
     assert directory.read_format_and_metadata(tmp_path)[0] == PREVIOUS_FORMAT
 
@@ -233,6 +234,7 @@ def test_learner_snapshot_takes_effect_only_with_transition(tmp_path: Path) -> N
 
 def test_upgrade_transition_is_replayed_in_old_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_twisted.common.format_version.OLDEST_FORMAT", PREVIOUS_FORMAT)
+    monkeypatch.setattr(directory, "OLDEST_FORMAT", PREVIOUS_FORMAT)
     formats = []
 
     class FormatRecordingBank(Bank):
