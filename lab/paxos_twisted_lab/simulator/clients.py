@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IReactorTime
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.principal import USER, Principal
 from paxos_twisted.common.types import ClientId, NodeId
-from paxos_twisted.protocol.client import ANY_STALENESS
+from paxos_twisted.protocol.client import ANY_STALENESS, FINAL_REJECTIONS
 from paxos_twisted.protocol.frames import FrameReader
 from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.core.connection import REDIRECT
@@ -38,7 +38,7 @@ class SimClient:
         self.profile = profile
         self.reply_count = 0
         self.served_count = 0
-        """The number of requests that succeeded, or that a state quota or session expiry rejected."""
+        """The number of requests that succeeded or that the state machine rejected, for example because of a quota."""
         self.redirects = 0
         self.pending = 0
         """The number of requests in flight."""
@@ -149,7 +149,7 @@ class SimClient:
 
     def _on_completed(self, request: Request, *, is_stale: bool) -> None:
         self.pending -= 1
-        self.served_count += request.outcome == OK or request.reason in ("quota", "expired")
+        self.served_count += request.outcome == OK or request.reason in FINAL_REJECTIONS
         env, client, seq, end_ns = self._env, request.client, request.seq, request.finished_ns
         env.tracer.log(
             lambda: f"client {self.index}: {client}/{seq} is {request.outcome} {request.reason} {request.result!r}"
