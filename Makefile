@@ -160,7 +160,7 @@ soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUND
 power-loss: $(READY) ## discard all nodes' unsynced data under load and check every write (needs root; LOSSES=100)
 	@unshare --mount $(BIN)/python -m tests.integration.power_loss $(LOSSES)
 
-bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCDLOAD) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (15 to 20 minutes; smoke run: BENCH=--quick)
+bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCDLOAD) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (30 minutes; smoke run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks run $(BENCH)
 
 bench-goals: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(VENV)/.peers ## measure the performance goals (before and after: BENCH="--baseline CHECKOUT")
