@@ -58,7 +58,7 @@ class Workload:
         self._ended = time.perf_counter(), time.process_time()
 
     def report(self) -> tuple[float, float, list[float]]:
-        """Return the elapsed time, the CPU time and the latencies, in seconds."""
+        """Return the workload's duration, client CPU time and per-request latencies, all in seconds."""
         return self._ended[0] - self._started[0], self._ended[1] - self._started[1], self._rtts_s
 
 

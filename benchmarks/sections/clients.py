@@ -1,4 +1,4 @@
-"""Sections that measure what real client libraries achieve."""
+"""Throughput and latency benchmarks for the Python client libraries and etcd's Go client."""
 
 import json
 import sys

@@ -28,7 +28,7 @@ class DecisionExpediter:
 
     def __init__(self, node: NodeId, engine: Engine, join_guard: JoinGuard) -> None:
         self.peers: dict[NodeId, int] = {}
-        """The peers that receive each decision immediately, with the time at which that ends."""
+        """The time until which each peer is sent decisions immediately, in milliseconds."""
         self._node = node
         self._engine = engine
         self._join_guard = join_guard

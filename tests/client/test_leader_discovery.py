@@ -428,11 +428,11 @@ def test_switch_to_resends_requests_to_chosen_node(harness: ClientHarness) -> No
 
 
 @pytest.mark.parametrize(
-    ("silence_s", "announced", "is_left"),
+    ("stall_s", "announced", "is_left"),
     [(0.1, 2, True), (0.1, 0, False), (0.01, 2, False)],
     ids=["hung", "same leader", "responsive"],
 )
-def test_announcement_on_standby_replaces_only_a_silent_leader(silence_s: float, announced: int, is_left: bool) -> None:
+def test_announcement_on_standby_replaces_only_a_silent_leader(stall_s: float, announced: int, is_left: bool) -> None:
     harness = ClientHarness(is_encrypted=True)
     first, second, third = harness.nodes
     first.leader_timeout_ms = 100
@@ -443,7 +443,7 @@ def test_announcement_on_standby_replaces_only_a_silent_leader(silence_s: float,
     harness.submit(session, OP)
     first.send_result(*first.read_commands())
     harness.submit(session, OP)
-    harness.advance(silence_s)
+    harness.advance(stall_s)
     second.send(second.make_redirect(harness.nodes[announced]))
     assert (first.is_connected, len(third.read_commands())) == (not is_left, is_left)
     harness.end()

@@ -70,7 +70,7 @@ class QuorumSelector:
         return self._choose(slow_quorum(self._n), now_ms)
 
     def responsive_peers(self, now_ms: int) -> tuple[NodeId, ...]:
-        """Return the reachable peers that have no penalty, in order of preference."""
+        """Return the reachable peers that have not timed out recently, in order of preference."""
         return tuple(node for node in self._reachable_peers() if now_ms >= self._penalized_until_ms.get(node, 0))
 
     def _choose(self, quorum: int, now_ms: int) -> tuple[NodeId, ...]:

@@ -250,7 +250,7 @@ class ClientPort:
                 yield subscriber.connection, sum(SUBSCRIPTION_BYTES + 4 * len(topic) for topic in topics)
 
     def _update_forwarding_streams(self) -> None:
-        """Announce the leader to the clients that have enabled forwarding since its election."""
+        """Announce the leader to clients that enabled request forwarding after the last election."""
         leader = self.request_sink.leader
         if leader not in self.availability.addresses:
             return
