@@ -1,9 +1,9 @@
-"""Tests of complete EPaxos engines in a `MiniCluster`, which also checks the protocol's invariants."""
+"""Tests of complete EPaxos engines in an `EPaxosCluster`, which also checks the protocol's invariants."""
 
 import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import BALANCE
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.epaxos import overdue
@@ -18,32 +18,32 @@ from paxos_twisted.consensus.epaxos.messages import (
     Prepare,
 )
 from paxos_twisted.consensus.epaxos.settings import Settings
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.command import NOOP
-from tests.consensus.epaxos.mini_cluster import SETTINGS, TICK_MS, MiniCluster
+from tests.consensus.epaxos.helpers import SETTINGS, EPaxosCluster
 
 NON_THRIFTY = msgspec.structs.replace(SETTINGS, thrifty=False)
 
 
-def start_cluster(n: int, seed: int = 1, settings: Settings = SETTINGS) -> MiniCluster:
-    cluster = MiniCluster(n, seed, settings)
+def start_cluster(n: int, seed: int = 1, settings: Settings = SETTINGS) -> EPaxosCluster:
+    cluster = EPaxosCluster(n, seed, settings)
     cluster.warm_up()
-    cluster.records_sent = True
     cluster.sent.clear()
     return cluster
 
 
-def sent_routes(cluster: MiniCluster, message_type: type) -> list[tuple[int, int]]:
+def sent_routes(cluster: EPaxosCluster, message_type: type) -> list[tuple[int, int]]:
     return [(src, dst) for src, dst, message in cluster.sent if isinstance(message, message_type)]
 
 
-def sum_counter(cluster: MiniCluster, name: str) -> int:
+def sum_counter(cluster: EPaxosCluster, name: str) -> int:
     return sum(host.engine.counters[name] for host in cluster.hosts.values() if host.engine)
 
 
 @pytest.mark.parametrize("n", [3, 5, 7])
 def test_non_conflicting_commands_take_fast_path(n: int) -> None:
     cluster = start_cluster(n)
-    for node in cluster.nodes:
+    for node in cluster.ids:
         cluster.propose(node, cluster.make_command(node))
     cluster.deliver_all()
     cluster.settle()
@@ -139,7 +139,7 @@ def test_non_thrifty_broadcasts_pre_accept() -> None:
 @pytest.mark.parametrize("n", [3, 5, 7])
 def test_disconnected_peer_is_not_selected(n: int) -> None:
     cluster = start_cluster(n)
-    cluster.hosts[2].crash()
+    cluster.crash(2)
     cluster.propose(1, cluster.make_command(1))
     cluster.deliver_all()
     assert (sum_counter(cluster, "fast"), sum_counter(cluster, "thrifty_fallbacks")) == (1, 0)
@@ -153,7 +153,7 @@ def test_lost_connection_does_not_wait_for_timeout(n: int, thrifty: bool) -> Non
     cluster = start_cluster(n, settings=SETTINGS if thrifty else NON_THRIFTY)
     cluster.propose(1, cluster.make_command(1))
     cluster.sync_all()
-    cluster.hosts[2].crash()
+    cluster.crash(2)
     cluster.deliver_all()
     assert sum_counter(cluster, "fast") == 1
     assert sum_counter(cluster, "thrifty_fallbacks") == thrifty
@@ -168,7 +168,7 @@ def test_slow_path_does_not_wait_for_crashed_peer() -> None:
     cluster.in_flight = [envelope for envelope in cluster.in_flight if 2 not in envelope[:2]]
     cluster.deliver_all()
     assert cluster.decided == {}
-    cluster.hosts[2].crash()
+    cluster.crash(2)
     cluster.deliver_all()
     assert sum_counter(cluster, "slow") == 2
 
@@ -177,7 +177,7 @@ def test_slow_path_does_not_wait_for_crashed_peer() -> None:
 def test_unresponsive_peer_costs_one_timeout(n: int) -> None:
     """The peer stops without closing its connections."""
     cluster = start_cluster(n)
-    cluster.hosts[2].engine = None
+    cluster.cut_power(2)
     cluster.propose(1, cluster.make_command(1))
     cluster.deliver_all()
     assert cluster.decided == {}
@@ -191,7 +191,7 @@ def test_unresponsive_peer_costs_one_timeout(n: int) -> None:
 def test_four_of_seven_is_not_fast_quorum() -> None:
     cluster = start_cluster(7)
     for node in (5, 6, 7):
-        cluster.hosts[node].crash()
+        cluster.crash(node)
     cluster.propose(1, cluster.make_command(1))
     cluster.settle()
     assert (sum_counter(cluster, "fast"), sum_counter(cluster, "slow")) == (0, 1)
@@ -213,15 +213,15 @@ def test_messages_and_fast_commit_wait_for_durability() -> None:
     cluster = start_cluster(3)
     cluster.propose(1, cluster.make_command(1))
     assert sent_routes(cluster, PreAccept) == []
-    cluster.hosts[1].sync()
+    cluster.sync(1)
     assert sent_routes(cluster, PreAccept) == [(1, 2)]
     cluster.deliver(next(i for i, envelope in enumerate(cluster.in_flight) if isinstance(envelope[2], PreAccept)))
     assert sent_routes(cluster, PreAcceptReply) == []
-    cluster.hosts[2].sync()
+    cluster.sync(2)
     assert sent_routes(cluster, PreAcceptReply) == [(2, 1)]
     cluster.deliver(next(i for i, envelope in enumerate(cluster.in_flight) if isinstance(envelope[2], PreAcceptReply)))
     assert cluster.decided == {}, "a fast-path commit must be durable before it takes effect"
-    cluster.hosts[1].sync()
+    cluster.sync(1)
     assert list(cluster.decided) == [(0, 0)]
 
 
@@ -231,12 +231,12 @@ def test_recovery_preserves_unannounced_fast_commit() -> None:
     cluster.propose(1, cluster.make_command(1))
     cluster.deliver_all((PreAccept, PreAcceptReply))
     assert cluster.hosts[1].engine.instances.executed[0] == 0  # type: ignore[union-attr]
-    cluster.hosts[1].crash()
+    cluster.crash(1)
     cluster.in_flight.clear()
     cluster.settle()
     assert sum_counter(cluster, "recovered") >= 1
     assert cluster.decided[0, 0][0] != NOOP
-    cluster.heal()
+    cluster.start_all()
     cluster.settle()
 
 
@@ -244,10 +244,10 @@ def test_fast_commit_survives_command_leader_restart() -> None:
     cluster = start_cluster(3)
     cluster.propose(1, cluster.make_command(1))
     cluster.deliver_all((PreAccept, PreAcceptReply))
-    cluster.hosts[1].crash()
+    cluster.crash(1)
     cluster.in_flight.clear()
-    cluster.hosts[2].crash()
-    cluster.hosts[1].start()
+    cluster.crash(2)
+    cluster.start(1)
     cluster.settle()
     assert cluster.decided[0, 0][0] != NOOP
 
@@ -258,7 +258,7 @@ def test_partially_pre_accepted_instance_is_recovered() -> None:
     cluster.propose(1, cluster.make_command(1))
     cluster.sync_all()
     cluster.deliver(next(i for i, envelope in enumerate(cluster.in_flight) if isinstance(envelope[2], PreAccept)))
-    cluster.hosts[1].crash()
+    cluster.crash(1)
     cluster.in_flight = [envelope for envelope in cluster.in_flight if not isinstance(envelope[2], PreAccept)]
     cluster.propose(3, cluster.make_command(1))
     cluster.settle()
@@ -269,13 +269,13 @@ def test_commands_recovered_as_noop_are_reproposed() -> None:
     cluster = start_cluster(3)
     command = cluster.make_command(1)
     cluster.propose(1, command)
-    cluster.hosts[1].sync()
+    cluster.sync(1)
     lost = [envelope for envelope in cluster.in_flight if isinstance(envelope[2], PreAccept)]
     cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope not in lost]
     engine = cluster.hosts[3].engine
     assert engine is not None
     engine.recoveries.start(engine.instances.get_or_create(0, 0, engine.now_ms))
-    cluster.hosts[3].drain()
+    cluster.drain(3)
     cluster.settle()
     assert cluster.decided[0, 0][0] == NOOP
     assert cluster.decided[0, 1][0] == command
@@ -286,9 +286,9 @@ def test_slot_is_not_reused_after_restart() -> None:
     """The command leader restarts immediately after sending its PreAccept."""
     cluster = start_cluster(3)
     cluster.propose(1, cluster.make_command(1))
-    cluster.hosts[1].sync()
-    cluster.hosts[1].crash()
-    cluster.hosts[1].start()
+    cluster.sync(1)
+    cluster.crash(1)
+    cluster.start(1)
     cluster.settle()
     cluster.warm_up()
     cluster.propose(1, cluster.make_command(2))
@@ -301,12 +301,12 @@ def test_slot_announced_before_crash_is_skipped() -> None:
     cluster = start_cluster(3)
     cluster.propose(1, cluster.make_command(1))
     cluster.tick()
-    cluster.deliver_all((Heartbeat, HeartbeatReply)) if not cluster.hosts[1].unsynced else None
+    cluster.deliver_all((Heartbeat, HeartbeatReply)) if not cluster.hosts[1].pending_writes else None
     for index in reversed(range(len(cluster.in_flight))):
         if isinstance(cluster.in_flight[index][2], Heartbeat):
             cluster.deliver(index)
-    cluster.hosts[1].crash()
-    cluster.hosts[1].start()
+    cluster.crash(1)
+    cluster.start(1)
     cluster.settle()
     cluster.warm_up()
     cluster.propose(1, cluster.make_command(2))
@@ -320,11 +320,11 @@ def test_slot_announced_before_crash_is_skipped() -> None:
 
 def test_rejoined_replica_instances_are_not_recovered_prematurely() -> None:
     """A restarted replica can start serving while its peers still suspect it."""
-    cluster = MiniCluster(3, 1, msgspec.structs.replace(SETTINGS, retransmit_timeout_ms=200))
+    cluster = EPaxosCluster(3, 1, msgspec.structs.replace(SETTINGS, retransmit_timeout_ms=200))
     cluster.warm_up()
-    cluster.hosts[3].crash()
+    cluster.crash(3)
     cluster.run(100)
-    cluster.hosts[3].start()
+    cluster.start(3)
     engine = cluster.hosts[3].engine
     assert engine is not None
     while not engine.is_serving:
@@ -336,12 +336,12 @@ def test_rejoined_replica_instances_are_not_recovered_prematurely() -> None:
         if cluster.in_flight:
             cluster.deliver(0)
         else:
-            cluster.tick((3,))
+            cluster.tick(3)
         cluster.sync_all()
     cluster.propose(3, cluster.make_command(1))
     cluster.deliver_all((PreAccept,))
     for _ in range(2):
-        cluster.tick((1, 2))
+        cluster.tick(1, 2)
     assert 3 not in cluster.hosts[1].engine.failure_detector.connected()  # type: ignore[union-attr]
     assert sum_counter(cluster, "recoveries") == 0
     cluster.settle()
@@ -351,15 +351,15 @@ def test_rejoined_replica_instances_are_not_recovered_prematurely() -> None:
 def test_quorum_loss_stops_service_with_unknown_outcomes() -> None:
     cluster = start_cluster(3)
     cluster.propose(1, cluster.make_command(1))
-    cluster.hosts[2].crash()
-    cluster.hosts[3].crash()
+    cluster.crash(2)
+    cluster.crash(3)
     cluster.run(100)
     engine = cluster.hosts[1].engine
     assert engine is not None
     assert not engine.is_serving
     assert engine.leader == -1
     assert [returned.proposed for returned in cluster.returned] == [True]
-    cluster.heal()
+    cluster.start_all()
     cluster.settle()
     cluster.warm_up()
     assert engine.leader == 1
@@ -370,7 +370,7 @@ def test_replica_with_full_disk_does_not_vote() -> None:
     engine = cluster.hosts[2].engine
     assert engine is not None
     engine.on_disk(DiskState.FULL)
-    cluster.hosts[2].drain()
+    cluster.drain(2)
     cluster.propose(2, cluster.make_command(1))
     cluster.propose(1, cluster.make_command(2))
     cluster.run(600)
@@ -382,11 +382,11 @@ def test_replica_with_full_disk_does_not_vote() -> None:
 
 def test_restarted_replica_catches_up() -> None:
     cluster = start_cluster(5)
-    cluster.hosts[5].crash()
+    cluster.crash(5)
     for step in range(60):
         cluster.propose(1 + step % 4, cluster.make_command(step % 5))
         cluster.run(20)
-    cluster.heal()
+    cluster.start_all()
     cluster.settle()
     assert cluster.hosts[5].engine.adu == 59  # type: ignore[union-attr]
     assert sum_counter(cluster, "recovered_noop") == 0
@@ -396,12 +396,12 @@ def test_catch_up_continues_immediately_after_each_reply(monkeypatch: pytest.Mon
     """Each reply is limited to two commits. Catch-up must finish without timers or duplicates."""
     monkeypatch.setattr(overdue, "EPAXOS_OVERDUE_SCAN_MAX", 4)
     cluster = start_cluster(3, settings=msgspec.structs.replace(SETTINGS, limits=Limits(catch_up_bytes=100)))
-    cluster.hosts[3].crash()
+    cluster.crash(3)
     for step in range(60):
         cluster.propose(1 + step % 2, cluster.make_command(step % 5))
         cluster.deliver_all()
     cluster.run(200)
-    cluster.hosts[3].start()
+    cluster.start(3)
     cluster.sent.clear()
     for _ in range(20):
         if not sent_routes(cluster, FetchCommits):
@@ -415,10 +415,10 @@ def test_catch_up_continues_immediately_after_each_reply(monkeypatch: pytest.Mon
 
 def test_catch_up_tries_another_peer_on_timeout() -> None:
     cluster = start_cluster(3)
-    cluster.hosts[3].crash()
+    cluster.crash(3)
     cluster.propose(1, cluster.make_command(1))
     cluster.run(200)
-    cluster.hosts[3].start()
+    cluster.start(3)
     for _ in range(20):
         cluster.tick()
         cluster.in_flight = [envelope for envelope in cluster.in_flight if not isinstance(envelope[2], FetchCommits)]
@@ -430,7 +430,7 @@ def test_hot_key_keeps_components_and_in_flight_instances_bounded() -> None:
     """Every replica proposes writes to one key faster than they can commit."""
     cluster = start_cluster(5)
     for _ in range(300):
-        for node in cluster.nodes:
+        for node in cluster.ids:
             cluster.propose(node, cluster.make_command(1))
         for _ in range(12):
             if cluster.in_flight:
@@ -453,30 +453,58 @@ def test_competing_recoveries_agree() -> None:
     cluster = start_cluster(5)
     cluster.propose(1, cluster.make_command(1))
     cluster.deliver_all((PreAccept,))
-    cluster.hosts[1].crash()
+    cluster.crash(1)
     cluster.in_flight.clear()
     for node in (2, 4, 5):
         engine = cluster.hosts[node].engine
         assert engine is not None
         engine.recoveries.start(engine.instances.get_or_create(0, 0, engine.now_ms))
-        cluster.hosts[node].drain()
-    assert len(sent_routes(cluster, Prepare)) >= 0
+        cluster.drain(node)
+    cluster.sync_all()
+    assert {src for src, _ in sent_routes(cluster, Prepare)} == {2, 4, 5}
     cluster.settle()
     assert (0, 0) in cluster.decided
 
 
+def take_random_step(cluster: EPaxosCluster, accounts: int) -> None:
+    """Crash, start, tick, sync or propose, or else lose, duplicate or deliver a message."""
+    rng, running, in_flight = cluster.rng, cluster.running, cluster.in_flight
+    roll, node = rng.random(), rng.choice(cluster.ids)
+    if roll < 0.002:
+        if running and (len(running) > len(cluster.ids) // 2 + 1 or rng.random() < 0.2):
+            cluster.crash(rng.choice(running))
+    elif roll < 0.005:
+        if down := [node for node in cluster.ids if node not in running]:
+            cluster.start(rng.choice(down))
+    elif roll < 0.08:
+        cluster.tick(*(node for node in cluster.ids if rng.random() < 0.9))
+    elif roll < 0.25:
+        cluster.sync(node)
+    elif roll < 0.35:
+        kinds = rng.choices((DEPOSIT, DEPOSIT, BALANCE, TRANSFER), k=rng.choice((1, 1, 2)))
+        cluster.propose(
+            node, *(cluster.make_command(rng.randrange(accounts), kind, rng.randrange(accounts)) for kind in kinds)
+        )
+    elif in_flight:
+        index = rng.randrange(min(len(in_flight), 30) if rng.random() < 0.8 else len(in_flight))
+        if rng.random() < 0.05:
+            del in_flight[index]
+        else:
+            cluster.deliver(index, keep=rng.random() < 0.05)
+
+
 @pytest.mark.parametrize("seed", range(9))
 def test_cluster_converges_after_random_faults(seed: int) -> None:
-    cluster = MiniCluster((3, 5, 7)[seed % 3], seed, SETTINGS if seed % 2 else NON_THRIFTY)
+    cluster = EPaxosCluster((3, 5, 7)[seed % 3], seed, SETTINGS if seed % 2 else NON_THRIFTY)
     accounts = (3, 40)[seed // 3 % 2]
     for _ in range(700):
-        cluster.step(accounts=accounts)
-    cluster.heal()
+        take_random_step(cluster, accounts)
+    cluster.start_all()
     cluster.settle()
 
 
 def test_replicas_serve_after_first_heartbeat_exchange() -> None:
     """Clients are waiting when an epoch starts, so serving must not wait for the heartbeat timer."""
-    cluster = MiniCluster(3)
+    cluster = EPaxosCluster(3)
     cluster.deliver_all()
     assert all(host.engine and host.engine.accepts_proposals for host in cluster.hosts.values())

@@ -24,7 +24,7 @@ from paxos_twisted.consensus.records import (
     TruncationRecord,
 )
 from paxos_twisted.protocol.command import Command
-from tests.consensus.epaxos.mini_cluster import SETTINGS, MiniCluster
+from tests.consensus.epaxos.helpers import SETTINGS, EPaxosCluster
 
 
 def make_engine(**kwargs: object) -> EPaxos:
@@ -71,22 +71,22 @@ def test_lost_commits_do_not_require_abstaining() -> None:
 
 def test_abstention_ends_when_affected_instances_are_executed() -> None:
     """Replica 1 loses its votes while an instance of replica 2 is still uncommitted."""
-    cluster = MiniCluster(3, 1)
+    cluster = EPaxosCluster(3, 1)
     cluster.warm_up()
     cluster.propose(2, cluster.make_command(1))
     cluster.deliver_all((PreAccept,))
     cluster.in_flight.clear()
     host = cluster.hosts[1]
-    host.crash()
+    cluster.crash(1)
     host.records = [record for record in host.records if not isinstance(record, InstanceRecord)]
-    host.lost = [VOTE_HEADER]
-    cluster.hosts[3].crash()
-    host.start()
+    host.records.append(VOTE_HEADER)
+    cluster.crash(3)
+    cluster.start(1)
     cluster.run(1000)
     assert host.engine is not None
     assert host.engine.recovering is not None, "replica 3 may also have requested a lost vote"
     assert cluster.decided == {}, "an abstaining replica must not count toward a quorum"
-    cluster.hosts[3].start()
+    cluster.start(3)
     cluster.settle()
     cluster.run(200)
     assert host.engine.recovering is None
@@ -94,8 +94,8 @@ def test_abstention_ends_when_affected_instances_are_executed() -> None:
     assert host.engine.index.promised[1] >= 0, "new votes must depend on the affected instances"
 
 
-def make_settled_cluster(command_count: int = 40) -> MiniCluster:
-    cluster = MiniCluster(3, 1)
+def make_settled_cluster(command_count: int = 40) -> EPaxosCluster:
+    cluster = EPaxosCluster(3, 1)
     cluster.warm_up()
     for step in range(command_count):
         cluster.propose(1 + step % 3, cluster.make_command(step % 4))
@@ -107,9 +107,9 @@ def make_settled_cluster(command_count: int = 40) -> MiniCluster:
 def test_restart_replays_durable_commits() -> None:
     cluster = make_settled_cluster()
     before = [host.engine.instances.executed for host in cluster.hosts.values() if host.engine]
-    for host in cluster.hosts.values():
-        host.crash()
-    cluster.heal()
+    for node in cluster.ids:
+        cluster.crash(node)
+    cluster.start_all()
     cluster.settle()
     after = [host.engine.instances.executed for host in cluster.hosts.values() if host.engine]
     assert after == before

@@ -5,13 +5,13 @@ import pytest
 
 from paxos_twisted.consensus.events import SplitBrainDetected
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
-from tests.consensus.primary_backup.mini_cluster import SETTINGS, MiniCluster
+from tests.consensus.primary_backup.helpers import SETTINGS, PrimaryBackupCluster
 
 NO_PARTITIONS_SETTINGS = msgspec.structs.replace(SETTINGS, mode=NO_PARTITIONS)
 
 
-def start_cluster(nodes: int = 3) -> MiniCluster:
-    cluster = MiniCluster(nodes, settings=NO_PARTITIONS_SETTINGS)
+def start_cluster(nodes: int = 3) -> PrimaryBackupCluster:
+    cluster = PrimaryBackupCluster(nodes, settings=NO_PARTITIONS_SETTINGS)
     cluster.run_until(cluster.is_converged)
     return cluster
 
@@ -24,11 +24,11 @@ def test_lowest_id_starts_as_primary_and_others_join() -> None:
 
 
 def test_cluster_does_not_start_without_lowest_id() -> None:
-    cluster = MiniCluster(3, settings=NO_PARTITIONS_SETTINGS)
+    cluster = PrimaryBackupCluster(3, settings=NO_PARTITIONS_SETTINGS)
     cluster.kill(1)
     cluster.run(5000)
     assert cluster.primary is None
-    cluster.start(cluster.ids[0])
+    cluster.restart(cluster.ids[0])
     cluster.run_until(cluster.is_converged)
 
 
@@ -37,7 +37,7 @@ def test_single_surviving_node_keeps_serving(nodes: int) -> None:
     cluster = start_cluster(nodes)
     for node in range(1, nodes):
         proposed = cluster.propose(node, 2)
-        cluster.settle()
+        cluster.deliver_all()
         cluster.kill(node)
         cluster.run_until(lambda node=node: cluster.primary is cluster[node + 1])  # type: ignore[misc]
         assert set(proposed) <= set(cluster.committed)
@@ -58,12 +58,12 @@ def test_crashed_successor_is_skipped() -> None:
 def test_restarted_node_catches_up_and_joins_as_last_backup() -> None:
     cluster = start_cluster()
     cluster.propose(1, 2)
-    cluster.settle()
+    cluster.deliver_all()
     cluster.kill(1)
     cluster.run_until(lambda: cluster.primary is cluster[2])
     cluster.propose(2, 3)
-    cluster.settle()
-    cluster.start(cluster.ids[0])
+    cluster.deliver_all()
+    cluster.restart(cluster.ids[0])
     cluster.run_until(cluster.is_converged)
     assert cluster[2].view.members == (2, 3, 1)
     assert cluster[1].adu == 4
@@ -75,12 +75,12 @@ def test_restart_after_total_failure_waits_for_last_primary() -> None:
     cluster.kill(1)
     cluster.run_until(lambda: cluster.primary is cluster[2])
     cluster.propose(2, 2)
-    cluster.settle()
+    cluster.deliver_all()
     cluster.kill(2)
-    cluster.start(cluster.ids[0])
+    cluster.restart(cluster.ids[0])
     cluster.run(5000)
     assert cluster.primary is None
-    cluster.start(cluster.ids[1])
+    cluster.restart(cluster.ids[1])
     cluster.run_until(cluster.is_converged)
     assert cluster[1].adu == 1
 
@@ -88,12 +88,11 @@ def test_restart_after_total_failure_waits_for_last_primary() -> None:
 def test_cluster_recovers_from_simultaneous_crash() -> None:
     cluster = start_cluster()
     cluster.propose(1, 4)
-    cluster.settle()
+    cluster.deliver_all()
     for node in (1, 2, 3):
-        host = cluster.hosts[cluster.ids[node - 1]]
-        host.engine = None
+        cluster.cut_power(node)
     for node in cluster.ids:
-        cluster.start(node)
+        cluster.restart(node)
     cluster.run_until(cluster.is_converged)
     assert len(cluster.committed) == 4
 
@@ -108,13 +107,14 @@ def test_partition_causes_split_brain() -> None:
     assert cluster[2].view.members == (2, 3)
     assert cluster[1].round != cluster[2].round
     cluster.propose(2, 2)
-    cluster.settle()
-    majority_log, cluster.committed = cluster.committed, cluster.committed[:0]  # Track node 1's history separately.
+    cluster.deliver_all()
+    majority_log = cluster.committed.copy()
+    cluster.committed.clear()  # Track node 1's history separately.
     cluster.propose(1, 1)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].adu == 0, "node 1 has committed slot 0"
     assert cluster.committed != majority_log[:1], "node 2 has committed a different command in the same slot"
-    cluster.committed = majority_log
+    cluster.committed[:] = majority_log
     cluster.heal()
     cluster.run(2000)
     assert not cluster[1].accepts_proposals

@@ -1,36 +1,31 @@
 """Tests of complete primary-backup engines: replication, failover, rejoining and corruption."""
 
-import random
-
 import msgspec
 import pytest
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.catch_up import CatchUpReply
-from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredState
+from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
 from paxos_twisted.consensus.events import LeaderChanged, ViewChanged
 from paxos_twisted.consensus.primary_backup import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, Deposed, NewView, Resign, Update
 from paxos_twisted.consensus.primary_backup.replica import JOIN_LAG_SLOTS_MAX
-from paxos_twisted.consensus.records import AppendRecord, RecordHeader, ViewEnteredRecord, ViewSnapshotRecord
+from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord, ViewSnapshotRecord
 from paxos_twisted.protocol.command import split_run
-from tests.consensus.primary_backup.mini_cluster import SETTINGS, MiniCluster
+from tests.consensus.primary_backup.helpers import SETTINGS, PrimaryBackupCluster
 
 
-def start_cluster(nodes: int = 3, limits: Limits = LIMITS) -> MiniCluster:
-    cluster = MiniCluster(nodes, settings=msgspec.structs.replace(SETTINGS, limits=limits))
+def start_cluster(nodes: int = 3, limits: Limits = LIMITS) -> PrimaryBackupCluster:
+    cluster = PrimaryBackupCluster(nodes, settings=msgspec.structs.replace(SETTINGS, limits=limits))
     cluster.run_until(cluster.is_converged)
     return cluster
 
 
-def kill_all(cluster: MiniCluster) -> None:
+def kill_all(cluster: PrimaryBackupCluster) -> None:
     """Simulate a cluster-wide power loss."""
-    for host in cluster.hosts.values():
-        host.engine = None
-        host.pending_writes.clear()
-        host.delayed_sends.clear()
-    cluster.in_flight.clear()
+    for node in cluster.ids:
+        cluster.cut_power(node)
 
 
 def test_lowest_id_is_first_primary() -> None:
@@ -48,12 +43,12 @@ def test_reconnected_backup_gets_immediate_retransmission(has_entered: bool) -> 
         cluster.kill(5)
         cluster.run_until(lambda: cluster[1].entered_view.number > cluster[lagging].entered_view.number)
     (command,) = cluster.propose(1)
-    cluster.settle()
+    cluster.deliver_all()
     assert command not in cluster.committed
     cluster.blocked_links.clear()
     cluster[1].on_link(lagging, LinkState.UP)
     cluster.drain(NodeId(1))
-    cluster.settle()  # Time does not advance.
+    cluster.deliver_all()  # Time does not advance.
     assert command in cluster.committed
 
 
@@ -62,11 +57,11 @@ def test_commit_waits_for_every_backup() -> None:
     cluster.propose(1)
     while cluster.in_flight:  # Complete the writes on all nodes except node 3.
         cluster.deliver(0)
-        cluster.complete_write(NodeId(1))
-        cluster.complete_write(NodeId(2))
+        cluster.sync(NodeId(1))
+        cluster.sync(NodeId(2))
     assert cluster[1].adu == -1
-    cluster.complete_write(NodeId(3))
-    cluster.settle()
+    cluster.sync(NodeId(3))
+    cluster.deliver_all()
     assert cluster[1].adu == 0
 
 
@@ -75,10 +70,10 @@ def test_commit_waits_for_primary_disk() -> None:
     cluster.propose(1)
     while cluster.in_flight:
         cluster.deliver(0)
-        cluster.complete_write(NodeId(2))
-        cluster.complete_write(NodeId(3))
+        cluster.sync(NodeId(2))
+        cluster.sync(NodeId(3))
     assert cluster[1].adu == -1
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].adu == 0
 
 
@@ -88,12 +83,12 @@ def test_backup_does_not_acknowledge_beyond_gap() -> None:
     delayed = [envelope for envelope in cluster.in_flight if envelope[1] == 2]
     cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope[1] != 2]
     cluster.propose(1)
-    cluster.settle()
+    cluster.deliver_all()
     acks = [message.slot for src, _, message in cluster.sent if src == 2 and isinstance(message, Ack)]
     assert max(acks) == -1
     assert cluster[1].adu == -1
     cluster.in_flight += delayed
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].adu == 1
 
 
@@ -147,7 +142,7 @@ def test_stale_primary_is_deposed_by_view_number() -> None:
     cluster.heal()
     cluster.sent.clear()
     cluster.propose(1)
-    cluster.settle()
+    cluster.deliver_all()
     assert not cluster[1].accepts_proposals
     assert {type(message) for src, _, message in cluster.sent if src in (2, 3)} >= {Deposed}
     assert all(message.view_number > old_view_number for _, _, message in cluster.sent if isinstance(message, Ack))
@@ -163,14 +158,14 @@ def test_primary_crash_during_replication(recipients: tuple[int, ...]) -> None:
     while cluster.in_flight:
         cluster.deliver(0)
     for node in (2, 3):
-        cluster.complete_write(NodeId(node))
+        cluster.sync(NodeId(node))
     cluster.in_flight.clear()
     cluster.kill(1)
     cluster.run_until(lambda: cluster.primary is cluster[2])
     cluster.run(200)
     assert cluster.committed == (proposed if 2 in recipients else [])
     later_commands = cluster.propose(2)
-    cluster.start(cluster.ids[0])
+    cluster.restart(cluster.ids[0])
     cluster.run_until(cluster.is_converged)
     assert cluster.committed == (proposed if 2 in recipients else []) + later_commands
     assert [stored_commands(cluster[node]) for node in (1, 2, 3)] == [cluster.committed] * 3
@@ -186,7 +181,7 @@ def test_acknowledged_commands_survive_successive_primary_crashes() -> None:
     cluster = start_cluster(5)
     for node in (1, 2):
         cluster.propose(node, 3)
-        cluster.settle()
+        cluster.deliver_all()
         cluster.kill(node)
         cluster.run_until(lambda node=node: cluster.primary is cluster[node + 1])  # type: ignore[misc]
     assert cluster[3].view.members == (3, 4, 5)
@@ -196,7 +191,7 @@ def test_acknowledged_commands_survive_successive_primary_crashes() -> None:
     cluster.kill(3)
     cluster.run(5000)
     assert cluster.primary is None, "two of five nodes are not a majority"
-    cluster.start(NodeId(1))
+    cluster.restart(NodeId(1))
     cluster.run_until(lambda: cluster.primary is not None)
     assert cluster.primary.node in (4, 5), "node 1 is outside the view and may lack committed slots"
 
@@ -209,7 +204,7 @@ def test_command_on_single_disk_is_not_acknowledged(dead: int) -> None:
     cluster.propose(1, 3)
     cluster.run_until(lambda: cluster.acknowledged == 3)
     cluster.should_drop = lambda receiver, message: receiver == lagging and isinstance(message, Update | CatchUpReply)
-    cluster.start(lagging)
+    cluster.restart(lagging)
     cluster.kill(dead)
     cluster.run_until(lambda: cluster[survivor].accepts_proposals)
     cluster.propose(survivor)
@@ -217,7 +212,7 @@ def test_command_on_single_disk_is_not_acknowledged(dead: int) -> None:
     assert cluster.acknowledged == 3
     cluster.kill(survivor)  # This node never returns.
     cluster.should_drop = None
-    cluster.start(NodeId(dead))
+    cluster.restart(NodeId(dead))
     cluster.run_until(lambda: cluster[dead].accepts_proposals)
     cluster.propose(dead)
     cluster.run_until(lambda: cluster.acknowledged == 4)
@@ -227,24 +222,24 @@ def test_command_on_single_disk_is_not_acknowledged(dead: int) -> None:
 def test_two_node_cluster_needs_both_for_view_change() -> None:
     cluster = start_cluster(2)
     cluster.propose(1)
-    cluster.settle()
+    cluster.deliver_all()
     cluster.kill(1)
     cluster.run(5000)
     assert cluster.primary is None
-    cluster.start(NodeId(1))
+    cluster.restart(NodeId(1))
     cluster.run_until(cluster.is_converged)
     cluster.propose(cluster.primary.node)  # type: ignore[union-attr]
-    cluster.settle()
+    cluster.deliver_all()
     assert len(cluster.committed) == 2
 
 
 def test_cluster_recovers_from_power_loss() -> None:
     cluster = start_cluster()
     cluster.propose(1, 5)
-    cluster.settle()
+    cluster.deliver_all()
     kill_all(cluster)
     for node in cluster.ids:
-        cluster.start(node)
+        cluster.restart(node)
     cluster.run_until(cluster.is_converged)
     assert len(cluster.committed) == 5
 
@@ -255,7 +250,7 @@ def test_restarted_primary_needs_new_view() -> None:
     view_number = cluster[1].round
     kill_all(cluster)
     for node in cluster.ids:
-        cluster.start(node)
+        cluster.restart(node)
     assert not cluster[1].accepts_proposals or cluster[1].round > view_number
     cluster.run_until(lambda: cluster[1].accepts_proposals)
     assert cluster[1].round > view_number
@@ -267,8 +262,8 @@ def test_restarted_node_catches_up_before_joining_view() -> None:
     cluster.kill(3)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
     cluster.propose(1, 6)
-    cluster.settle()
-    cluster.start(NodeId(3))
+    cluster.deliver_all()
+    cluster.restart(NodeId(3))
     cluster.run_until(lambda: 3 in cluster[1].view.members)
     assert cluster[3].log.end >= 5
     cluster.run_until(cluster.is_converged)
@@ -281,7 +276,7 @@ def test_node_joins_idle_view_despite_lost_acks(first_lost: int) -> None:
     cluster.propose(1, JOIN_LAG_SLOTS_MAX + 10)
     cluster.run_until(lambda: cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 10)
     cluster.should_drop = lambda _, message: isinstance(message, Ack) and message.slot >= first_lost
-    cluster.start(NodeId(3))
+    cluster.restart(NodeId(3))
     cluster.run(1000)
     cluster.should_drop = None
     assert cluster[3].adu == cluster[1].adu
@@ -293,7 +288,7 @@ def test_commits_wait_for_requested_member() -> None:
     cluster = start_cluster()
     cluster.kill(3)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
-    cluster.start(NodeId(3))
+    cluster.restart(NodeId(3))
     primary = cluster[1].primary
     assert primary is not None
     for _ in range(200):
@@ -304,12 +299,12 @@ def test_commits_wait_for_requested_member() -> None:
         while cluster.in_flight and not primary.requested:
             cluster.deliver(0)
             for node in cluster.ids:
-                cluster.complete_write(node)
+                cluster.sync(node)
     assert primary.requested == {3}
     cluster.isolate(3)
     cluster.propose(1)
     for _ in range(5):
-        cluster.settle()
+        cluster.deliver_all()
     if cluster[1].primary is primary:  # The new view is not decided yet.
         assert cluster[1].adu == -1
     cluster.run_until(lambda: cluster[1].adu == 0)
@@ -337,7 +332,7 @@ def test_resignation_promotes_first_backup() -> None:
     cluster = start_cluster()
     cluster.sent.clear()
     cluster[1].resign("requested")
-    cluster.settle()
+    cluster.deliver_all()
     assert [message.is_leaving for _, _, message in cluster.sent if isinstance(message, Resign)][:1] == [False]
     cluster.run_until(lambda: cluster.primary is cluster[2])
     assert cluster[2].view.members == (2, 3, 1), "the old primary becomes the last backup"
@@ -350,10 +345,10 @@ def test_transfer_needs_no_timeout_when_pre_vote_overtakes_resign() -> None:
     cluster.drain(NodeId(1))
     delayed = [envelope for envelope in cluster.in_flight if envelope[1] != 2]
     cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope[1] == 2]
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster.primary is None
     cluster.in_flight = delayed
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster.primary is cluster[2]
 
 
@@ -378,14 +373,14 @@ def test_backup_with_full_disk_is_removed() -> None:
     cluster[3].on_disk(DiskState.FULL)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
     cluster.propose(1)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].adu == 0
 
 
 def test_backup_with_hung_disk_is_removed() -> None:
     cluster = start_cluster()
-    write, hung = cluster.complete_write, NodeId(3)
-    cluster.complete_write = lambda node: None if node == hung else write(node)  # type: ignore[method-assign]
+    write, hung = cluster.sync, NodeId(3)
+    cluster.sync = lambda node: None if node == hung else write(node)  # type: ignore[method-assign]
     settle_without(cluster, hung)
     cluster.propose(1)
     for _ in range(300):
@@ -407,66 +402,54 @@ def test_stalled_joining_node_does_not_block_commits() -> None:
     primary = cluster[1].primary
     assert primary is not None
     cluster.should_drop = lambda _, message: isinstance(message, Ack) and message.sender == hung and message.slot >= 0
-    cluster.start(hung)
+    cluster.restart(hung)
     cluster.run_until(lambda: primary.followers[hung].is_streaming)
     cluster.propose(1)
-    cluster.settle()
+    cluster.deliver_all()
     cluster[1].on_message(hung, Ack(hung, primary.view.number, primary.followers[hung].join_watermark))
     cluster.run_until(lambda: hung in primary.joining)
     cluster.propose(1)
     cluster.run_until(lambda: cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 12)
 
 
-def settle_without(cluster: MiniCluster, hung: NodeId) -> None:
+def settle_without(cluster: PrimaryBackupCluster, hung: NodeId) -> None:
     """Deliver all messages and complete all writes except those of node `hung`."""
     while cluster.in_flight or any(cluster.hosts[node].pending_writes for node in cluster.ids if node != hung):
         while cluster.in_flight:
             cluster.deliver(0)
         for node in cluster.ids:
-            cluster.complete_write(node)
+            cluster.sync(node)
 
 
 def test_node_with_corrupt_entries_is_ineligible_until_repaired() -> None:
     cluster = start_cluster()
     cluster.propose(1, 2)
-    cluster.settle()
+    cluster.deliver_all()
     host = cluster.hosts[NodeId(2)]
     cluster.kill(2)
-    corrupt_record = next(record for record in host.durable if isinstance(record, AppendRecord))
-    host.durable = [record for record in host.durable if not isinstance(record, AppendRecord)]
-    engine = PrimaryBackup(
-        NodeId(2),
-        cluster.ids,
-        SETTINGS,
-        random.Random(5),
-        StoredState(list(host.durable), [RecordHeader(0, 2, corrupt_record.view_number)]),
-    )
+    host.corrupt(next(index for index, record in enumerate(host.records) if isinstance(record, AppendRecord)))
+    cluster.start(2)
+    engine = cluster[2]
     assert list(engine.log.corrupt_slots) == [(0, 2)]
     assert not engine.is_eligible
-    host.engine = engine
-    for peer in (1, 3):
-        engine.on_link(NodeId(peer), LinkState.UP)
-        cluster[peer].on_link(NodeId(2), LinkState.UP)
     cluster.run_until(cluster.is_converged)
     assert not engine.log.corrupt_slots
     assert stored_commands(engine) == cluster.committed
 
 
-def restart_without_last_view(cluster: MiniCluster, node: NodeId) -> None:
+def restart_without_last_view(cluster: PrimaryBackupCluster, node: NodeId) -> None:
     """Restart a node after corrupting its last `ViewEnteredRecord`."""
     host = cluster.hosts[node]
-    host.engine = None
-    host.corrupt_indexes = {
-        max(index for index, record in enumerate(host.durable) if isinstance(record, ViewEnteredRecord))
-    }
-    cluster.start(node)
+    cluster.cut_power(node)
+    host.corrupt(max(index for index, record in enumerate(host.records) if isinstance(record, ViewEnteredRecord)))
+    cluster.restart(node)
 
 
 def test_reentering_view_keeps_acknowledged_entries() -> None:
     cluster = start_cluster()
     cluster.should_drop = lambda _, message: isinstance(message, Commit | CatchUpReply)
     acknowledged = cluster.propose(1, 2)
-    cluster.settle()
+    cluster.deliver_all()
     assert (cluster.acknowledged, cluster[2].adu) == (2, -1)
     restart_without_last_view(cluster, NodeId(2))
     cluster.run_until(lambda: cluster[2].entered_view == cluster[1].view)
@@ -488,34 +471,23 @@ def test_corrupt_view_record_still_fences_older_primary() -> None:
     cluster.sent.clear()
     cluster[node].on_message(NodeId(1), NewView(NodeId(1), old_view, 0, 0))
     cluster[node].on_message(NodeId(1), Update(NodeId(1), old_view.number, 0, b"\x01", -1, 1))
-    cluster.settle()
+    cluster.deliver_all()
     assert not any(isinstance(message, Ack) for _, _, message in cluster.sent)
     cluster.heal()
     cluster.run_until(cluster.is_converged)
 
 
 def test_node_behind_compacted_log_recovers_from_snapshot() -> None:
-    cluster = start_cluster()
+    cluster = start_cluster(limits=Limits(log_retention_slots=0))
     cluster.kill(3)
     cluster.run_until(lambda: cluster[1].view.members == (1, 2))
-    cluster.propose(1, 8)
+    cluster.propose(1, 6)
+    cluster.propose(1, 1)
     cluster.run(40)
-    engine = cluster[1]
-    engine.log.drop_below(5)  # Simulate compaction after a snapshot.
-    cluster[2].log.drop_below(5)
-    cluster.start(NodeId(3))
-    requesters: list[NodeId] = []
-    for _ in range(50):
-        for node in cluster.ids:
-            cluster.tick(node)
-        for node in (1, 2):
-            requesters += cluster[node].take_output().snapshot_requesters
-        cluster.settle()
-        requesters += [NodeId(3)] if cluster[3].adu < 0 and cluster[3].catch_up.target == 7 else []
-        if requesters:
-            break
-    assert 3 in requesters
-    cluster[3].on_installed(6)
+    cluster.take_snapshot(1)
+    cluster.take_snapshot(2)
+    cluster.propose(1, 1)
+    cluster.restart(3)
     cluster.run_until(lambda: cluster[3].adu == 7)
     assert cluster[3].log.first == 7
     cluster.run_until(lambda: 3 in cluster[1].view.members)
@@ -563,11 +535,11 @@ def test_backup_change_is_not_leader_change() -> None:
 
 
 def test_alpha_1_replicates_one_slot_at_a_time() -> None:
-    cluster = MiniCluster(3, settings=msgspec.structs.replace(SETTINGS, alpha=1))
+    cluster = PrimaryBackupCluster(3, settings=msgspec.structs.replace(SETTINGS, alpha=1))
     cluster.run_until(cluster.is_converged)
     cluster.sent.clear()
     cluster.propose(1, 5)
-    cluster.settle()
+    cluster.deliver_all()
     assert cluster[1].adu == 4
     assert {message.count for _, _, message in cluster.sent if isinstance(message, Update)} == {1}
 
@@ -611,7 +583,7 @@ def test_join_lag_limit_fits_in_retained_log() -> None:
 def test_status_reports_view_and_backup_progress() -> None:
     cluster = start_cluster()
     cluster.propose(1)
-    cluster.settle()
+    cluster.deliver_all()
     status = cluster[1].status()
     assert (status["role"], status["view_role"]) == ("leader", "primary")
     assert status["view"]["primary"] == 1
@@ -629,13 +601,13 @@ def test_view_log_is_snapshotted_periodically(monkeypatch: pytest.MonkeyPatch) -
     for _ in range(4):
         cluster.kill(3)
         cluster.run_until(lambda: cluster[1].view.members == (1, 2))
-        cluster.start(NodeId(3))
+        cluster.restart(NodeId(3))
         cluster.run_until(cluster.is_converged)
-    durable = cluster.hosts[NodeId(2)].durable
+    durable = cluster.hosts[NodeId(2)].records
     assert len([record for record in durable if isinstance(record, ViewSnapshotRecord)]) >= 2
     view_number = cluster[2].round
     cluster.kill(2)
-    cluster.start(NodeId(2))
+    cluster.restart(NodeId(2))
     assert cluster[2].round >= view_number
     cluster.run_until(cluster.is_converged)
 
@@ -654,13 +626,13 @@ def test_joining_node_needs_inherited_slots() -> None:
     while cluster[1].adu < 1:
         cluster.deliver(0)
         for node in cluster.running:
-            cluster.complete_write(node)
+            cluster.sync(node)
     cluster.in_flight.clear()
     assert cluster[2].adu == -1
     cluster.kill(1)
     cluster.isolate(3)
-    cluster.start(NodeId(4))
-    cluster.start(NodeId(5))
+    cluster.restart(NodeId(4))
+    cluster.restart(NodeId(5))
     cluster.run_until(lambda: cluster[2].accepts_proposals)
     primary = cluster[2].primary
     assert primary is not None
@@ -671,6 +643,6 @@ def test_joining_node_needs_inherited_slots() -> None:
     primary.joining.clear()
     primary.followers[NodeId(4)].acked = -1
     cluster.heal()
-    cluster.start(NodeId(1))
+    cluster.restart(NodeId(1))
     cluster.run_until(cluster.is_converged)
     assert cluster.acknowledged == 2

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.consensus.primary_backup.mini_cluster import MiniCluster  # type: ignore[import-not-found]
+from tests.consensus.primary_backup.helpers import PrimaryBackupCluster
 
 
-def run_random_steps(cluster: MiniCluster, rng: random.Random, steps: int) -> None:
+def run_random_steps(cluster: PrimaryBackupCluster, rng: random.Random, steps: int) -> None:
     """Run random events and faults, weighted so that the cluster still makes progress."""
     for _ in range(steps):
         roll = rng.random()
@@ -22,45 +22,29 @@ def run_random_steps(cluster: MiniCluster, rng: random.Random, steps: int) -> No
             if cluster.in_flight:
                 cluster.in_flight.pop(rng.randrange(len(cluster.in_flight)))
         elif roll < 0.83:
-            cluster.complete_write(node)
+            cluster.sync(node)
         elif roll < 0.90:
-            cluster.tick(node, rng.choice((5, 20, 60)))
+            cluster.tick(node, ms=rng.choice((5, 20, 60)))
         elif roll < 0.99:
             if node in cluster.running and cluster[node].accepts_proposals:
                 cluster.propose(node, rng.randrange(1, 4))
         elif roll < 0.993:
             if node in cluster.running:
-                crash_undetected(cluster, node)
+                cluster.cut_power(node)
         elif roll < 0.998:
             if node not in cluster.running:
-                start_without_settling(cluster, node)
+                cluster.start(node)
         elif cluster.blocked_links:
             cluster.heal()
         else:
             cluster.isolate(node)
 
 
-def crash_undetected(cluster: MiniCluster, node: int) -> None:
-    """Crash a node without reporting a link change to its peers."""
-    host = cluster.hosts[cluster.ids[node - 1]]
-    host.engine = None
-    host.pending_writes.clear()
-    host.delayed_sends.clear()
-    cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope[1] != node]
-
-
-def start_without_settling(cluster: MiniCluster, node: int) -> None:
-    """Start a node without delivering messages or completing writes."""
-    settle, cluster.settle = cluster.settle, lambda: None  # type: ignore[method-assign]
-    cluster.start(cluster.ids[node - 1])
-    cluster.settle = settle  # type: ignore[method-assign]
-
-
-def heal_and_verify(cluster: MiniCluster) -> None:
+def heal_and_verify(cluster: PrimaryBackupCluster) -> None:
     """End all faults, then check that the cluster converges, retains acknowledged commands and can commit."""
     for node in cluster.ids:
         if node not in cluster.running:
-            start_without_settling(cluster, node)
+            cluster.start(node)
     cluster.heal()
     cluster.run_until(cluster.is_converged)
     assert len(cluster.committed) >= cluster.acknowledged
@@ -75,7 +59,7 @@ def heal_and_verify(cluster: MiniCluster) -> None:
 @settings(max_examples=25)
 @given(seed=st.integers(0, 2**32))
 def test_agreement_and_durability_under_random_faults(nodes: int, seed: int) -> None:
-    cluster = MiniCluster(nodes, seed)
+    cluster = PrimaryBackupCluster(nodes, seed)
     rng = random.Random(seed)
     run_random_steps(cluster, rng, 900)
     heal_and_verify(cluster)
@@ -86,20 +70,20 @@ def test_agreement_and_durability_under_random_faults(nodes: int, seed: int) -> 
 @given(seed=st.integers(0, 2**32))
 def test_corruption_on_one_disk_preserves_agreement(nodes: int, seed: int) -> None:
     """Corruption may make the cluster unavailable, but must never lose or change a committed command."""
-    cluster = MiniCluster(nodes, seed)
+    cluster = PrimaryBackupCluster(nodes, seed)
     rng = random.Random(seed)
     victim = rng.choice(cluster.ids)
     for _ in range(4):
         run_random_steps(cluster, rng, 400)
         host = cluster.hosts[victim]
         if victim in cluster.running:
-            crash_undetected(cluster, victim)
-        if host.durable:
-            host.corrupt_indexes.add(rng.randrange(len(host.durable)))
-        start_without_settling(cluster, victim)
+            cluster.cut_power(victim)
+        if host.records:
+            host.corrupt(rng.randrange(len(host.records)))
+        cluster.start(victim)
     for node in cluster.ids:
         if node not in cluster.running:
-            start_without_settling(cluster, node)
+            cluster.start(node)
     cluster.heal()
     cluster.run(5000)
     if cluster.primary is not None:
