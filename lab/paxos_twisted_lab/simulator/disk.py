@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.incarnation import format_storage_id
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import DiskState
@@ -397,9 +398,9 @@ class SimDisk:
             self.file_id = str(self._file_count)
 
     def replace_with_foreign(self) -> None:
-        """Replace the data directory with that of the same node in another cluster of the same name."""
-        storage_id = f"foreign {self.node}" + " again" * self._foreign_count  # Storage IDs must be unique.
-        self._foreign_count += 1
+        """Replace the data directory with that of the same node in a newer cluster of the same name."""
+        self._foreign_count += 1  # Storage IDs must be unique.
+        storage_id = format_storage_id(f"foreign {self.node}", created_ms=self._foreign_count)
         self.format(storage_id)
         assert self.image is not None
         metadata = NodeMetadata(

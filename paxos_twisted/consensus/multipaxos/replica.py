@@ -111,6 +111,7 @@ class MultiPaxos(LogReplica):
         restored = restore(node, stored.records, stored.lost_headers, stored.snapshot, stored.applied)
         self.adu = self.recorded_adu = restored.adu
         self.acceptor = restored.acceptor
+        self._stored_snapshot = stored.snapshot  # Above `adu` while an unreadable snapshot awaits its replacement.
         self.learner = Learner(node, len(self.members))
         alpha = min(settings.alpha, ALPHA_MAX)
         self.proposer = Proposer(
@@ -155,10 +156,16 @@ class MultiPaxos(LogReplica):
 
     @property
     def leader(self) -> NodeId:
-        """The current leader, or `NO_NODE` if none is known."""
+        """The current leader, or `NO_NODE` if none is known.
+
+        Clients take a known leader as evidence that this node belongs to a working cluster. The monarchical detector
+        trusts some node even without a quorum, so its choice counts only once this node has seen an elected leader.
+        """
         if self.role == LEADER:
             return self.node
-        return self.election.leader if self.monarchical is None else self.monarchical.leader
+        if self.monarchical is None or self.election.leader_rnd == NO_ROUND:
+            return self.election.leader
+        return self.monarchical.leader
 
     @property
     def accepts_proposals(self) -> bool:
@@ -389,7 +396,7 @@ class MultiPaxos(LogReplica):
         assert not self._buffered_decisions or self._buffered_decisions.first > self.adu + 1
         assert self.learner.decided.missing(0, self.adu + 1) == []
         assert not self.learner.tallies or self.learner.tallies.first > self.adu
-        assert self.acceptor.first <= max(self.adu, self.acceptor.first - 1) + 1
+        assert self.acceptor.first <= max(self.adu, self._stored_snapshot) + 1
         if self.role == LEADER:
             assert self.proposer.phase1_done
             assert self.acceptor.rnd == self.proposer.crnd
