@@ -1,4 +1,4 @@
-"""Golden files for simulator behavior and program output.
+"""Golden files for program output, and a cache of mutant seeds.
 
 If a difference is intended, run `make golden` and commit the new files separately, with the reason.
 """

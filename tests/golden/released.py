@@ -24,7 +24,6 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.simulator.network import SimNetwork
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
 from tests.golden import HERE
-from tests.golden.simulated import SEEDS
 from tests.golden.transcripts import (
     ACCOUNT,
     NODE_1,
@@ -38,6 +37,7 @@ from tests.golden.transcripts import (
     single_member_node,
     wait_until,
 )
+from tests.lab.simulator.digests import SEEDS
 
 RELEASES = HERE / "released"
 

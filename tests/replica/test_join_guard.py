@@ -1,7 +1,7 @@
 """Tests for the join protocol, with links and disks controlled by the test."""
 
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -93,7 +93,8 @@ class FakeNode:
         raise AssertionError
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        self.cluster.messages += [(self, receiver, message) for receiver in receivers]
+        if not self.cluster.should_drop(message):
+            self.cluster.messages += [(self, receiver, message) for receiver in receivers]
 
     def write(self, count: int) -> None:
         """Submit `count` engine records."""
@@ -127,6 +128,7 @@ class FakeCluster:
         self.messages: list[tuple[FakeNode, NodeId, Any]] = []
         self.nonces = itertools.count()
         self.now_ms = 0
+        self.should_drop: Callable[[Any], object] = lambda message: False
         self.start(*running)
 
     def start(self, *nodes: NodeId, is_epoch_transition: bool = False, is_disk_stalled: bool = False) -> None:
@@ -654,3 +656,33 @@ def test_state_loss_detection(incarnations: str, progress: int, expected: str) -
     reason = detect_state_loss(PeerWatermark(TWO, 3, "c", 100), make_handshake(incarnations, progress))
     assert reason.startswith(expected)
     assert bool(reason) == bool(expected)
+
+
+def test_empty_node_asks_again_if_its_rejections_are_lost() -> None:
+    """The node has itself rejected all members, so no handshake is pending that would trigger a retry."""
+    cluster = FakeCluster(*MEMBERS)
+    cluster.stop(ONE)
+    cluster.directories[ONE] = FakeDataDirectory("empty")
+    cluster.should_drop = lambda handshake: handshake.rejection_reason
+    cluster.start(ONE)
+    cluster.wait()
+    assert cluster.nodes[ONE].guard.state is JoinState.JOINING
+    cluster.should_drop = lambda handshake: False
+    cluster.wait(WAIT_WARNING_DELAY_MS + 500)
+    assert cluster.nodes[ONE].guard.state is JoinState.FENCED
+
+
+def test_delayed_handshake_from_before_the_bootstrap_does_not_fence_its_sender() -> None:
+    """A restarted peer cannot tell from the sequence number that the handshake is old."""
+    cluster, handshakes = FakeCluster(), []
+    cluster.should_drop = handshakes.append
+    cluster.start(*MEMBERS)
+    delayed = next(handshake for handshake in handshakes if handshake.sender == ONE)
+    cluster.stop(TWO)
+    cluster.should_drop = lambda handshake: handshake.sender == ONE
+    cluster.start(TWO)
+    cluster.should_drop = lambda handshake: False
+    cluster.nodes[TWO].guard.on_handshake(delayed)
+    cluster.wait()
+    assert cluster.members() == [ONE, TWO, THREE]
+    assert cluster.reachable_peers(ONE) == [TWO, THREE]

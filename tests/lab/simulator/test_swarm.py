@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -9,21 +10,22 @@ from msgspec.structs import replace
 
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import OpBatch
+from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.cluster import PROBE_PROFILE, SimCluster
 from paxos_twisted_lab.simulator.gallery import build_entries
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
 from paxos_twisted_lab.simulator.invariants import InvariantError, LogInvariants
 from paxos_twisted_lab.simulator.main import cli
-from paxos_twisted_lab.simulator.nemesis import FaultMix
-from paxos_twisted_lab.simulator.scenario import Scenario
+from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
+from paxos_twisted_lab.simulator.scenario import Scenario, run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, generate_plan, run_seed, run_swarm
 from paxos_twisted_lab.simulator.trace import Trace
 from paxos_twisted_lab.simulator.trace_filter import narrow_description
-from tests.golden import simulated
+from tests.lab.simulator.digests import ROOT, RUNS, SEEDS, SIM_CONFIGS, compute_digests
 
 pytestmark = pytest.mark.simulation
 
@@ -34,10 +36,20 @@ def test_tracing_does_not_affect_run() -> None:
         assert (plain.events, plain.slots, plain.virtual_ms) == (traced.events, traced.slots, traced.virtual_ms)
 
 
-def test_seeds_differ() -> None:
-    """The swarm tests below verify that the recorded digests are current."""
-    for line in simulated.read_golden("swarm.txt").values():
-        assert len(set(line.partition(": ")[2].split())) == len(simulated.SEEDS)
+def test_seed_determines_run_in_any_process() -> None:
+    """The processes differ in their hash seeds, and in the runs that precede each run."""
+    names = [
+        f"{engine} {application} seed {seed}" for engine in ADAPTERS for application, seed in (("bank", 0), ("kv", 1))
+    ]
+    digests = compute_digests(ROOT, names, hash_seed=1)
+    assert compute_digests(ROOT, names[::-1], hash_seed=2) == digests
+    assert len(set(digests.values())) == len(names)
+
+
+@pytest.mark.long
+def test_every_configuration_and_scenario_is_deterministic() -> None:
+    names = [name for name in RUNS if name.endswith("seed 0")]
+    assert compute_digests(ROOT, names, hash_seed=1) == compute_digests(ROOT, names[::-1], hash_seed=2)
 
 
 @pytest.mark.long
@@ -52,34 +64,65 @@ def test_swarm_passes() -> None:
 
 
 @pytest.mark.parametrize(
-    "seed_range", [pytest.param(slice(2), id="first"), pytest.param(slice(2, None), id="more", marks=pytest.mark.long)]
+    "seeds", [pytest.param(SEEDS[:2], id="first"), pytest.param(SEEDS[2:], id="more", marks=pytest.mark.long)]
 )
-@pytest.mark.parametrize("config", simulated.SIM_CONFIGS, ids=simulated.config_name)
-def test_each_configuration_matches_golden_digests(config: SimConfig, seed_range: slice) -> None:
+@pytest.mark.parametrize("config", SIM_CONFIGS.values(), ids=SIM_CONFIGS)
+def test_each_configuration_passes(config: SimConfig, seeds: range) -> None:
     """Cover every engine, application and cluster size. `make sim ENGINE=… NODES=…` runs more seeds."""
-    recorded = simulated.read_golden("swarm.txt")[simulated.config_name(config)].partition(": ")[2].split()
-    digests = [simulated.seed_digest(config, seed) for seed in simulated.SEEDS[seed_range]]
-    assert digests == recorded[seed_range], "if this change is intended, run: make golden"
+    for seed in seeds:
+        assert not run_seed(seed, config=config).error, f"paxossim replay {seed}{config.format_options()}"
 
 
-def test_command_leader_learns_decision_that_its_quorum_compacted() -> None:
-    """Peers recovered the instance, and only replicas outside the thrifty quorum still have it."""
-    assert not run_seed(1612, config=SimConfig("epaxos")).error
+def start_cluster(nodes: int, **options: Any) -> SimCluster:
+    cluster = SimCluster(0, ClusterSpec(nodes=nodes, **options))
+    cluster.start()
+    cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
+    cluster.run(500)
+    return cluster
 
 
-def test_empty_node_retries_join_after_lost_rejections() -> None:
-    """The node has itself rejected all members, so no handshake is pending that would trigger a retry."""
-    assert not run_seed(5173, config=SimConfig("epaxos", "chat")).error
+@pytest.mark.parametrize("uptime_ms", [50, 2000], ids=["trusts a peer", "suspects all peers"])
+@pytest.mark.parametrize("policy", ["monarchical", "sticky"])
+def test_node_with_disk_of_newer_cluster_does_not_capture_clients(policy: str, uptime_ms: int) -> None:
+    """A client that adopted the node's incarnation would reject all healthy nodes as outdated."""
+    cluster = start_cluster(3, settings=replace(ADAPTERS["multipaxos"].settings, policy=policy))
+    cluster.cut_power(1)
+    cluster.ban(1)
+    cluster.disk(1).replace_with_foreign()
+    cluster.restart(1)
+    cluster.run(uptime_ms)
+    assert cluster.nodes[1].state.incarnation > cluster.nodes[2].state.incarnation
+    (client,) = cluster.add_clients(1, PROBE_PROFILE)
+    client.prefer_node(1)
+    cluster.run_until(lambda: client.served_count == PROBE_PROFILE.requests, 5000, "the client is served")
 
 
-def test_restored_copy_may_wait_for_member_with_corrupt_log() -> None:
-    """A member with a corrupt log cannot start, so the final checks must treat it as lost."""
-    assert not run_seed(712, config=SimConfig("epaxos", "kv")).error
+def test_restored_copy_may_wait_for_member_that_cannot_start() -> None:
+    """A copy needs confirmation from all members, so the final checks must not expect it to be fenced."""
+    cluster = start_cluster(5)
+    cluster.cut_power(1)
+    cluster.ban(1)
+    cluster.disk(1).restore(cluster.disk(1).backup())
+    cluster.cut_power(2)
+    cluster.stops.allowed.add(2)
+    cluster.disk(2).image.metadata = b"corrupt"
+    cluster.finish()
+    assert not cluster.nodes[2].is_running
+    assert cluster.nodes[1].driver.status.join_state is JoinState.JOINING
 
 
-def test_nemesis_spares_a_removed_node_that_a_requested_membership_needs() -> None:
-    """Another of the three requested members has a corrupt log."""
-    assert not run_seed(20228, config=SimConfig("epaxos", nodes=5, membership_changes=True)).error
+@pytest.mark.parametrize(("requested", "is_spared"), [((1, 2, 4), True), ((2, 3, 4), False)])
+def test_nemesis_spares_a_removed_node_that_a_requested_membership_needs(
+    requested: tuple[int, ...], is_spared: bool
+) -> None:
+    """Node 1 has a corrupt log, and node 4 has been removed."""
+    cluster = start_cluster(5)
+    cluster.operator.set_members((1, 2, 3))
+    cluster.run_until(lambda: bool(cluster.membership.completed), 5000, "nodes 4 and 5 are removed")
+    nemesis = Nemesis(cluster, FaultMix(), cluster.make_rng("nemesis"), 100, until_ms=0)
+    nemesis._corrupted_node = 1
+    cluster.operator.set_members(requested)
+    assert nemesis._can_lose(4) is not is_spared
 
 
 def test_final_checks_fail_if_clients_give_up_without_being_served() -> None:
@@ -91,11 +134,6 @@ def test_final_checks_fail_if_clients_give_up_without_being_served() -> None:
         cluster.lose_disk(node)
     with pytest.raises(InvariantError, match="a new client is served"):
         cluster.finish(timeout_ms=40_000)
-
-
-def test_stale_join_handshake_does_not_fence_sender() -> None:
-    """A handshake from before the sender joined is the first one that a restarted peer receives."""
-    assert not run_seed(638, config=SimConfig("epaxos")).error
 
 
 def test_generated_plans_cover_edge_cases() -> None:
@@ -152,10 +190,9 @@ def test_memory_stays_bounded() -> None:
 @pytest.mark.parametrize(
     "scenario", SCENARIOS.values(), ids=lambda scenario: f"{scenario.number} {scenario.name}: {scenario.properties}"
 )
-def test_scenario_matches_golden_run(scenario: Scenario) -> None:
+def test_scenario_passes(scenario: Scenario) -> None:
     """Run a single seed. `paxossim scenario` runs more."""
-    line = simulated.scenario_line(scenario.name)
-    assert line == simulated.read_golden("scenarios.txt")[scenario.name], "if this change is intended, run: make golden"
+    assert not run_scenario(scenario, 0).error
 
 
 def test_all_scenario_numbers_are_registered() -> None:
@@ -173,8 +210,7 @@ def test_swarm_replay_and_scenario_commands() -> None:
     assert "sha256" in replay.output
     assert len(runner.invoke(cli, ["replay", "40", "--raw"]).output.splitlines()) > 1000
     output = runner.invoke(cli, ["replay", "40", "--only", "leader, Promise"]).output
-    assert "becomes leader in round 1003\n" in output
-    assert "Promise: promises round 1003 " in output
+    assert re.search(r"(?s)Promise: promises round (\d+) .*becomes leader in round \1\n", output)
     assert "Accept:" not in output
     scenario = runner.invoke(cli, ["scenario", "star", "--seeds", "1"])
     assert "liveness, the hub leads" in scenario.output
