@@ -7,6 +7,7 @@ MAKEFLAGS += --no-builtin-rules
 
 PYTHON ?= python3
 SEEDS ?= 10000
+FIRST_SEED ?= 0
 ENGINE ?= multipaxos
 APPLICATION ?= bank
 NODES ?= 0
@@ -31,7 +32,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test test-all test-extended test-integration test-lab test-docs lint sim mutants golden soak power-loss bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
+.PHONY: help setup lock hooks demo test lint sim mutants golden soak power-loss bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -92,45 +93,42 @@ lab: $(VENV)/.ansible ## create four virtual hosts and deploy a monitored cluste
 lab-down: $(READY) ## remove the virtual lab and its data
 	@$(PAXOSLAB) down
 
-# Every test belongs to exactly one tier (see CONTRIBUTING.md). With --dist loadfile, a file creates its cluster only once.
+# Every test belongs to exactly one stage (see CONTRIBUTING.md). `make test` is the quick stage, and test-NAME is stage NAME.
 PYTEST := $(BIN)/pytest --quiet --no-loadscope-reorder
+RUN_STAGE = $(PYTEST) --stage=$(@:test-%=%) --junitxml=build/$@.xml --durations 5
+LAB_TESTS := test-lab $(addprefix test-lab-,maintenance monitoring errors applications examples)
+.PHONY: test-checks test-simulation test-core test-integration test-examples test-compat test-platforms $(LAB_TESTS)
+
 test: lint ## run before every commit: lint, types, unit tests, the simulator and a failover on each engine
-	@$(PYTEST) --tier=quick -n $(CPUS) --dist worksteal
+	@$(PYTEST) --stage=quick --junitxml=build/test-quick.xml -n $(CPUS) --dist worksteal
 
-# The tiers run one at a time, because they share the checkout. To omit some: make test-all SKIP=test-lab
-TIERS := test docs test-extended test-conda test-containers test-integration test-lab
-SKIP :=
-test-all: $(DEV) $(VENV)/.docs $(VENV)/.ansible $(VENV)/.lab ## make test and all other tiers except test-compat (needs root and the tools that .ci/run installs)
-	@status=0; for target in $(filter-out $(SKIP),$(TIERS)); do \
-	  $(MAKE) --no-print-directory $$target || status=1; \
-	done; echo "test-all finished in $$SECONDS s with exit status $$status"; exit $$status
+test-checks: $(VENV)/.ansible $(VENV)/.lab docs ## all mutants, alert rules, playbook checks and the documentation build
+test-simulation: ## long searches in the simulator
+test-checks test-simulation: $(DEV)
+	@$(RUN_STAGE) -n $(CPUS) --dist worksteal
 
-test-extended: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## all mutants, long searches, alert rules and playbook checks
-	@$(PYTEST) --tier=extended -n $(CPUS) --dist worksteal --durations 5
+# With --dist loadfile, a file creates its cluster only once.
+test-core: ## the essential tests with real processes
+test-integration: ## the other tests with real processes
+test-examples: ## the documentation's examples, the lab's commands and the web UI
+test-core test-integration test-examples: $(DEV)
+	@$(RUN_STAGE) -n $$(($(CPUS) + 1)) --dist loadfile
 
-test-integration: $(DEV) $(ETCD) ## real processes, the documentation's examples, Prometheus and the browser
-	@$(PYTEST) --tier=integration -n $$(($(CPUS) + 1)) --dist loadfile --durations 5
-
-test-lab: $(DEV) $(VENV)/.ansible ## run the playbooks against the virtual lab (needs root)
-	@$(PYTEST) --tier=lab --durations 5
-
-test-docs: $(DEV) $(VENV)/.ansible $(VENV)/.lab ## run the documentation's deployment examples in the virtual lab (slow)
-	@$(BIN)/pytest tests/playbooks/doc_examples_on_hosts.py tests/playbooks/custom_application_on_hosts.py
+test-lab: ## deploy and fail over in the virtual lab (needs root; CONTRIBUTING.md lists more lab stages)
+$(LAB_TESTS): $(DEV) $(VENV)/.ansible
+	@$(RUN_STAGE)
 
 # CI=true makes a missing program an error instead of a skip.
-.PHONY: test-compat
-test-compat: $(DEV) $(VENV)/.ansible $(VENV)/.lab $(VENV)/.compat $(VENV)/.compat-programs $(ETCD) $(ETCDLOAD) ## test the etcd API with etcd, Porcupine, Patroni and Kubernetes (needs Go and micromamba)
-	@CI=true PATH="$(abspath $(BIN)):$(abspath $(VENV))/compat/bin:$$PATH" $(PYTEST) --tier=compat -rA tests/compat
-	@$(BIN)/pytest -rs tests/playbooks/etcd_on_hosts.py
+test-compat: $(DEV) $(VENV)/.compat $(VENV)/.compat-programs $(ETCD) $(ETCDLOAD) ## test the etcd API with etcd, Porcupine, Patroni and Kubernetes (needs Go and micromamba)
+	@CI=true PATH="$(abspath $(BIN)):$(abspath $(VENV))/compat/bin:$$PATH" $(RUN_STAGE) -rA
 
 $(VENV)/.compat-programs: | $(READY)
 	@echo "Installing PostgreSQL and Kubernetes (first run only; 1 GB) ..."
 	@micromamba create --quiet --yes --prefix "$(abspath $(VENV))/compat" --override-channels --channel conda-forge postgresql=17 kubernetes-server=1.34
 	@touch $@
 
-.PHONY: test-containers
-test-containers: $(DEV) ## run the commands in docker/README.md with Podman (needs root; 3 minutes)
-	@$(BIN)/pytest --durations 5 tests/docker/readme_in_containers.py
+test-platforms: $(DEV) test-conda ## containers, conda and every supported Python (needs root and Podman)
+	@$(RUN_STAGE)
 
 .PHONY: test-conda
 test-conda: ## run the demo on conda-forge's Python 3.14, which lacks some Linux calls (needs micromamba)
@@ -146,12 +144,17 @@ lint: $(DEV) ## style, format, import layers and types
 	@$(BIN)/mypy
 
 sim: $(READY) ## simulate clusters under random faults (make sim SEEDS=10000 ENGINE=epaxos NODES=5 MEMBERSHIP_CHANGES=1)
-	@$(BIN)/paxossim swarm --seeds $(SEEDS) --engine $(ENGINE) --application $(APPLICATION) --nodes $(NODES) $(if $(filter-out 0,$(MEMBERSHIP_CHANGES)),--membership-changes)
+	@$(BIN)/paxossim swarm --first-seed $(FIRST_SEED) --seeds $(SEEDS) --engine $(ENGINE) --application $(APPLICATION) --nodes $(NODES) $(if $(filter-out 0,$(MEMBERSHIP_CHANGES)),--membership-changes)
 
 mutants: $(READY) ## disable each safety rule in turn and check that the simulator catches it
 	@$(BIN)/paxossim mutants --all
 
-golden: $(DEV) ## regenerate tests/golden: help text, program output and simulator digests (2 minutes)
+.PHONY: same-behavior
+BASE ?= HEAD
+same-behavior: $(READY) ## check that a refactoring changes no simulated run (make same-behavior BASE=main)
+	@$(BIN)/python -m tests.lab.simulator.digests compare "$(BASE)"
+
+golden: $(DEV) ## regenerate tests/golden: help text, program output and the cache of mutant seeds
 	@$(BIN)/python -m tests.golden
 
 soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUNDS=1000)

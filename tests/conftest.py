@@ -1,4 +1,4 @@
-"""Test tiers (see CONTRIBUTING.md), shared settings, and a check that no test leaks a process."""
+"""Test stages (see CONTRIBUTING.md), shared settings, and a check that no test leaks a process."""
 
 import contextlib
 import gc
@@ -25,6 +25,15 @@ settings.load_profile("ci" if os.environ.get("CI") else "local")
 # Background jobs start with SIGINT ignored. Child processes would inherit that, breaking the Ctrl-C tests.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+STAGES = (
+    *("quick", "checks", "core", "lab"),  # The gate.
+    *("simulation", "integration", "examples", "compat", "platforms"),
+    *("lab-maintenance", "lab-monitoring", "lab-errors", "lab-applications", "lab-examples"),
+)
+
+DEFAULT_STAGES = {"integration": "integration", "requires": "checks", "ansible": "checks", "long": "simulation"}
+"""The stage that each marker implies for a test without a `stage` marker. The first match applies."""
+
 RUN_ID_VARIABLE = "PAXOS_TEST_RUN"
 """The environment variable that identifies this run's descendants, even after they detach."""
 
@@ -38,21 +47,17 @@ os.environ["PAXOS_BASE_PORT"] = str(7900 + 200 * int(os.environ.get("PYTEST_XDIS
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--tier", choices=("quick", "extended", "integration", "lab", "compat"), help="run only this test tier"
-    )
+    parser.addoption("--stage", choices=STAGES, help="run only the tests of this stage")
 
 
-def get_tier(item: pytest.Item) -> str:
-    """Return the one tier that a test belongs to."""
-    markers = {marker.name for marker in item.iter_markers()}
-    if "compat" in markers:
-        return "compat"
-    if "lab" in markers:
-        return "lab"
-    if "integration" in markers and "smoke" not in markers:
-        return "integration"
-    return "extended" if markers & {"long", "requires", "ansible"} else "quick"
+def get_stage(item: pytest.Item) -> str:
+    """Return the one stage that a test belongs to."""
+    if marker := item.get_closest_marker("stage"):
+        (stage,) = marker.args
+        if stage not in STAGES:
+            raise pytest.UsageError(f"{item.nodeid}: unknown stage {stage!r}; choose from {', '.join(STAGES)}")
+        return stage
+    return next((stage for name, stage in DEFAULT_STAGES.items() if item.get_closest_marker(name)), "quick")
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -67,10 +72,10 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def reject_skip(report: pytest.TestReport | pytest.CollectReport, config: pytest.Config) -> None:
-    """Turn a skip into a failure in CI and in the quick tier."""
-    if report.skipped and not hasattr(report, "wasxfail") and (os.environ.get("CI") or config.option.tier == "quick"):
+    """Turn a skip into a failure in CI and in the quick stage."""
+    if report.skipped and not hasattr(report, "wasxfail") and (os.environ.get("CI") or config.option.stage == "quick"):
         report.outcome = "failed"
-        report.longrepr = f"{report.longrepr[2]} (skips are errors in CI and in the quick tier)"
+        report.longrepr = f"{report.longrepr[2]} (skips are errors in CI and in the quick stage)"
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -90,10 +95,10 @@ def pytest_make_collect_report(
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Select the tier, and start the slow files first so that all workers finish at about the same time."""
-    if tier := config.option.tier:
-        config.hook.pytest_deselected(items=[item for item in items if get_tier(item) != tier])
-        items[:] = [item for item in items if get_tier(item) == tier]
+    """Select the stage, and start the slow files first so that all workers finish at about the same time."""
+    if stage := config.option.stage:
+        config.hook.pytest_deselected(items=[item for item in items if get_stage(item) != stage])
+        items[:] = [item for item in items if get_stage(item) == stage]
     slow = {item.path for item in items if {"integration", "simulation"} & {mark.name for mark in item.iter_markers()}}
     items.sort(key=lambda item: (item.path.name != "test_doc_examples.py", item.path not in slow))
 

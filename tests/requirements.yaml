@@ -15,8 +15,9 @@
     - tests/playbooks/test_inventory_checks.py
     - tests/playbooks/test_release.py
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_deploy_succeeds_and_is_idempotent
-    - tests/playbooks/test_virtual_lab.py::test_preflight_reports_all_host_problems
+    - tests/playbooks/virtual_lab/test_deployment.py::test_check_mode_succeeds_before_deployment
+    - tests/playbooks/virtual_lab/test_deployment.py::test_deploy_succeeds_and_is_idempotent
+    - tests/playbooks/virtual_lab/test_errors.py::test_preflight_reports_all_host_problems
   documents:
     - docs/operations.md#deploy-with-ansible
 - id: US-02
@@ -26,7 +27,8 @@
     - tests/lab/test_checkers.py
     - tests/lab/simulator/test_backend.py::test_crash_test_causes_one_leader_change
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_deployment.py::test_cluster_survives_leader_crash_and_partition
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
     - docs/fault-injection.md#on-deployed-hosts
 - id: US-03
@@ -44,7 +46,7 @@
     - tests/monitoring/test_dashboards.py::test_dashboards_are_provisioned_from_files
     - tests/monitoring/test_dashboards.py::test_provisioned_data_source_matches_panels
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_deploy_succeeds_and_is_idempotent
+    - tests/playbooks/virtual_lab/test_deployment.py::test_deploy_succeeds_and_is_idempotent
   documents:
     - prometheus/README.md
 - id: US-05
@@ -55,7 +57,7 @@
     - tests/client/cli/test_bench.py
     - tests/client/cli/test_statistics.py
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
 
 # Lab 5 text: Multi-Paxos bank
 
@@ -73,7 +75,7 @@
   says: "Phase 1 runs once per leader change; afterwards only Phase 2 per value"
   tests:
     - tests/lab/simulator/test_swarm.py::test_leader_is_stable_without_faults
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[1 leader-crash-idle*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[1 leader-crash-idle*
   documents:
     - docs/engines.md
 - id: L5-03
@@ -103,7 +105,7 @@
   says: "For each slot above the prepare's slot the proposer is bound to the value with the highest vrnd in the quorum"
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_28_to_36_phase1_binds_values
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[2 leader-crash-one-vote*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[2 leader-crash-one-vote*
 - id: L5-08
   kind: M
   says: "Three role modules (proposer, acceptor, learner), each with constructor and one handler per message type"
@@ -185,7 +187,7 @@
   kind: C
   says: "A slot learnt as decided may be proposed and decided again after a leader change; the value must come out the same"
   tests:
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[22 decided-again*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[22 decided-again*
 - id: L5-21
   kind: M
   says: "One `rnd` per acceptor over all slots; only vrnd/vval are per slot"
@@ -305,7 +307,7 @@
   says: "The reason for that timer must be covered: the new leader's crnd may still be below the old leader's, and acceptors are silent about lower rounds"
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_43_proposer_increases_round_until_promised
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[7 duel*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[7 duel*
 - id: L5-44
   kind: M
   says: "Trust event: remember the new leader; start Phase 1 if it is this node"
@@ -316,7 +318,7 @@
   says: "Phase 2 progress check (re-send an accept that is not decided) is optional in the text; we need it, since the chat text demands liveness under loss"
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_45_undecided_accept_is_retransmitted_unchanged
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[19 loss-20*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[19 loss-20*
 - id: L5-46
   kind: M
   says: "An accept may be sent only if this node is leader and the previous slot is decided: alpha = 1"
@@ -650,7 +652,7 @@
   tests:
     - tests/docker/test_docker_files.py
   lab:
-    - tests/docker/readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
+    - tests/docker/test_readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
   documents:
     - docker/README.md
 - id: L5-105
@@ -659,7 +661,7 @@
   tests:
     - tests/docker/test_docker_files.py
   lab:
-    - tests/docker/readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
+    - tests/docker/test_readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
   documents:
     - docker/README.md
 - id: L5-106
@@ -668,7 +670,7 @@
   tests:
     - tests/docker/test_docker_files.py
   lab:
-    - tests/docker/readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
+    - tests/docker/test_readme_in_containers.py::test_docker_run_cluster_survives_leader_kill
   documents:
     - docker/README.md
 - id: L5-107
@@ -677,7 +679,7 @@
   tests:
     - tests/integration/test_course_scenarios.py::test_1_manual_clients_are_redirected_to_leader
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_clients_on_different_hosts_share_state
+    - tests/playbooks/virtual_lab/test_deployment.py::test_clients_on_different_hosts_share_state
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-108
@@ -686,7 +688,7 @@
   tests:
     - tests/integration/test_course_scenarios.py::test_1_manual_clients_are_redirected_to_leader
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_clients_on_different_hosts_share_state
+    - tests/playbooks/virtual_lab/test_deployment.py::test_clients_on_different_hosts_share_state
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-109
@@ -696,7 +698,7 @@
     - tests/client/cli/test_bankclient_live.py::test_repl_survives_failover
     - tests/client/cli/test_bankclient_live.py::test_unresponsive_cluster_gives_unknown_outcome
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-110
@@ -705,7 +707,7 @@
   tests:
     - tests/integration/test_course_scenarios.py::test_2_leader_crash_during_500_transactions
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-111
@@ -714,7 +716,7 @@
   tests:
     - tests/integration/test_course_scenarios.py::test_2_leader_crash_during_500_transactions
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-112
@@ -725,7 +727,7 @@
     - tests/lab/report/test_timeline.py
     - tests/client/cli/test_bench.py::test_longest_gap_reports_timeout_share
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-113
@@ -734,7 +736,7 @@
   tests:
     - tests/integration/test_course_scenarios.py::test_3_three_clients_use_exactly_1500_slots
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-114
@@ -743,15 +745,15 @@
   tests:
     - tests/integration/test_course_scenarios.py::test_3_three_clients_use_exactly_1500_slots
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-115
   kind: M
   says: "The demo runs on three machines, localhost is not enough"
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_deploy_succeeds_and_is_idempotent
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_deployment.py::test_deploy_succeeds_and_is_idempotent
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
   documents:
     - docs/teaching.md#the-bank-lab
 - id: L5-116
@@ -788,7 +790,7 @@
   says: "Correctly synchronised log maintenance"
   tests:
     - tests/consensus/epaxos/test_replica.py::test_cluster_converges_after_random_faults
-    - tests/lab/simulator/test_swarm.py::test_each_configuration_matches_golden_digests
+    - tests/lab/simulator/test_swarm.py::test_each_configuration_passes
 - id: EP-04
   kind: M
   says: "Communication efficiency: thriftiness (send only to as many replicas as the quorum needs)"
@@ -796,7 +798,7 @@
     - tests/consensus/epaxos/test_replica.py::test_thrifty_pre_accepts_at_quorum_and_broadcasts_commit
     - tests/consensus/epaxos/test_replica.py::test_disconnected_peer_is_not_selected
     - tests/consensus/epaxos/test_replica.py::test_unresponsive_peer_costs_one_timeout
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[59 thrifty-peer-down*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[59 thrifty-peer-down*"
 - id: EP-05
   kind: M
   says: "Communication efficiency: batching"
@@ -814,11 +816,11 @@
   says: "Fault tolerance and recovery are non-goals of the text (the user's crash tests make them a goal for us)"
   tests:
     - tests/consensus/epaxos/test_recovery.py
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[59 crash-elsewhere*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[59 power-cut-elsewhere*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[55 *"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[56 *"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[60 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[59 crash-elsewhere*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[59 power-cut-elsewhere*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[55 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[56 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[60 *"
   documents:
     - docs/engines.md
 - id: EP-08
@@ -1044,7 +1046,7 @@
   says: "(protocol) execution: strongly connected components in dependency order, inside a component by sequence number, deterministic tie-break"
   tests:
     - tests/consensus/epaxos/test_execution.py
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[63 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[63 *"
 - id: EP-43
   kind: M
   says: "(protocol) reply on commit for writes that return nothing, reply on execution for reads"
@@ -1058,15 +1060,15 @@
   tests:
     - tests/consensus/epaxos/test_recovery.py::test_joining_higher_ballot_does_not_promote_old_vote
     - tests/consensus/epaxos/test_recovery.py::test_single_ballot_variable_violates_agreement
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[57 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[57 *"
 - id: EP-45
   kind: M
   says: "(protocol) explicit prepare / recovery of another replica's instance, no-op when nothing was seen"
   tests:
     - tests/consensus/epaxos/test_recovery.py
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[55 *"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[56 *"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[60 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[55 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[56 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[60 *"
   documents:
     - docs/engines.md
 - id: EP-46
@@ -1135,7 +1137,7 @@
   says: "A replica notices the master's death by missing heartbeat answers"
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_66_false_suspicion_increases_timeout
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[41 event-loop-stall*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[41 event-loop-stall*
 - id: CH-10
   kind: C
   says: "Start order: master first, otherwise replicas start a view change; we should lift this restriction and keep a test that any order works"
@@ -1169,7 +1171,7 @@
   tests:
     - tests/integration/test_cluster.py::test_state_survives_crash_of_all_nodes
     - tests/integration/test_power_loss.py::test_acknowledged_writes_survive_power_loss
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[42 power-cut-all*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[42 power-cut-all*"
 - id: CH-16
   kind: M
   says: "A client sends messages continuously, one after another"
@@ -1262,7 +1264,7 @@
   says: "Test 5, message loss with small p: the system stays live"
   tests:
     - tests/integration/test_chat.py::test_course_experiments_pass
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[19 loss-20*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[19 loss-20*
 - id: CH-33
   kind: M
   says: "Readable per-process logs"
@@ -1664,13 +1666,13 @@
     - tests/replica/test_driver.py::test_request_without_leader_gets_no_leader_reply
     - tests/client/test_leader_discovery.py::test_redirect_loop_backs_off
     - tests/client/test_leader_discovery.py::test_round_ends_at_hop_limit
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[24 redirect-loop*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[24 redirect-loop*
 - id: TR-05
   kind: M
   says: "Lab 5 + course: the monarchical detector hands leadership back as soon as a higher id recovers: a rejoin causes a second leader change, a flapping high id causes endless ones (compare LS-12) → keep the lab detector as the default \"lab\" policy, offer \"sticky\" policy as production default; failover test asserts the number of leader changes for each"
   tests:
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[52 rolling-restart*
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[9 isolated-node-rejoins*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[52 rolling-restart*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[9 isolated-node-rejoins*
     - tests/integration/test_course_scenarios.py
   documents:
     - docs/decisions.md
@@ -1710,7 +1712,7 @@
   tests:
     - tests/consensus/primary_backup/test_no_partitions.py::test_single_surviving_node_keeps_serving
     - tests/consensus/primary_backup/test_no_partitions.py::test_partition_causes_split_brain
-    - "tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run[71 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[71 *"
   documents:
     - docs/engines.md
 - id: TR-11
@@ -1725,7 +1727,7 @@
   kind: M
   says: "EPaxos vs Chat vs Lab 5: the texts exclude recovery, the user's crash tests need it → treat recovery as mandatory everywhere"
   tests:
-    - tests/lab/simulator/test_swarm.py::test_scenario_matches_golden_run
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes
     - tests/integration/test_cluster.py::test_state_survives_crash_of_all_nodes
 - id: TR-13
   kind: M
@@ -1740,7 +1742,7 @@
     - tests/client/cli/test_bench.py::test_triggers_fire_at_exact_counts
     - tests/client/cli/test_bankclient_live.py::test_commands_apply_exactly_once_across_leader_crash
   lab:
-    - tests/playbooks/test_virtual_lab.py::test_failover_scenarios_pass
+    - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
 - id: TR-15
   kind: M
   says: "Chat: loss is injected at clients too, so a client must retry; with TCP \"loss\" means dropping whole messages above the transport → one fault layer at message level, seeded, same code in simulation and in live nodes"

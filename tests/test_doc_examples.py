@@ -144,7 +144,13 @@ def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    "page", [page for page in PAGES if RUNNABLE_BLOCKS[page]], ids=lambda page: str(page.relative_to(ROOT))
+    "page",
+    [
+        pytest.param(page, marks=pytest.mark.stage("core" if page == ROOT / "README.md" else "examples"))
+        for page in PAGES
+        if RUNNABLE_BLOCKS[page]
+    ],
+    ids=lambda page: str(page.relative_to(ROOT)),
 )
 def test_page_examples_run_successfully(page: Path, wheel: Path, python: Path, tmp_path: Path) -> None:
     if page == ETCD_PAGE:

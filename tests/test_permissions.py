@@ -191,7 +191,7 @@ def fetch_status_code(api: AdminClient, path: str, params: dict[str, object]) ->
 
 
 @pytest.mark.integration
-@pytest.mark.smoke
+@pytest.mark.stage("quick")
 def test_http_requests_require_their_permissions(apis: dict[str, AdminClient]) -> None:
     assert set(re.findall(r"/admin/[\w-]+", apis["all"].get("/").decode())) == {
         path for path in HTTP_REQUESTS if path.startswith("/admin/")

@@ -28,10 +28,10 @@ jobs:
           cache-dependency-path: requirements/*.txt
       - run: make test
 
-  test-all:
-    name: all tests
+  gate:
+    name: .ci/run
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
@@ -39,5 +39,5 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      # The virtual lab and the container tests need root.
+      # The virtual lab and the power loss test need root.
       - run: sudo env "PATH=$PATH" .ci/run

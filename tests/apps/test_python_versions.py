@@ -50,6 +50,7 @@ def expected() -> dict[str, dict[str, str]]:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("version", SUPPORTED_VERSIONS)
+@pytest.mark.stage("platforms")
 def test_replay_is_identical_across_python_versions(version: str, expected: dict[str, dict[str, str]]) -> None:
     interpreter = sys.executable if version == CURRENT_VERSION else find_interpreter(version)
     if interpreter is None:

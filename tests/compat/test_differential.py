@@ -30,7 +30,7 @@ from tests.compat.helpers import TIMEOUT_S, require_pinned
 from tests.compat.random_requests import FUTURE_REVISIONS_MAX, Fields, RequestGenerator
 from tests.relaxed_timeouts import RELAXED_CONFIG
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("compat")]
 
 REQUESTS_PER_ROUND: Final = 100
 WATCHERS_PER_ROUND: Final = 6
@@ -197,9 +197,7 @@ def servers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Server]]:
         assert etcd.pids(), f"etcd crashed: {(etcd_dir / 'node-1.log').read_text()[-5000:]}"
 
 
-@pytest.mark.parametrize(
-    ("seed", "count"), [(0, 2000), *(pytest.param(seed, 25_000, marks=pytest.mark.compat) for seed in range(1, 5))]
-)
+@pytest.mark.parametrize(("seed", "count"), [(0, 2000), *((seed, 25_000) for seed in range(1, 5))])
 def test_responses_and_events_match_etcd(servers: list[Server], seed: int, count: int) -> None:
     generator, totals = RequestGenerator(int(os.environ.get("DIFFERENTIAL_SEED", "0")) + seed), Counter[str]()
     try:

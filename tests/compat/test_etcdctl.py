@@ -11,7 +11,7 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.compat.helpers import TIMEOUT_S, build_client_flags, list_endpoints
 from tests.server.etcd.conftest import etcd_cluster  # noqa: F401 - a fixture
 
-pytestmark = [pytest.mark.integration, pytest.mark.requires("etcdctl")]
+pytestmark = [pytest.mark.integration, pytest.mark.requires("etcdctl"), pytest.mark.stage("core")]
 
 
 class Etcdctl:

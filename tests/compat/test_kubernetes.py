@@ -21,7 +21,7 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.compat.helpers import TIMEOUT_S, add_user, fetch_json, get_tls_files, is_healthy, list_endpoints, open_url
 
-pytestmark = [pytest.mark.compat, pytest.mark.requires("kube-apiserver", "openssl")]
+pytestmark = [pytest.mark.stage("compat"), pytest.mark.requires("kube-apiserver", "openssl")]
 
 KILLS: Final = 3
 OBJECTS_PER_PHASE: Final = 75

@@ -14,7 +14,7 @@ from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.compat.helpers import TIMEOUT_S, build_client_flags, require_pinned
 
-pytestmark = pytest.mark.compat
+pytestmark = pytest.mark.stage("compat")
 
 SLOTS_PER_PHASE: Final = 100
 

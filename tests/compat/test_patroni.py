@@ -18,7 +18,7 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.compat.helpers import TIMEOUT_S, add_user, fetch_json, get_tls_files, is_healthy, list_endpoints
 
-pytestmark = [pytest.mark.compat, pytest.mark.requires("patroni", "postgres")]
+pytestmark = [pytest.mark.stage("compat"), pytest.mark.requires("patroni", "postgres")]
 
 GUIDE: Final = Path(__file__).parents[2] / "docs" / "patroni.md"
 KILLS: Final = 5

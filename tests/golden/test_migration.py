@@ -88,6 +88,7 @@ def old_release(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]
 
 
 @pytest.mark.integration
+@pytest.mark.stage("core")
 def test_node_rejects_old_directory_without_modifying_it(tmp_path: Path, old_release: str) -> None:
     node = subprocess.run(
         [Path(sys.executable).with_name("paxosnode"), "--config", write_config(tmp_path, "bank"), "--node-id", "1"],

@@ -88,6 +88,7 @@ def test_released_messages_round_trip(released: Config, tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.stage("core")
 def test_node_interoperates_with_released_peers(released: Config, config: Config, tmp_path: Path) -> None:
     with running_node(config) as node, transcript_player(config, released) as play:
         play(decode((tmp_path / "peers").read_bytes(), type=list[RecordedFrame]))
@@ -95,6 +96,7 @@ def test_node_interoperates_with_released_peers(released: Config, config: Config
 
 
 @pytest.mark.integration
+@pytest.mark.stage("core")
 def test_node_serves_released_clients_and_learners(released: Config, config: Config, tmp_path: Path) -> None:
     client = decode((tmp_path / "client").read_bytes(), type=list[RecordedFrame])
     admin_client = RecordingAdminClient(config)

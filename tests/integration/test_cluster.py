@@ -29,7 +29,7 @@ from tests.cluster_tools import check_output, run, start
 from tests.lab.webui.browser import Browser
 from tests.relaxed_timeouts import RELAXED_CONFIG, wait_for_convergence
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
 TIMEOUT_S = 60.0
 ALL_NODES = [NodeId(1), NodeId(2), NodeId(3)]

@@ -12,7 +12,7 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.cluster_tools import check_output, start
 from tests.relaxed_timeouts import RELAXED_CONFIG, wait_for_convergence
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
 TIMEOUT_S = 60.0
 

@@ -18,14 +18,14 @@ pytestmark = pytest.mark.integration
 PAIRS = [("multipaxos", "bank"), ("epaxos", "kv"), ("primary-backup", "auction"), ("multipaxos", "chat")]
 
 
-@pytest.mark.smoke
+@pytest.mark.stage("quick")
 def test_matrix_covers_all_engines_and_applications() -> None:
     assert {engine for engine, _ in PAIRS} == set(ENGINES)
     assert {application for _, application in PAIRS} == set(BUILTIN_APPS)
 
 
 @pytest.mark.parametrize(("engine", "application"), PAIRS)
-@pytest.mark.smoke
+@pytest.mark.stage("quick")
 def test_crash_neither_loses_nor_duplicates_commands(engine: str, application: str) -> None:
     fault = "kill-replica" if engine in LEADERLESS_ENGINES else "kill-leader"
     args = ["--engine", engine, "--application", application, "--fault", fault]

@@ -11,7 +11,7 @@ from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.maintenance import back_up, paxosctl
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
 
 def test_revisions_never_repeat_unless_the_restore_is_exact(tmp_path: Path) -> None:

@@ -35,6 +35,7 @@ pytestmark = pytest.mark.integration
 NODE_1, NODE_3 = NodeId(1), NodeId(3)
 
 
+@pytest.mark.stage("core")
 def test_learner_is_promoted_and_removed_node_redirects_clients(tmp_path: Path) -> None:
     with LocalCluster.create(tmp_path) as cluster:
         env = {"PAXOS_CONFIG": str(cluster.config.path)}

@@ -13,7 +13,7 @@ from paxos_twisted_lab.next_version import TALLY_ACCOUNT
 from tests.cluster_tools import check_output, run
 from tests.relaxed_timeouts import wait_for_convergence
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
 NEXT_VERSION_PATH = str(Path(__file__).parent / "next_version")
 

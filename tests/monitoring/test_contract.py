@@ -28,7 +28,7 @@ from tests.monitoring.expressions import (
 from tests.monitoring.live_prometheus import PrometheusClient, running_prometheus, wait_until
 from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
 NAME = "lab"
 CLIENTS = 4

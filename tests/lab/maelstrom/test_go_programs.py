@@ -9,7 +9,12 @@ from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted_lab.maelstrom import harness, stalls
 from tests.lab.maelstrom.running import SEEDS, find_failure, run_concurrently, run_node
 
-pytestmark = [pytest.mark.integration, pytest.mark.requires("go"), pytest.mark.usefixtures("tolerate_busy_host")]
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.requires("go"),
+    pytest.mark.usefixtures("tolerate_busy_host"),
+    pytest.mark.stage("compat"),
+]
 
 WRONG = [
     ("kafka", "blind-write", "inconsistent offsets"),

@@ -19,7 +19,7 @@ def get_recorded_seed(mutant: Mutant) -> int:
     return int(simulated.read_golden("mutants.txt").get(mutant.name, "0").split()[-1])
 
 
-@pytest.mark.long
+@pytest.mark.stage("checks")
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=lambda mutant: mutant.name)
 def test_mutant_is_caught(mutant: Mutant) -> None:
     """Try the recorded seed first, because the full search is slow for some mutants."""
@@ -35,7 +35,7 @@ MUTANTS_BY_RUN = {
 """One mutant per distinct failing run. `make golden` performs the same check for scenarios."""
 
 
-@pytest.mark.long
+@pytest.mark.stage("checks")
 @pytest.mark.parametrize("mutant", MUTANTS_BY_RUN.values(), ids=lambda mutant: mutant.name)
 def test_catching_run_passes_without_mutant(mutant: Mutant) -> None:
     """The failure must be caused by the mutant, not by its stress profile."""

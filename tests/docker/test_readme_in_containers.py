@@ -1,7 +1,4 @@
-"""Run the commands in docker/README.md against Podman.
-
-The file name keeps these tests out of a plain pytest run. Use `make test-containers`.
-"""
+"""Run the commands in docker/README.md against Podman."""
 
 import json
 import os
@@ -20,7 +17,7 @@ import pytest
 
 from tests.docker.podman_host import ROOT, UID, PodmanHost, find_compose, finish, import_images, start_host, wait_until
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("platforms")]
 
 SECRET = "TOKEN=must-not-reach-the-build"
 SECRET_FILES = ("ansible/.secrets/password", ".env", "paxos_twisted/certs/ca.dates", "docker/wheels/ca.key")

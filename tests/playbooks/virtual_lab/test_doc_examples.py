@@ -1,8 +1,4 @@
-"""Run the documentation examples that need hosts, in a fresh checkout. Use `make test-docs`.
-
-The examples cover a full installation and fault injection, which is too slow for `make test-lab`. The file name keeps
-them out of pytest's default collection.
-"""
+"""Run the documentation examples that need hosts, in a fresh checkout."""
 
 import json
 import os
@@ -13,15 +9,17 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.playbooks.test_virtual_lab import Run, run  # noqa: F401  # Imported as a fixture.
+from tests.playbooks.virtual_lab.helpers import (
+    Run,
+)
 from tests.test_doc_examples import ROOT, SCRIPT_PREAMBLE, parse_blocks
 
-pytestmark = [pytest.mark.integration, pytest.mark.lab]
+pytestmark = pytest.mark.stage("lab-examples")
 
 PAGES = (ROOT / "docs" / "operations.md", ROOT / "docs" / "fault-injection.md")
 
 
-def test_deployment_examples_run_successfully(run: Run, tmp_path: Path) -> None:  # noqa: F811
+def test_deployment_examples_run_successfully(run: Run, tmp_path: Path) -> None:
     checkout = tmp_path / "project"
     for name in run("git", "-C", str(ROOT), "ls-files").splitlines():
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)

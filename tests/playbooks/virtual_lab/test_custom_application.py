@@ -1,16 +1,17 @@
-"""Deploy and upgrade an application from outside the repository in the virtual lab. Use `make test-docs`.
-
-This is too slow for `make test-lab`. The file name keeps it out of pytest's default collection.
-"""
+"""Deploy and upgrade an application from outside the repository."""
 
 import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.playbooks.test_virtual_lab import ANSIBLE, Run, playbook, run  # noqa: F401  # Imported as a fixture.
+from tests.playbooks.virtual_lab.helpers import (
+    ANSIBLE,
+    Run,
+    playbook,
+)
 
-pytestmark = [pytest.mark.integration, pytest.mark.lab]
+pytestmark = pytest.mark.stage("lab-applications")
 
 COUNTER_V2 = """
 class DoublingCounter(Counter):
@@ -21,7 +22,7 @@ class DoublingCounter(Counter):
 """
 
 
-def test_external_application_is_deployed_and_upgraded_under_load(run: Run, tmp_path: Path) -> None:  # noqa: F811
+def test_external_application_is_deployed_and_upgraded_under_load(run: Run, tmp_path: Path) -> None:
     source = Path(shutil.copy(ANSIBLE.parent / "examples" / "counter.py", tmp_path))
     variables = ("-e", f"cluster_application=counter cluster_application_source={source}")
     add = "sudo -i paxosclient counter add visits 10"

@@ -1,7 +1,4 @@
-"""Deploy the etcd application in the virtual lab, and run etcdctl and the playbooks. Use `make test-compat`.
-
-This is too slow for `make test-lab`. The file name keeps it out of pytest's default collection.
-"""
+"""Deploy the etcd application, and run etcdctl and the playbooks."""
 
 import json
 import re
@@ -9,15 +6,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.playbooks.test_virtual_lab import SECRETS, Run, Versions, playbook, run, versions  # noqa: F401  # Fixtures.
+from tests.playbooks.virtual_lab.helpers import (
+    SECRETS,
+    Run,
+    Versions,
+    playbook,
+)
 
-pytestmark = [pytest.mark.integration, pytest.mark.lab]
+pytestmark = pytest.mark.stage("lab-applications")
 
 SETTINGS = ("-e", json.dumps({"cluster_application": "etcd", "cluster_tls_extra_names": ["etcd.example"]}))
 
 
 @pytest.fixture(scope="module")
-def environment(run: Run) -> dict[str, str]:  # noqa: F811
+def environment(run: Run) -> dict[str, str]:
     """Deploy the cluster, write one key, and return the etcdctl variables that the playbook printed."""
     output = run(*playbook("deploy", *SETTINGS, "--skip-tags", "monitoring"))
     variables = dict(re.findall(r"export (ETCDCTL_\w+)=(\S+)", output), ETCDCTL_COMMAND_TIMEOUT="60s")
@@ -25,7 +27,7 @@ def environment(run: Run) -> dict[str, str]:  # noqa: F811
     return variables
 
 
-def test_cluster_passes_a_failover_test(run: Run, environment: dict[str, str], tmp_path: Path) -> None:  # noqa: F811
+def test_cluster_passes_a_failover_test(run: Run, environment: dict[str, str], tmp_path: Path) -> None:
     members = json.loads(run("etcdctl", "member", "list", "--write-out=json", **environment))["members"]
     assert [url for member in members for url in member["clientURLs"]] == environment["ETCDCTL_ENDPOINTS"].split(",")
     assert "DNS:etcd.example" in run("openssl", "x509", "-noout", "-text", "-in", str(SECRETS / "node-1.crt"))
@@ -39,18 +41,18 @@ def test_cluster_passes_a_failover_test(run: Run, environment: dict[str, str], t
 
 
 @pytest.mark.usefixtures("environment")
-def test_backup_is_created_and_restored(run: Run) -> None:  # noqa: F811
+def test_backup_is_created_and_restored(run: Run) -> None:
     output = " ".join(run(*playbook("backup", *SETTINGS)).split())
     assert "is valid: cluster virtual" in output
     assert "the second cluster has the same state" in output
 
 
-def test_upgrade_preserves_keys(run: Run, environment: dict[str, str], versions: Versions) -> None:  # noqa: F811
+def test_upgrade_preserves_keys(run: Run, environment: dict[str, str], versions: Versions) -> None:
     assert "none failed" in run(*playbook("upgrade", *SETTINGS, *versions["next"]))
     assert run("etcdctl", "get", "greeting", **environment) == "greeting\nhello\n"
 
 
-def test_added_member_serves_existing_keys(run: Run, environment: dict[str, str], versions: Versions) -> None:  # noqa: F811
+def test_added_member_serves_existing_keys(run: Run, environment: dict[str, str], versions: Versions) -> None:
     run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
     assert "none failed" in run(
         *playbook("scale", *SETTINGS, *versions["next"], "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS="5"

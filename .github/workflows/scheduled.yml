@@ -1,0 +1,65 @@
+name: Scheduled
+
+on:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  stage:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        stage:
+          - quick
+          - checks
+          - core
+          - lab
+          - simulation
+          - integration
+          - examples
+          - compat
+          - platforms
+          - lab-maintenance
+          - lab-monitoring
+          - lab-errors
+          - lab-applications
+          - lab-examples
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: sudo env "PATH=$PATH" .ci/run ${{ matrix.stage }}
+
+  seeds:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        engine: [multipaxos, epaxos, primary-backup]
+        application: [bank, kv]
+        membership-changes: [0, 1]
+    env:
+      ENGINE: ${{ matrix.engine }}
+      APPLICATION: ${{ matrix.application }}
+      MEMBERSHIP_CHANGES: ${{ matrix.membership-changes }}
+      SEEDS: 2000
+      JOB_INDEX: ${{ strategy.job-index }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      # Each job of each run gets its own range of seeds. Rerunning a job repeats its range.
+      - run: make sim FIRST_SEED=$((GITHUB_RUN_NUMBER * 1000000 + JOB_INDEX * SEEDS))

@@ -1,0 +1,70 @@
+"""The life cycle of a cluster: deployment, a benchmark, failover and removal."""
+
+import re
+import time
+from pathlib import Path
+
+import pytest
+from virtual import network
+from virtual.plan import Lab
+
+from tests.playbooks.virtual_lab.helpers import (
+    SUBNET,
+    Run,
+    destroy_and_check,
+    empty_panels,
+    parse_recap,
+    playbook,
+    run_failover_test,
+)
+
+pytestmark = pytest.mark.stage("lab")
+
+
+def test_network_resources_are_scoped_to_subnet(run: Run) -> None:
+    resources = network.list_resources(Lab.from_subnet(SUBNET))
+    assert resources and all("79-79" in resource or "79_79" in resource for resource in resources)
+
+
+def test_check_mode_succeeds_before_deployment(run: Run) -> None:
+    checked = parse_recap(run(*playbook("deploy", "--check", "--diff")))
+    assert all(row["failed"] == 0 and row["changed"] > 0 for row in checked.values())
+
+
+def test_deploy_succeeds_and_is_idempotent(run: Run, deployed_lab: str) -> None:
+    assert "all nodes agree" in deployed_lab
+    assert "Skipping Grafana: monitor cannot download" in deployed_lab
+    assert re.search(
+        r"Leader: +node\d.*http://10.79.79.100:9090.*Grafana:.*bankclient --bench", deployed_lab, re.DOTALL
+    )
+    second = parse_recap(run(*playbook("deploy")))
+    assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0)
+
+
+@pytest.mark.usefixtures("deployed_lab")
+def test_benchmark_without_options_fills_the_dashboard(run: Run) -> None:
+    started = time.time() + 5  # Exclude samples from the previous test's load.
+    for _ in range(10):  # Scrapes can time out on a busy host.
+        run("./paxoslab", "ssh", "monitor", "bankclient --bench")
+        if time.time() > started and not empty_panels("bankclient_(?!failover)", started):
+            return
+    assert not empty_panels("bankclient_(?!failover)", started)
+
+
+@pytest.mark.usefixtures("deployed_lab")
+def test_cluster_survives_leader_crash_and_partition(run: Run, tmp_path: Path) -> None:
+    run_failover_test(run, ["leader-killed-lab", "leader-partitioned"], tmp_path)
+
+
+@pytest.mark.usefixtures("deployed_lab")
+def test_clients_on_different_hosts_share_state(run: Run) -> None:
+    """Each client contacts its local node, which may redirect it to the leader."""
+    for number, (name, balance) in enumerate([("node1", 100), ("node2", 200), ("node3", 300)], 1):
+        config = "--config /etc/paxosnode/cluster.yml"
+        command = f"sudo bankclient {config} --endpoints 10.79.79.{number}:7101 --cluster virtual deposit 7007 100"
+        assert f"account 7007: balance {balance}" in run("./paxoslab", "ssh", name, command)
+
+
+@pytest.mark.usefixtures("deployed_lab")
+def test_destroy_removes_only_managed_files(run: Run) -> None:
+    destroy_and_check(run, "node1")

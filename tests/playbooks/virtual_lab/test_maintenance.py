@@ -1,0 +1,144 @@
+"""Maintenance of a deployed cluster under load."""
+
+import json
+import re
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from virtual import machine
+from virtual.plan import Lab
+
+from paxos_twisted_client import connect
+from paxos_twisted_lab.next_version import get_future_version
+from tests.playbooks.virtual_lab.helpers import (
+    SECRETS,
+    SUBNET,
+    Run,
+    Versions,
+    assert_archive_has_no_secrets,
+    destroy_and_check,
+    node_pids,
+    playbook,
+)
+
+pytestmark = [pytest.mark.stage("lab-maintenance"), pytest.mark.usefixtures("deployed_lab")]
+
+
+def test_check_mode_does_not_restart_nodes(run: Run) -> None:
+    before = node_pids(run)
+    verify = ("deploy", "--tags", "verify")
+    invocations = [verify, ("rolling_restart", "--check"), ("backup", "--check")]
+    with ThreadPoolExecutor() as threads:
+        verified, *_ = threads.map(lambda args: run(*playbook(*args)), invocations)
+    assert "all nodes agree" in verified
+    assert node_pids(run) == before
+
+
+@pytest.fixture
+def background_deposits(deployed_lab: str) -> Iterator[None]:
+    """Deposit continuously, checking each balance for lost or duplicated writes."""
+    stop = threading.Event()
+
+    def deposit_until_stopped() -> None:
+        nodes = ",".join(f"10.79.79.{number}:7101" for number in (1, 2, 3))
+        with connect(None, "bank", endpoints=nodes, cluster="virtual", identity=str(SECRETS / "operator.crt")) as bank:
+            balance = bank.balance(8008)
+            while not stop.wait(0.1):
+                balance += 1
+                assert bank.deposit(8008, 1) == balance
+
+    with ThreadPoolExecutor(1) as threads:
+        future = threads.submit(deposit_until_stopped)
+        yield
+        stop.set()
+        future.result()
+
+
+@pytest.mark.usefixtures("background_deposits")
+def test_tuning_change_is_rolled_out_under_load(run: Run) -> None:
+    tuning = {"cluster_timeouts": {"phase2": "321ms"}, "cluster_alpha": 4096}
+    for args in (("-e", json.dumps(tuning)), ()):  # The second run restores the inventory's values.
+        before = node_pids(run)
+        run(*playbook("deploy", "--tags", "nodes", *args))
+        for name, pid in node_pids(run).items():
+            assert pid not in ("0", before[name])
+            assert ("321ms" in run("./paxoslab", "ssh", name, "sudo cat /etc/paxosnode/cluster.yml")) == bool(args)
+
+
+@pytest.mark.usefixtures("background_deposits")
+def test_lost_disk_is_replaced(run: Run) -> None:
+    before = node_pids(run)
+    run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
+    assert "The requested cluster change is unsafe" in run(
+        *playbook("replace", "-e", "replace_node=node1"), code=2
+    )  # Node 1 is not the node that lost its disk.
+    assert "none failed" in run(*playbook("replace", "--skip-tags", "monitoring", "-e", "replace_node=node2"))
+    after = node_pids(run)
+    assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
+    for name in after:  # No unit may be stuck in the deactivating state.
+        assert run("./paxoslab", "ssh", name, "systemctl is-active paxosnode").strip() == "active"
+
+
+@pytest.mark.usefixtures("background_deposits")
+def test_cluster_scales_under_load(run: Run) -> None:
+    """The playbook checks the client history."""
+    before = node_pids(run)
+    run("./paxoslab", "up", "--nodes", "5", "--data-mb", "300")
+    for members in ("5", "3"):
+        output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
+        assert "none failed" in output
+        listing = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml member list")
+        assert f"{members} members" in listing
+    assert node_pids(run) == before
+    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
+    # Keep node4, so that later tests include a removed node.
+    machine.destroy(Lab.existing(SUBNET).machine("node5"))
+
+
+@pytest.mark.usefixtures("background_deposits")
+def test_backups_are_created_verified_and_pruned(run: Run) -> None:
+    directory = "/var/backups/paxos-twisted"
+    run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {directory}/2001-01-01T000000Z.backup")
+    # The playbook also runs restore.yml.
+    output = " ".join(run(*playbook("backup", "-e", "backup_retention_count=1")).split())
+    assert "is valid: cluster virtual" in output
+    assert "the second cluster has the same state" in output
+    assert output.count("none failed") == 2
+    command = f"sudo ls {directory}; cat /var/lib/prometheus/node-exporter/*.prom"
+    pattern = r"\S+\.backup\s+paxos_backup_timestamp_seconds \d+\s+paxos_backup_verified_timestamp_seconds \d+"
+    assert re.fullmatch(pattern, run("./paxoslab", "ssh", "monitor", command).strip())
+
+
+def test_certificates_are_renewed_under_load(run: Run) -> None:
+    before = node_pids(run)
+    assert "none failed" in run(*playbook("renew"))
+    assert node_pids(run) == before
+
+
+@pytest.mark.usefixtures("background_deposits")
+def test_upgrade_and_rollback_under_load(run: Run, versions: Versions) -> None:
+    """The playbook checks the client history and the number of leader changes."""
+    status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
+    # Finalizing is a no-op for this version, which tests the shortest possible load.
+    finalize = ("-e", "upgrade_finalize=yes")
+    for args, loads, count in ((versions["next"], 1, 3), (finalize, 2, 0)):
+        output = run(*playbook("upgrade", *args))
+        assert output.count("none failed") == loads
+        assert "leadership moved 1 time(s)" in output
+        assert run("./paxoslab", "ssh", "node1", status).count(f'"version": "{get_future_version()}"') == count
+        run("./paxoslab", "ssh", "node1", "/opt/paxos-twisted/current/bin/python -m extra", code=0 if count else 1)
+
+
+def test_soak_experiment_runs_on_hosts(run: Run, tmp_path: Path) -> None:
+    """The experiment gets its connection details from the Ansible inventory."""
+    args = ("soak", "--rounds", "2", "--fault", "kill-leader", "--fault", "partition-leader-inbound")
+    output = run("paxoscluster", *args, "--inventory", "inventories/virtual", "--output", "json", f"--dir={tmp_path}")
+    assert_archive_has_no_secrets(tmp_path)
+    assert json.loads(output)["environment"]["nodes"] == "3, each on its own host"
+
+
+def test_destroy_includes_removed_nodes(run: Run) -> None:
+    destroy_and_check(run, "node4")

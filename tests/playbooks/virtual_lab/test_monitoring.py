@@ -1,0 +1,153 @@
+"""The monitoring services of a deployed cluster, and its dashboards during failover."""
+
+import base64
+import json
+import re
+import ssl
+import time
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.playbooks.grafana_repository import serve_repository
+from tests.playbooks.virtual_lab.helpers import (
+    ANSIBLE,
+    SECRETS,
+    SUBNET,
+    Run,
+    destroy_and_check,
+    empty_panels,
+    playbook,
+    run_failover_test,
+    run_on_monitor,
+)
+
+pytestmark = [pytest.mark.stage("lab-monitoring"), pytest.mark.usefixtures("deployed_lab")]
+
+
+def run_roles(run: Run, directory: Path, roles: str, *options: str, entry: str = "main", code: int = 0) -> str:
+    """Run the space-separated `roles` on the monitoring host, from a playbook outside the repository."""
+    tasks = [{"include_role": {"name": role, "tasks_from": entry}} for role in roles.split()]
+    (directory / "roles.yml").write_text(json.dumps([{"hosts": "monitoring", "become": True, "tasks": tasks}]))
+    paths = json.dumps({"cluster_cert_dir": str(SECRETS), "cluster_source": str(ANSIBLE.parent)})
+    return run(*playbook(str(directory / "roles"), "-e", paths, *options), code=code)
+
+
+def test_grafana_never_keeps_its_default_password(run: Run, tmp_path: Path) -> None:
+    run_on_monitor(run, "touch /etc/grafana/paxos/dropped.json")
+    with serve_repository(tmp_path, SUBNET.replace(".0/24", ".254")) as url:
+        settings = f"grafana_install_method=repo grafana_repo={url}"
+        output = run_roles(run, tmp_path, "grafana", "-e", settings, "--diff", "-vvv")
+    run_on_monitor(run, "rm /etc/apt/sources.list.d/paxos-grafana.sources; test ! -e /etc/grafana/paxos/dropped.json")
+    password_file = SECRETS / "grafana-admin-password"
+    password = password_file.read_text().strip()
+    assert password_file.stat().st_mode & 0o777 == 0o600
+    assert run_on_monitor(run, "cat /var/lib/grafana/first-password") == password
+    assert f"grafana_url: http://{SUBNET.replace('.0/24', '.100')}:3000" in output
+
+    run_on_monitor(run, "printf admin > /var/lib/grafana/grafana.db")  # The state that earlier releases left.
+    settings = f"grafana_install_method=file grafana_package_file={tmp_path / 'grafana.deb'}"
+    output += run_roles(run, tmp_path, "grafana", "-e", settings, "--diff", "-vvv")
+    assert run_on_monitor(run, "cat /var/lib/grafana/grafana.db") == password
+    output += run_on_monitor(run, "systemctl show grafana-server; journalctl --no-pager")
+    assert password not in output
+    assert base64.b64encode(f"admin:{password}".encode()).decode() not in output
+
+
+def test_monitoring_exposes_no_unauthenticated_write_api(run: Run) -> None:
+    address = SUBNET.replace(".0/24", ".100")
+    listeners = set(re.findall(r"\S+:(?:3000|909\d|9100)\b", run_on_monitor(run, "ss -lntu")))
+    assert listeners - {"*:9090", "0.0.0.0:9090"} == {f"{address}:3000", f"{address}:9100", "127.0.0.1:9093"}
+    request = urllib.request.Request(f"http://{address}:9090/api/v1/status/flags", headers={"Origin": "http://a.test"})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as response:
+        assert "Access-Control-Allow-Origin" not in response.headers
+        flags = json.load(response)["data"]
+    assert {flags[f"web.enable-{api}"] for api in ("admin-api", "lifecycle", "remote-write-receiver")} == {"false"}
+
+
+def test_prometheus_settings_are_applied_without_printing_secrets(run: Run, tmp_path: Path) -> None:
+    login = {"basic_auth": {"username": "ann", "password": "not-for-the-log"}}
+    receiver = {"name": "hook", "webhook_configs": [{"url": "http://127.0.0.1:1", "http_config": login}]}
+    (tmp_path / "alerts.yml").write_text(json.dumps({"route": {"receiver": "hook"}, "receivers": [receiver]}))
+    job = {"job_name": "shop", "static_configs": [{"targets": ["127.0.0.1:1"]}], **login}
+    settings = {
+        "prometheus_extra_scrape_configs": [job],
+        "prometheus_alertmanager_config": str(tmp_path / "alerts.yml"),
+        "prometheus_runbook_url": "https://wiki.test/runbooks",
+    }
+    (tmp_path / "settings.json").write_text(json.dumps(settings))
+    run_on_monitor(run, "echo >> /etc/prometheus/certs/prometheus.key")
+    output = run_roles(run, tmp_path, "prometheus", "-e", f"@{tmp_path / 'settings.json'}", "--diff", "-vvv")
+    assert "not-for-the-log" not in output
+    assert "PRIVATE KEY" not in output
+    assert "runbook_url: https://wiki.test/runbooks#paxosnoleader" in output  # From the server's /api/v1/rules.
+    modes = run_on_monitor(run, "grep -rl not-for-the-log /etc/prometheus | xargs stat -c %a")
+    assert modes.split() == ["640", "640"]
+
+
+def test_existing_monitoring_services_are_left_unchanged(run: Run, tmp_path: Path) -> None:
+    """Without their marker comments, the deployed services look as if someone else had installed them."""
+    markers = "/etc/default/prometheus /etc/default/prometheus-*er /etc/systemd/system/grafana-server.service.d/*"
+    snapshot = (
+        f"find {markers} /etc/prometheus -name paxos -prune -o -type f -exec md5sum {{}} + | sort;"
+        "systemctl show -p MainPID prometheus prometheus-alertmanager prometheus-node-exporter grafana-server"
+    )
+    roles = "node_exporter prometheus grafana"
+    run_on_monitor(run, f"cp /etc/systemd/system/paxos-targets.service /root; sed -i '1i# Not ours.' {markers}")
+    before = run_on_monitor(run, snapshot)
+    try:
+        output = run(*playbook("deploy"), code=2)
+        assert "node_exporter_install_method=existing" in output
+        assert "paxosnode :" not in output
+        for role in "prometheus", "grafana":
+            assert f"{role}_install_method=existing" in run_roles(run, tmp_path, role, code=2)
+        run_roles(run, tmp_path, roles, "-e", "destroy_packages=yes", entry="destroy")
+        run_roles(run, tmp_path, roles, *(f"-e{role}_install_method=existing" for role in roles.split()))
+        assert "2 rule files found" in run_on_monitor(run, "promtool check config /etc/prometheus/paxos/snippet.yml")
+        assert run_on_monitor(run, snapshot) == before
+    finally:
+        run_on_monitor(
+            run,
+            f"sed -i 1d {markers}; mv /root/paxos-targets.service /etc/systemd/system;"
+            "systemctl daemon-reload; systemctl restart paxos-targets",
+        )
+
+
+def metric_names(page: str) -> set[str]:
+    """Return the names of the metrics that have samples."""
+    return {re.split(r"[ {]", line)[0] for line in page.splitlines() if line and not line.startswith("#")}
+
+
+def test_deployed_node_exports_same_metrics_as_local_node(run: Run, tmp_path: Path) -> None:
+    """The systemd sandbox hides much of the host, which could break process metrics."""
+    with LocalCluster.create(tmp_path / "local") as cluster:
+        cluster.start()
+        cluster.wait_available()
+        local = metric_names(cluster.apis[cluster.members[0]].metrics())
+    assert "process_cpu_seconds_total" in local
+    context = ssl.create_default_context(cafile=SECRETS / "ca.crt")  # Verify the address too, as curl does.
+    context.load_cert_chain(SECRETS / "prometheus.crt", SECRETS / "prometheus.key")
+    with urllib.request.urlopen("https://10.79.79.1:7201/metrics", timeout=10, context=context) as page:
+        assert metric_names(page.read().decode()) == local
+
+
+def test_failover_scenarios_pass(run: Run, tmp_path: Path) -> None:
+    scenario_names = [
+        "one-client",
+        "three-clients",
+        "lossy-clients",
+        "leader-killed-lab",
+        "leader-partitioned",
+        "power-loss",
+    ]
+    started = time.time() + 5  # Exclude samples from earlier load.
+    output = run_failover_test(run, scenario_names, tmp_path)
+    assert output.index("Show the result of one-client") < output.index("Run scenario three-clients (2 of 6)")
+    assert not empty_panels("bankclient_|paxos_failover_", started)
+
+
+def test_destroy_succeeds_with_grafana_installed(run: Run) -> None:
+    destroy_and_check(run, "node1")
