@@ -37,6 +37,7 @@ def matches_any(selector: str, test_ids: list[str]) -> bool:
     return any(test_id == selector or test_id.startswith(prefixes) for test_id in test_ids)
 
 
+@pytest.mark.stage("checks")
 def test_referenced_tests_exist(requirements: list[Requirement]) -> None:
     selectors = sorted({selector for row in requirements for selector in row.tests + row.lab})
     paths = sorted({selector.partition("::")[0] for selector in selectors})

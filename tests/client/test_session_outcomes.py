@@ -7,6 +7,7 @@ redirect in loops.
 from random import Random
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -133,6 +134,7 @@ class FlakyCluster:
                 self.apply_and_reply(node, transport, command)
 
 
+@pytest.mark.stage("checks")
 @settings(max_examples=300, deadline=None)
 @given(st.randoms(use_true_random=False), st.integers(20, 300))
 def test_every_request_completes_once_with_correct_outcome(rng: Random, steps: int) -> None:

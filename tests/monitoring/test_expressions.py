@@ -49,10 +49,14 @@ def test_referenced_series_exist(expression: Expression) -> None:
     assert references.labels <= labels
 
 
-@pytest.mark.parametrize("expression", EXPRESSIONS, ids=[entry.location for entry in EXPRESSIONS])
-def test_referenced_jobs_are_scraped(expression: Expression) -> None:
+@pytest.fixture(scope="module")
+def jobs() -> set[str]:
     configuration = yaml.safe_load((RULES_DIR.parent / "prometheus.yml").read_text(encoding="utf-8"))
-    jobs = {job["job_name"] for job in configuration["scrape_configs"]}
+    return {job["job_name"] for job in configuration["scrape_configs"]}
+
+
+@pytest.mark.parametrize("expression", EXPRESSIONS, ids=[entry.location for entry in EXPRESSIONS])
+def test_referenced_jobs_are_scraped(expression: Expression, jobs: set[str]) -> None:
     for _, matchers in find_references(expression.expr).selectors:
         assert {value for label, _, value in matchers if label == "job"} <= jobs
 

@@ -66,6 +66,7 @@ def test_digest_excludes_commands_after_the_checkpoint() -> None:
     assert ahead.detector.comparisons == 1
 
 
+@pytest.mark.long
 @pytest.mark.simulation
 @pytest.mark.parametrize("engine", ENGINES)
 def test_faults_cause_no_false_alarm(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -460,7 +460,7 @@ class SessionSimulation:
             assert all(self.executed[client, seq] == result for seq, result in results.items())
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 40))])
 def test_sessions_match_reference_model(seed: int) -> None:
     simulation = SessionSimulation(seed)
     simulation.run(steps=4000)

@@ -195,6 +195,7 @@ def test_non_utf8_schema_is_reported_as_corruption(stopped_dir: Path) -> None:
             image.recover()
 
 
+@pytest.mark.stage("checks")
 @settings(max_examples=60)
 @given(data=st.data())
 def test_any_bit_flip_in_database_is_safe(stopped_dir: Path, data: st.DataObject) -> None:
@@ -206,6 +207,7 @@ def test_any_bit_flip_in_database_is_safe(stopped_dir: Path, data: st.DataObject
         assert_recovery_is_safe(image)
 
 
+@pytest.mark.stage("checks")
 @settings(max_examples=60)
 @given(data=st.data())
 def test_any_bit_flip_in_wal_leaves_log_prefix(killed_dir: Path, data: st.DataObject) -> None:
