@@ -68,10 +68,10 @@ $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@$(BIN)/python -m compileall -q paxos_twisted client lab
 	@touch $@
 
-# Most modules of these packages are never imported, and compiling them all would take longer than installing them.
+# The development tools are not precompiled, because most of their modules are never imported.
 $(addprefix $(VENV)/.,dev etcd tools ansible lab docs bench compat): $(VENV)/.%: requirements/%.txt $(READY)
 	@echo "Installing $< ..."
-	@$(INSTALL_LOCKED) --no-compile -r $<
+	@$(INSTALL_LOCKED) $(if $(filter dev docs lab,$*),--no-compile) -r $<
 	@touch $@
 
 $(DEV): $(VENV)/.etcd
