@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from paxos_twisted_lab.commands import experiments
 from tests.cluster_tools import check_output, run
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("examples")]
 
 
 def test_demo_passes_checks_and_saves_svg(tmp_path: Path) -> None:

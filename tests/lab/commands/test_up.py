@@ -94,6 +94,7 @@ def test_data_directories_are_initialized_only_for_unused_config(local_cluster: 
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 @pytest.mark.parametrize("failure", ["data missing", "port in use"])
 def test_up_succeeds_when_minority_fails_to_start(local_cluster: LocalCluster, failure: str) -> None:
     local_cluster.start()
@@ -115,6 +116,7 @@ def test_up_succeeds_when_minority_fails_to_start(local_cluster: LocalCluster, f
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_failure_is_reported_when_main_thread_exits_first(
     local_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,6 +138,7 @@ def test_failure_is_reported_when_main_thread_exits_first(
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_nodes_are_killed_if_state_file_cannot_be_written(local_cluster: LocalCluster) -> None:
     (local_cluster.directory / "processes.json.new").symlink_to("/dev/full")
     with pytest.raises(OSError, match=r"No space left on device: '.*processes\.json\.new'"):
@@ -148,6 +151,7 @@ def test_nodes_are_killed_if_state_file_cannot_be_written(local_cluster: LocalCl
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_new_cluster_bootstraps_with_quorum(local_cluster: LocalCluster) -> None:
     """The data directories are initialized together, so bootstrapping does not need every node."""
     shutil.rmtree(local_cluster.config.nodes[1].data_dir)
@@ -158,6 +162,7 @@ def test_new_cluster_bootstraps_with_quorum(local_cluster: LocalCluster) -> None
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_up_without_quorum_reports_each_failed_node(local_cluster: LocalCluster) -> None:
     for node in local_cluster.config.nodes[1:]:
         shutil.rmtree(node.data_dir)
@@ -169,6 +174,7 @@ def test_up_without_quorum_reports_each_failed_node(local_cluster: LocalCluster)
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_restart_starts_all_stopped_nodes_together(local_cluster: LocalCluster) -> None:
     """Starting the nodes one at a time would block, because a single node has no quorum."""
     dir_args = ("--dir", local_cluster.directory)
@@ -189,6 +195,7 @@ def test_restart_starts_all_stopped_nodes_together(local_cluster: LocalCluster) 
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_supervisor_exits_after_down_and_stops_only_its_own_nodes(local_cluster: LocalCluster) -> None:
     dir_args = ("--dir", local_cluster.directory)
     with run_in_background("up", *dir_args) as first:
@@ -215,6 +222,7 @@ def test_supervisor_exits_after_down_and_stops_only_its_own_nodes(local_cluster:
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_interrupted_demo_cleans_up_and_exits_130(tmp_path: Path) -> None:
     with run_in_background("demo", "-n", 100_000, env={"TMPDIR": str(tmp_path)}) as demo:
         assert demo.stdout is not None

@@ -14,7 +14,7 @@ from paxos_twisted_lab.local.processes import Process
 from tests.cluster_tools import check_output
 from tests.relaxed_timeouts import program_argv
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("examples")]
 
 TIMEOUT_S = 60.0
 

@@ -12,7 +12,7 @@ from paxos_twisted_lab.commands.maelstrom import WORKLOADS
 from paxos_twisted_lab.maelstrom import harness, stalls
 from tests.lab.maelstrom.running import SEEDS, find_failure, run_concurrently, run_node
 
-pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("tolerate_busy_host")]
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("tolerate_busy_host"), pytest.mark.stage("examples")]
 
 
 CORRECT = [

@@ -189,6 +189,7 @@ ECHO_LOOP = f"{INIT_REPLY}for line in sys.stdin: message = json.loads(line); b =
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 @pytest.mark.parametrize(
     ("text", "pattern"),
     [
@@ -247,6 +248,7 @@ def test_parse_command_handles_non_executable_paths(tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_correct_and_buggy_stores_are_graded_in_one_run(tmp_path: Path) -> None:
     programs = {f"{sys.executable} {EXAMPLES / 'engine.py'} multipaxos": True, str(EXAMPLES / "stale_read.py"): False}
     if shutil.which("node"):
@@ -278,6 +280,7 @@ def test_correct_and_buggy_stores_are_graded_in_one_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_bundled_engines_pass_lin_kv() -> None:
     programs = [f"{sys.executable} {EXAMPLES / 'engine.py'} {engine}" for engine in ("epaxos", "primary-backup")]
     result = run("paxoscluster", "maelstrom", "grade", *programs, "-w", "lin-kv", "--nemesis", "none", "--jobs", 2)

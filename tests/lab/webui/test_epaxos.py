@@ -18,7 +18,7 @@ from tests.cluster_tools import check_output
 from tests.lab.webui.browser import Browser
 from tests.relaxed_timeouts import RELAXED_CONFIG
 
-pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium")]
+pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium"), pytest.mark.stage("examples")]
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from paxos_twisted.observability.recording import RecordedEvent, Recording
 from paxos_twisted.observability.recording_segment import RecordingSegment, RecordingUpdate
 from tests.lab.webui.browser import Browser
 
-pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium")]
+pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium"), pytest.mark.stage("examples")]
 
 END_MS = 9000
 HEARTBEAT: Any = ("Heartbeat", "heartbeat", "reports that it is alive", [], False, [])

@@ -54,6 +54,7 @@ def test_every_reply_has_a_quorum_of_recorded_votes(failover_html: str) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 @pytest.mark.requires("chromium")
 def test_recording_plays_in_browser(failover_html: str, tmp_path: Path) -> None:
     file = tmp_path / "recording.html"
@@ -67,6 +68,7 @@ def test_recording_plays_in_browser(failover_html: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 @pytest.mark.requires("chromium")
 def test_timeline_and_requests_are_keyboard_accessible(failover_html: str, tmp_path: Path) -> None:
     file = tmp_path / "recording.html"
@@ -93,6 +95,7 @@ def gallery(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 def test_gallery_has_short_counterexample_for_each_multipaxos_rule(gallery: Path) -> None:
     match = re.search(r'id="recording">(.*?)</script>', gallery.read_text(), re.DOTALL)
     assert match is not None
@@ -109,6 +112,7 @@ def test_gallery_has_short_counterexample_for_each_multipaxos_rule(gallery: Path
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 @pytest.mark.requires("chromium")
 def test_reduced_motion_steps_between_events(gallery: Path, tmp_path: Path) -> None:
     with Browser(tmp_path) as browser:
@@ -122,6 +126,7 @@ def test_reduced_motion_steps_between_events(gallery: Path, tmp_path: Path) -> N
 
 
 @pytest.mark.integration
+@pytest.mark.stage("examples")
 @pytest.mark.requires("npm")
 def test_bundled_player_matches_sources(tmp_path: Path) -> None:
     """Rebuild the player in a temporary copy, using the locked dependencies."""

@@ -11,7 +11,7 @@ from paxos_twisted_lab.simulator.gallery import CORE_RULES
 from tests.cluster_tools import start
 from tests.lab.webui.browser import Browser
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.stage("examples")]
 
 
 @pytest.fixture(scope="module")
