@@ -14,7 +14,6 @@ def test_help_matches_golden_file(program: str) -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.stage("core")
 def test_output_schemas_match_golden_file(tmp_path: Path) -> None:
     outputs = programs.capture_outputs(tmp_path)
     assert outputs == json.loads((HERE / "programs.json").read_text()), "if intended, run: make golden"
