@@ -36,50 +36,6 @@ class Scenario(msgspec.Struct, frozen=True):
 
 SCENARIOS: dict[str, Scenario] = {}
 
-SEED_PREFIXES = {
-    "crash-before-reply": "crash-before-answer",
-    "pipelined-gap": "pipelined-hole",
-    "leading-gap": "hole-at-the-start",
-    "corruption-all": "rot-all",
-    "epaxos-corruption": "epaxos-rot",
-    "epaxos-corrupt-snapshot": "epaxos-rot-snapshot",
-    "epaxos-divergent-snapshots": "epaxos-snapshots-apart",
-    "command-leader-crash-early": "owner-dies-early",
-    "command-leader-crash-after-commit": "owner-dies-fast-quorum",
-    "slow-command-leader": "slow-owner",
-    "command-leader-restart": "owner-restart-slot",
-    "recovery-cycle": "recovery-circle",
-    "compacted-instance": "collected-instance",
-    "initial-leader-crash": "first-leader-falls",
-    "initial-primary-crash": "first-primary-falls",
-    "isolated-node-rejoins": "returning-loner",
-    "inbound-partition": "deaf-node",
-    "leader-outbound-partition": "mute-leader",
-    "quota-exceeded": "room-runs-out",
-    "snapshot-source-crash": "snapshot-giver-dies",
-    "stale-copy-without-witness": "copy-and-who-was-away",
-    "fencing-survives-restart": "refused-for-good",
-    "disk-loss-during-bootstrap": "lost-while-beginning",
-    "recent-copy": "young-copy",
-    "corruption": "rot",
-    "maintenance-multipaxos": "a-life-multipaxos",
-    "maintenance-epaxos": "a-life-epaxos",
-    "maintenance-primary-backup": "a-life-primary-backup",
-    "removed-members-erased-multipaxos": "leavers-erased-multipaxos",
-    "removed-members-erased-epaxos": "leavers-erased-epaxos",
-    "removed-members-erased-primary-backup": "leavers-erased-primary-backup",
-    "permissions-change-multipaxos": "rights-change-multipaxos",
-    "permissions-change-epaxos": "rights-change-epaxos",
-    "permissions-change-primary-backup": "rights-change-primary-backup",
-    "multipaxos-catch-up": "multipaxos-arrives",
-    "epaxos-catch-up": "epaxos-arrives",
-    "primary-backup-catch-up": "primary-backup-arrives",
-    "multipaxos-catch-up-for-quorum": "multipaxos-is-needed",
-    "epaxos-catch-up-for-quorum": "epaxos-is-needed",
-    "primary-backup-catch-up-for-quorum": "primary-backup-is-needed",
-}
-"""The former names of renamed scenarios. The name is part of the seed, so this keeps recorded seeds reproducible."""
-
 
 def scenario(
     number: int,
@@ -174,7 +130,7 @@ PIPELINED = WorkloadProfile(requests=100_000, think_ms=60, accounts=6, outstandi
 
 def run_scenario(definition: Scenario, seed: int | str, trace: Trace | None = None) -> RunResult:
     """Run a scenario with one seed, and return the result, including any failure."""
-    harness = Harness(f"{SEED_PREFIXES.get(definition.name, definition.name)}/{seed}", trace, definition)
+    harness = Harness(f"{definition.name}/{seed}", trace, definition)
     run = RunResult(seed if isinstance(seed, int) else 0)
     try:
         definition.script(harness)
