@@ -29,6 +29,7 @@ from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.instrumented import InstrumentedState
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants
 from paxos_twisted_lab.simulator.linearizability import check_order
+from paxos_twisted_lab.simulator.model import ModelError
 from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS
 from paxos_twisted_lab.simulator.node import SimNode
 from paxos_twisted_lab.simulator.spec import ClusterSpec
@@ -399,7 +400,10 @@ class SimCluster:
                         f"two replicas differ in the table {expected.name} after slot {state.applied}",
                         slots=[state.applied],
                     )
-        self.model.check_state(first.application)
+        try:
+            self.model.check_state(first.application)
+        except ModelError as error:
+            raise InvariantError(error.invariant, error.description) from error
         check_order(self.history, self.model, self.slowest_rate)
 
     def _is_quiescent(self) -> bool:

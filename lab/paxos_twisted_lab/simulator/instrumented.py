@@ -1,17 +1,30 @@
 """Subclasses of production components that report their actions to the invariant checker."""
 
 import random
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.protocol.command import Command
+from paxos_twisted.protocol.command import Command, Reconfiguration
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.proposer_time import Proposal, ProposerTimeSource
 from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, SnapshotLoader
+from paxos_twisted_lab.simulator.applications import InjectedError
 from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants
+
+
+def check_application_failure(failure: ApplicationFailed) -> None:
+    """Raise `InvariantError` for an exception that a node caught, unless the simulator injected it."""
+    if isinstance(error := sys.exception(), InvariantError):  # The node is handling a failed simulator check.
+        raise error
+    if failure.error_type != InjectedError.__name__:
+        raise InvariantError(
+            "application-error", f"the application raises an exception ({failure.phase}): {failure.text}"
+        )
 
 
 class InstrumentedState(ReplicatedState):
@@ -30,18 +43,36 @@ class InstrumentedState(ReplicatedState):
         super().__init__(application, session_expiry_slots, is_ordered=is_ordered, limits=limits)
         self._node = node
         self._invariants = invariants
+        self._ended_epoch: int | None = None
         self.is_serving = False
         """Whether startup has finished, after which any installed snapshot comes from a peer."""
 
     def apply(self, slot: Slot, commands: list[AnyCommand]) -> list[Any]:  # type: ignore[override]
+        if slot != self.applied + 1:  # The production code asserts this, which would end the run as a crash.
+            raise InvariantError(
+                "apply-order", f"node {self._node} applies slot {slot} after {self.applied}", slots=[slot]
+            )
         results = super().apply(slot, commands)
+        for failure in self.failures:  # Report the exception instead of the wrong result that it causes.
+            check_application_failure(failure)
         total = self.commands_applied + self.duplicates + self.noops + self.slots_from_snapshot
         if total != self.applied + 1:
             raise InvariantError(
                 "apply-order", f"node {self._node} has counted {total} commands in {self.applied + 1} slots"
             )
-        self._invariants.on_applied(self._node, slot, commands[: len(results)], results)
+        applied = commands[: len(results)]
+        self._check_end_of_log(slot, applied)
+        self._invariants.on_applied(self._node, slot, applied, results)
         return results
+
+    def _check_end_of_log(self, first: Slot, commands: Sequence[object]) -> None:
+        for slot, command in enumerate(commands, first):
+            if self._ended_epoch == self.epoch:
+                raise InvariantError(
+                    "apply-order", f"node {self._node} applies slot {slot} after the reconfiguration", slots=[slot]
+                )
+            if type(command) is Reconfiguration and command.epoch == self.epoch:
+                self._ended_epoch = self.epoch
 
     def begin_snapshot(self) -> SnapshotBuilder:
         self._invariants.on_snapshot_started(self._node, list(self.tables().values()))

@@ -53,10 +53,14 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import RecoveryResult
-from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, InjectedError
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
 from paxos_twisted_lab.simulator.disk import SimDisk
 from paxos_twisted_lab.simulator.environment import SimEnvironment
-from paxos_twisted_lab.simulator.instrumented import InstrumentedProposerTime, InstrumentedState
+from paxos_twisted_lab.simulator.instrumented import (
+    InstrumentedProposerTime,
+    InstrumentedState,
+    check_application_failure,
+)
 from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.peer_fetcher import SimPeerFetcher
 from paxos_twisted_lab.simulator.port import InstrumentedRequests, ProcessClock, accept_socket
@@ -532,15 +536,9 @@ class SimNode:
             self.engine.check_invariants()
 
     def on_event(self, event: Event) -> None:
-        """Trace and check an engine event.
-
-        An application exception that was not injected is a violation. This includes failed simulator checks that the
-        driver caught while it was calling the application.
-        """
-        if isinstance(event, ApplicationFailed) and event.error_type != InjectedError.__name__:
-            raise InvariantError(
-                "application-error", f"the application raises an exception ({event.phase}): {event.text}"
-            )
+        """Trace and check an engine event."""
+        if isinstance(event, ApplicationFailed):
+            check_application_failure(event)
         # Omit the traceback, whose paths and line numbers would make the trace digest unstable.
         summary = event.phase if isinstance(event, ApplicationFailed) else event
         self._env.tracer.log(lambda: f"node {self.node}: {summary!r}")
