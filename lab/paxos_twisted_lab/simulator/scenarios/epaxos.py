@@ -83,6 +83,27 @@ def corruption(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(45, "epaxos-corrupt-pending-votes", "a replica that lost votes abstains from recovery", engine=EPAXOS)
+def corrupt_pending_votes(harness: Harness) -> None:
+    """Corrupt a replica's vote for an instance whose commit it has not received, and let a recovery begin."""
+    cluster = harness.start_cluster(3, overrides={"thrifty": False})
+    node = harness.rng.choice(cluster.ids)
+    _add_client_per_replica(cluster, MIXED_KEYS)
+    harness.wait_for_replies(cluster, 10)
+    cluster.network.filter = lambda src, dst, message: None if isinstance(message, Commit) else 0
+    cluster.run(100)
+    cluster.kill(node)
+    votes = [
+        seq
+        for seq, record in cluster.disk(node).read_log()
+        if isinstance(record, InstanceRecord) and cluster.ids[record.replica] != node
+    ]
+    cluster.disk(node).corrupt(harness.rng, votes[-1])
+    cluster.restart(node)
+    cluster.run(5 * cluster.settings.recovery_timeout_ms)
+    cluster.finish()
+
+
 @scenario(45, "epaxos-corrupt-snapshot", "the state is recovered from peers", COMPACTING_LIMITS, engine=EPAXOS)
 def corrupt_snapshot(harness: Harness) -> None:
     """Corrupt a replica's snapshot after compaction, so that it must recover from its peers."""
@@ -155,6 +176,18 @@ def fast_and_slow(harness: Harness) -> None:
     harness.check(invariants.fast_commit_count > 0, "some commands took the fast path")
     harness.check(invariants.fast_commit_count < len(invariants.decided), "some commands took the slow path")
     _check_linearizable(cluster)
+
+
+@scenario(54, "command-leader-slow-disk", "a commit waits for the command leader's own vote", engine=EPAXOS)
+def command_leader_slow_disk(harness: Harness) -> None:
+    """Send interfering writes to two of three replicas, one of which persists its votes long after its peer."""
+    cluster = harness.start_cluster(3)
+    slow, crashed = harness.rng.sample(cluster.ids, 2)
+    cluster.disk(slow).latency_factor = 20
+    cluster.kill(crashed)
+    _add_client_per_replica(cluster, HOT_KEY)
+    harness.wait_for_replies(cluster, 30)
+    cluster.finish()
 
 
 def _crash_command_leader(

@@ -301,6 +301,28 @@ def primary_dies_joining(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(
+    70, "primary-dies-before-catch-up", "a node that lacks committed slots cannot take over", engine=PRIMARY_BACKUP
+)
+def primary_dies_before_catch_up(harness: Harness) -> None:
+    """Let a lagging node reconnect but receive no entries, and then kill the primary."""
+    cluster = harness.start_cluster(3)
+    cluster.add_clients(3, LOAD)
+    primary = _wait_for_full_view(cluster)
+    lagging = min(cluster.followers())  # This node would be the first successor.
+    cluster.isolate(lagging)
+    harness.wait_for_replies(cluster, 15)
+    cluster.network.filter = lambda src, dst, message: (
+        None if dst == lagging and isinstance(message, Update | CatchUpReply) else 0
+    )
+    cluster.rejoin(lagging)
+    cluster.run_until(cluster.is_serving, cluster.liveness_timeout_ms(), "the lagging node reconnects")
+    cluster.run(cluster.settings.delay_ms)
+    cluster.kill(primary)
+    cluster.run(3 * cluster.settings.delay_ms)
+    cluster.finish()
+
+
 @scenario(69, "primary-loses-disk", "durability, liveness", engine=PRIMARY_BACKUP)
 def primary_loses_disk(harness: Harness) -> None:
     """Kill the only backup while the third node is catching up, then erase the primary's disk."""

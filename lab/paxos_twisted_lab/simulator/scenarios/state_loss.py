@@ -103,6 +103,22 @@ def disk_loss_during_bootstrap(harness: Harness) -> None:
         cluster.rejoin(isolated)
 
 
+@scenario(78, "disk-loss-splits-bootstrap", "no request succeeds, agreement")
+def disk_loss_splits_bootstrap(harness: Harness) -> None:
+    """Let one node see only the old disk of a peer during bootstrap, and another node only its replacement."""
+    cluster = harness.start_cluster(3, wait=False)
+    cluster.stops.allowed.update(cluster.ids)
+    cluster.add_clients(3, LOAD)
+    first, replaced, second = harness.rng.sample(cluster.ids, 3)
+    cluster.network.filter = lambda src, dst, message: None if (src, dst) == (replaced, second) else 0
+    cluster.run(1500)
+    cluster.lose_disk(replaced)
+    cluster.network.filter = lambda src, dst, message: None if dst == first else 0
+    cluster.restart(replaced)
+    cluster.run(1500)
+    harness.check(not cluster.count_replies(), "the nodes do not bootstrap with different initial members")
+
+
 @scenario(79, "recent-copy", "the copy is rejected, agreement")
 def recent_copy(harness: Harness) -> None:
     """Restore a copy from just before a total power loss, when no peer has persisted the node's later progress."""
