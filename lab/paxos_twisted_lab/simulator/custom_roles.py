@@ -51,7 +51,7 @@ def load_custom_roles(path: Path) -> Mutant:
         for role, subclass in subclasses.items():
             set_attribute(ROLES[role], role.__name__, subclass)
 
-    return Mutant(path.name, "", patch)
+    return Mutant(path.name, "", patch, caught_by=None)
 
 
 def locate_error(path: Path, error: Exception) -> str:

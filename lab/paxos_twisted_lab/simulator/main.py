@@ -29,14 +29,14 @@ from paxos_twisted_lab.simulator.counterexample import (
 from paxos_twisted_lab.simulator.custom_roles import load_custom_roles, summarize_crash
 from paxos_twisted_lab.simulator.gallery import CORE_RULES, build_entries, render_gallery, sort_mutants
 from paxos_twisted_lab.simulator.mutants import MUTANTS, find_failing_run
-from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, make_mutant_plan, run_mutated
+from paxos_twisted_lab.simulator.mutation import BrokenMutantError, Mutant, apply_mutant, make_mutant_plan, run_mutated
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, SwarmSummary, generate_plan, run_seed, run_swarm
 from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
 
 EXIT_VIOLATION = 3
-"""The exit code for an invariant violation or an undetected mutant."""
+"""The exit code for an invariant violation or an undetected or broken mutant."""
 
 CUSTOM_ROLE_RUNS = 100
 """The number of runs that custom roles must pass, which takes about 30 seconds."""
@@ -296,12 +296,17 @@ def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, record_pat
         if not (names or is_all):
             click.echo(f"{mutant.name:38} {mutant.rule}")
             continue
-        if names:
-            click.echo(f"Rule: {mutant.rule}\nSearching for a short counterexample...", err=True)
-            if counterexample := find_counterexample(mutant):
-                _print_counterexample(counterexample, record_path)
-                continue
-        detection = find_failing_run(mutant)
+        try:
+            if names:
+                click.echo(f"Rule: {mutant.rule}\nSearching for a short counterexample...", err=True)
+                if counterexample := find_counterexample(mutant):
+                    _print_counterexample(counterexample, record_path)
+                    continue
+            detection = find_failing_run(mutant)
+        except BrokenMutantError as error:
+            missed += 1
+            click.echo(f"{mutant.name:38} BROKEN: {error}")
+            continue
         if detection is None:
             missed += 1
             click.echo(f"{mutant.name:38} NOT CAUGHT in {mutant.seeds_max} seeds")
@@ -356,10 +361,14 @@ def gallery(file: Path, engine: str | None, jobs: int) -> None:
     """
     names = [mutant.name for mutant in sort_mutants() if engine in (None, mutant.engine)]
     entries = []
-    for entry in build_entries(names, jobs):
-        entries.append(entry)
-        summary = f"{entry.sentences} sentences" if entry.recording else "no cluster run exposes this mutant"
-        click.echo(f"{entry.name:38} {summary}")
+    try:
+        for entry in build_entries(names, jobs):
+            entries.append(entry)
+            summary = f"{entry.sentences} sentences" if entry.recording else "no cluster run exposes this mutant"
+            click.echo(f"{entry.name:38} {summary}")
+    except BrokenMutantError as error:
+        click.echo(f"Error: {error}", err=True)
+        sys.exit(EXIT_VIOLATION)
     file.write_text(render_gallery(entries), encoding="utf-8")
     click.echo(f"Wrote {file}. Open it in a browser.")
 

@@ -1,18 +1,22 @@
 """Mutation testing: disable one safety rule in the production code and check that the simulator detects it.
 
-A mutant patches production classes in the current process. It is caught when a run violates an invariant. A surviving
-mutant reveals an ineffective checker or an untested rule. The mutants are defined in
-`paxos_twisted_lab.simulator.mutants`.
+A mutant patches production classes in the current process. It is caught when a run violates one of the invariants that
+it declares. Any other failure is an error, because a patch that no longer fits the code also fails. A surviving mutant
+reveals an ineffective checker or an untested rule. The mutants are defined in `paxos_twisted_lab.simulator.mutants`.
 """
 
-from collections.abc import Callable, Iterator
+import inspect
+import traceback
+from collections.abc import Callable, Iterator, Set
 from contextlib import ExitStack, contextmanager
-from typing import Any
+from typing import Any, cast
 
 import msgspec
+from twisted.logger import ILogObserver, LogEvent, LogLevel, eventAsText, globalLogPublisher
 
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
+from paxos_twisted_lab.simulator.invariants import Violation
 from paxos_twisted_lab.simulator.nemesis import FaultMix
 from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS, make_reduced_limits
 from paxos_twisted_lab.simulator.scenario import run_scenario
@@ -21,6 +25,16 @@ from paxos_twisted_lab.simulator.swarm import SMALL_FRAMES, RunPlan, RunResult, 
 from paxos_twisted_lab.simulator.trace import Trace
 
 Patch = Callable[[Callable[[Any, str, Any], None]], None]
+
+EXCEPTION_FAILURES = frozenset({"crash", "application-error"})
+"""The values of `Violation.invariant` that stand for an unexpected exception. They never catch a mutant."""
+
+PROGRAMMING_ERRORS = (AttributeError, LookupError, NameError, TypeError)
+"""The exceptions that a patch raises when it no longer fits the production code."""
+
+
+class BrokenMutantError(Exception):
+    """A run with a mutant failed in a way that the mutant does not declare."""
 
 
 class Mutant(msgspec.Struct, frozen=True):
@@ -31,7 +45,9 @@ class Mutant(msgspec.Struct, frozen=True):
     """A one-sentence statement of the rule."""
     patch: Patch
     """Called with a `setattr`-like function. Its docstring describes the faulty behavior at the start of a replay."""
-    seeds_max: int = 40
+    caught_by: Set[str] | None
+    """The invariants that may catch the mutant, or None for a user's custom roles, in which any failure is a result."""
+    seeds_max: int = 100
     """The number of seeds within which the mutant must be caught."""
     stress: str = ""
     """The stress profile that biases its runs, or "" for none. See `make_mutant_plan`."""
@@ -44,6 +60,18 @@ class Mutant(msgspec.Struct, frozen=True):
     consequence: str = ""
     """An explanation to show instead of the violation message, where that message is unclear by itself."""
 
+    def __post_init__(self) -> None:
+        if self.caught_by is not None and (not self.caught_by or self.caught_by & EXCEPTION_FAILURES):
+            raise ValueError(f"mutant {self.name} must be caught by invariants, not by {sorted(self.caught_by)}")
+
+    def check_violation(self, violation: Violation | None, details: str) -> None:
+        """Raise `BrokenMutantError`, ending with `details`, if the mutant does not declare the violated invariant."""
+        if violation is not None and self.caught_by is not None and violation.invariant not in self.caught_by:
+            raise BrokenMutantError(
+                f"mutant {self.name} fails with {violation.invariant} instead of "
+                f"{' or '.join(sorted(self.caught_by))}; repair its patch or its declaration\n{details}"
+            )
+
     @property
     def config(self) -> SimConfig:
         """The simulation configuration for this mutant's runs."""
@@ -55,11 +83,13 @@ LEADER_CHURN_MIX = FaultMix(**dict.fromkeys(FaultMix.__struct_fields__, 0.0) | {
 MUTANTS: dict[str, Mutant] = {}
 
 
-def mutant(name: str, rule: str, seeds_max: int = 40, stress: str = "", **fields: Any) -> Callable[[Patch], Patch]:
+def mutant(
+    name: str, rule: str, seeds_max: int = 100, stress: str = "", *, caught_by: Set[str], **fields: Any
+) -> Callable[[Patch], Patch]:
     """Return a decorator that registers a patch as a mutant. The arguments are the fields of `Mutant`."""
 
     def register(patch: Patch) -> Patch:
-        MUTANTS[name] = Mutant(name, rule, patch, seeds_max, stress, **fields)
+        MUTANTS[name] = Mutant(name, rule, patch, frozenset(caught_by), seeds_max, stress, **fields)
         return patch
 
     return register
@@ -76,6 +106,54 @@ def apply_mutant(mutation: Mutant) -> Iterator[None]:
 
         mutation.patch(set_attribute)
         yield
+
+
+@contextmanager
+def apply_monitored_mutant(mutation: Mutant) -> Iterator[None]:
+    """Apply the mutant's patch, and watch for exceptions that the production code handles.
+
+    A node survives many exceptions by closing a connection or using a default. The run may then violate a declared
+    invariant, such as liveness, for a reason that has nothing to do with the mutant's rule.
+
+    Raises:
+        BrokenMutantError: A patched function raised one of `PROGRAMMING_ERRORS`, or a node or client logged an error.
+    """
+    errors: list[str] = []
+
+    def monitor(value: Any) -> Any:
+        if isinstance(value, property):
+            return value.getter(monitor(value.fget))
+        if not inspect.isfunction(value):
+            return value
+
+        def monitored(*args: Any, **kwargs: Any) -> Any:
+            try:
+                return value(*args, **kwargs)
+            except PROGRAMMING_ERRORS:
+                errors.append(traceback.format_exc())
+                raise
+
+        return monitored
+
+    def patch(set_attribute: Callable[[Any, str, Any], None]) -> None:
+        try:
+            mutation.patch(lambda target, name, value: set_attribute(target, name, monitor(value)))
+        except PROGRAMMING_ERRORS as error:
+            raise BrokenMutantError(f"mutant {mutation.name} cannot be applied: {error!r}; repair its patch") from error
+
+    def on_log(event: LogEvent) -> None:
+        if event.get("log_namespace", "").startswith("paxos_twisted") and event["log_level"] >= LogLevel.error:
+            errors.append(eventAsText(event, includeTimestamp=False))
+
+    observer = cast("ILogObserver", on_log)
+    globalLogPublisher.addObserver(observer)
+    try:
+        with apply_mutant(msgspec.structs.replace(mutation, patch=patch)):
+            yield
+    finally:
+        globalLogPublisher.removeObserver(observer)
+    if errors and mutation.caught_by is not None:
+        raise BrokenMutantError(f"mutant {mutation.name} causes an exception; repair its patch\n{errors[0]}")
 
 
 def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
@@ -166,8 +244,10 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
         mix = msgspec.structs.replace(LEADER_CHURN_MIX, leader_churn=0.0, partition=4.0, pause=4.0, messages=0.0)
         return msgspec.structs.replace(plan, profile=profile, mix=mix, fault_interval_ms=80)
     if mutation.stress == "quota":
-        limits = msgspec.structs.replace(plan.limits, state_quota_mib=0.0003, apply_cost_per_turn=5)
-        return msgspec.structs.replace(plan, limits=limits)
+        # New accounts exceed the quota between two measurements, and a restarted node replays them in larger groups.
+        limits = msgspec.structs.replace(plan.limits, state_quota_mib=0.001, apply_cost_per_turn=20, shards=64)
+        profile = msgspec.structs.replace(plan.profile, accounts=50, outstanding=4, batch_share=0.0)
+        return msgspec.structs.replace(plan, limits=limits, profile=profile, mix=FaultMix(kill=4.0))
     if mutation.stress == "crashes":
         return msgspec.structs.replace(plan, mix=FaultMix(kill=4.0, power=4.0, power_all=1.0), fault_interval_ms=100)
     return plan
@@ -176,7 +256,11 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
 def find_failing_run(
     mutation: Mutant, first_seed: int = 0, seeds_max: int | None = None
 ) -> tuple[int, RunResult] | None:
-    """Run seeds until one catches the mutant. Return (number of runs, failing run), or None if it survives."""
+    """Run seeds until one catches the mutant. Return (number of runs, failing run), or None if it survives.
+
+    Raises:
+        BrokenMutantError: A run failed in a way that the mutant does not declare.
+    """
     for count in range(1, (seeds_max or mutation.seeds_max) + 1):
         run = run_mutated(mutation, first_seed + count - 1)
         if run.error:
@@ -185,9 +269,15 @@ def find_failing_run(
 
 
 def run_mutated(mutation: Mutant, seed: int, trace: Trace | None = None) -> RunResult:
-    """Run one seed with the mutant applied."""
-    with apply_mutant(mutation):
-        return run_baseline(mutation, seed, trace)
+    """Run one seed with the mutant applied.
+
+    Raises:
+        BrokenMutantError: The run failed in a way that the mutant does not declare.
+    """
+    with apply_monitored_mutant(mutation):
+        run = run_baseline(mutation, seed, trace)
+    mutation.check_violation(run.violation, f"Seed {seed}: {run.traceback}")
+    return run
 
 
 def run_baseline(mutation: Mutant, seed: int, trace: Trace | None = None) -> RunResult:

@@ -9,6 +9,7 @@ is seeded by its sender, receiver, type and occurrence number.
 """
 
 import random
+import traceback
 from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -22,8 +23,8 @@ from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
-from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant
+from paxos_twisted_lab.simulator.invariants import Violation
+from paxos_twisted_lab.simulator.mutation import EXCEPTION_FAILURES, Mutant, apply_monitored_mutant
 from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS, make_reduced_limits
 from paxos_twisted_lab.simulator.spec import ClusterSpec
@@ -168,9 +169,15 @@ def run_small_cluster(
     *,
     is_lenient: bool = True,
 ) -> ShrinkResult:
-    """Run the small cluster with the mutant applied and the `excluded` events suppressed."""
+    """Run the small cluster with the mutant applied and the `excluded` events suppressed.
+
+    A lenient run continues past a breach of the protocol, so it may end in any invariant, or in a node's own assertion.
+
+    Raises:
+        BrokenMutantError: The run failed in a way that the mutant does not declare.
+    """
     overrides = STRESS_OVERRIDES.get(mutant.stress, StressOverrides())
-    with apply_mutant(mutant):
+    with apply_monitored_mutant(mutant):
         simulation = _SmallSimulation(mutant, seed, excluded, trace, overrides)
         simulation.cluster.invariants.is_lenient = is_lenient
         return simulation.run(end_ms)
@@ -187,7 +194,7 @@ class _SmallSimulation:
         trace: Trace | None,
         overrides: StressOverrides,
     ) -> None:
-        self._seed, self._excluded = seed, excluded
+        self._mutant, self._seed, self._excluded = mutant, seed, excluded
         self._message_counts: Counter[EventKey] = Counter()
         self._proposals: dict[tuple[NodeId, int], int] = {}
         """Maps (node, slot) to the index of that proposal within the run."""
@@ -226,10 +233,12 @@ class _SmallSimulation:
             cluster.add_clients(self._clients, self._profile)
             while cluster.scheduler.now_ms < end_ms and not all(client.is_done for client in cluster.clients):
                 cluster.run(min(SLACK_MS, end_ms - cluster.scheduler.now_ms))
-        except InvariantError as error:
-            violation = error.violation
-        except Exception:  # A node that stops on its own assertion is not a counterexample.
-            return ShrinkResult(None, ())
+        except Exception as error:
+            violation = Violation.from_exception(error)
+            if not (cluster.invariants.is_lenient and isinstance(error, AssertionError)):
+                self._mutant.check_violation(violation, f"Small cluster, seed {self._seed}: {traceback.format_exc()}")
+            if violation.invariant in EXCEPTION_FAILURES:  # An exception is not a counterexample.
+                return ShrinkResult(None, ())
         return ShrinkResult(violation, tuple(self._events), cluster.scheduler.now_ms, cluster.env.recorder)
 
     def _make_rng(self, *name: object) -> random.Random:

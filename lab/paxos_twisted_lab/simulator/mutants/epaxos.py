@@ -50,12 +50,20 @@ def _send_early(patch: Any, message_type: Any) -> None:
     patch(EPaxosOutbox, "send_after", mutated)
 
 
-@epaxos("epaxos-preaccept-reply-before-durable", "A PreAcceptReply is sent only after the vote is durable.")
+@epaxos(
+    "epaxos-preaccept-reply-before-durable",
+    "A PreAcceptReply is sent only after the vote is durable.",
+    caught_by={"promise-integrity"},
+)
 def _preaccept_reply_before_durable(patch: Any) -> None:
     _send_early(patch, PreAcceptReply)
 
 
-@epaxos("epaxos-vote-before-durable", "An AcceptReply is sent only after the vote is durable.")
+@epaxos(
+    "epaxos-vote-before-durable",
+    "An AcceptReply is sent only after the vote is durable.",
+    caught_by={"promise-integrity"},
+)
 def _vote_before_durable(patch: Any) -> None:
     _send_early(patch, AcceptReply)
 
@@ -65,12 +73,18 @@ def _vote_before_durable(patch: Any) -> None:
     "A PrepareReply is sent only after the ballot is durable.",
     stress="partial broadcast",
     consequence="A replica replies to a Prepare before persisting the ballot, so a crash would erase its promise.",
+    caught_by={"promise-integrity"},
 )
 def _ballot_before_durable(patch: Any) -> None:
     _send_early(patch, PrepareReply)
 
 
-@epaxos("epaxos-own-vote-before-durable", "A replica counts its own vote only when it is durable.", 80)
+@epaxos(
+    "epaxos-own-vote-before-durable",
+    "A replica counts its own vote only when it is durable.",
+    scenario="command-leader-slow-disk",
+    caught_by={"execution-order", "instance-agreement"},
+)
 def _own_vote_before_durable(patch: Any) -> None:
     patch(
         EPaxosOutbox,
@@ -82,8 +96,8 @@ def _own_vote_before_durable(patch: Any) -> None:
 @epaxos(
     "epaxos-instance-reused",
     "A command leader persists an instance before announcing it, so that its slot is never reused.",
-    5,
     scenario="command-leader-restart",
+    caught_by={"uniqueness"},
 )
 def _instance_reused(patch: Any) -> None:
     _send_early(patch, PreAccept)
@@ -93,6 +107,7 @@ def _instance_reused(patch: Any) -> None:
     "epaxos-own-accept-late",
     "A replica handles its own Accept in the step in which it sends it. [rule 67]",
     consequence="A replica proposes two different values for one instance in one ballot.",
+    caught_by={"dependency-visibility", "instance-agreement", "uniqueness"},
 )
 def _own_accept_late(patch: Any) -> None:
     handle, on_tick = Acceptor.handle_accept, EPaxos.on_tick
@@ -107,6 +122,7 @@ def _own_accept_late(patch: Any) -> None:
     def mutated_on_tick(self: EPaxos, now_ms: int) -> None:
         for message in delayed.pop(self.acceptor, []):
             handle(self.acceptor, message)
+        self.journal.write_dirty()
         on_tick(self, now_ms)
 
     patch(Acceptor, "handle_accept", mutated_handle_accept)
@@ -116,12 +132,21 @@ def _own_accept_late(patch: Any) -> None:
 # Fast and slow paths
 
 
-@epaxos("epaxos-fast-quorum-too-small", "With seven replicas, a fast quorum is five, not a simple majority.", nodes=7)
+@epaxos(
+    "epaxos-fast-quorum-too-small",
+    "With seven replicas, a fast quorum is five, not a simple majority.",
+    nodes=7,
+    caught_by={"instance-agreement"},
+)
 def _fast_quorum_too_small(patch: Any) -> None:
     patch(proposal, "fast_quorum", lambda n: n // 2 + 1)
 
 
-@epaxos("epaxos-fast-path-ignores-deps", "The fast path requires replies that match the initial proposal.")
+@epaxos(
+    "epaxos-fast-path-ignores-deps",
+    "The fast path requires replies that match the initial proposal.",
+    caught_by={"instance-agreement"},
+)
 def _fast_path_ignores_deps(patch: Any) -> None:
     next_step = Proposal.next_step
 
@@ -133,12 +158,20 @@ def _fast_path_ignores_deps(patch: Any) -> None:
     patch(Proposal, "next_step", mutated)
 
 
-@epaxos("epaxos-deps-not-merged", "The slow path uses the union of the reported dependencies.")
+@epaxos(
+    "epaxos-deps-not-merged",
+    "The slow path uses the union of the reported dependencies.",
+    caught_by={"dependency-visibility"},
+)
 def _deps_not_merged(patch: Any) -> None:
     patch(Proposal, "merge_attributes", lambda self: (self.instance.deps, self.instance.seq))
 
 
-@epaxos("epaxos-minority-accepts", "The slow path needs the votes of a majority.")
+@epaxos(
+    "epaxos-minority-accepts",
+    "The slow path needs the votes of a majority.",
+    caught_by={"execution-order", "instance-agreement"},
+)
 def _minority_accepts(patch: Any) -> None:
     next_step = Proposal.next_step
 
@@ -155,6 +188,7 @@ def _minority_accepts(patch: Any) -> None:
     "A duplicate PreAccept gets the same reply as the original.",
     80,
     consequence="A replica sends two different replies to one PreAccept, so a recovery may see a different vote.",
+    caught_by={"promise-integrity"},
 )
 def _preaccept_recomputed(patch: Any) -> None:
     handle = Acceptor.handle_pre_accept
@@ -176,6 +210,7 @@ def _preaccept_recomputed(patch: Any) -> None:
     "A replica that has joined a recovery ballot rejects PreAccepts.",
     2,
     scenario="late-preaccept",
+    caught_by={"scenario"},
 )
 def _preaccept_after_ballot(patch: Any) -> None:
     handle = Acceptor.handle_pre_accept
@@ -195,6 +230,7 @@ def _preaccept_after_ballot(patch: Any) -> None:
     "An acceptor never votes below the ballot that it has joined.",
     80,
     "partial broadcast",
+    caught_by={"promise-integrity"},
 )
 def _accept_below_ballot(patch: Any) -> None:
     handle = Acceptor.handle_accept
@@ -210,9 +246,9 @@ def _accept_below_ballot(patch: Any) -> None:
 @epaxos(
     "epaxos-no-thrifty-fallback",
     "If a selected replica does not reply, the request is sent to all replicas.",
-    5,
     scenario="power-cut-elsewhere",
     consequence="Commands wait for an unresponsive replica, although a quorum is available without it.",
+    caught_by={"liveness", "scenario"},
 )
 def _no_thrifty_fallback(patch: Any) -> None:
     patch(CommandLeader, "_retransmit_to_all", lambda self, proposal: None)
@@ -239,6 +275,7 @@ def _without_timeout(next_step: Any) -> Any:
     "A vote is reported with the ballot in which it was cast, not a ballot joined later. [Sutra 2020]",
     2,
     scenario="sutra",
+    caught_by={"scenario"},
 )
 def _one_ballot_variable(patch: Any) -> None:
     handle = Acceptor.handle_prepare
@@ -258,6 +295,7 @@ def _one_ballot_variable(patch: Any) -> None:
     "Recovery counts only pre-accepts that match the initial proposal.",
     200,
     "partial broadcast",
+    caught_by={"instance-agreement"},
 )
 def _initial_deps_ignored(patch: Any) -> None:
     handle = Acceptor.handle_prepare
@@ -276,6 +314,7 @@ def _initial_deps_ignored(patch: Any) -> None:
     "Recovery validates a possible fast-path commit against conflicts.",
     200,
     "partial broadcast",
+    caught_by={"dependency-visibility"},
 )
 def _validation_skipped(patch: Any) -> None:
     on_reply = Recovery.on_validate_reply
@@ -291,6 +330,7 @@ def _validation_skipped(patch: Any) -> None:
     "A recovery waits for conflicting instances to commit.",
     2,
     scenario="recovery-waits",
+    caught_by={"scenario"},
 )
 def _waiting_skipped(patch: Any) -> None:
     on_reply = Recovery.on_validate_reply
@@ -305,7 +345,8 @@ def _waiting_skipped(patch: Any) -> None:
 @epaxos(
     "epaxos-noop-whenever-possible",
     "Recovery preserves a value that may have committed on the fast path.",
-    stress="partial broadcast",
+    scenario="epaxos-changing-quorums",
+    caught_by={"instance-agreement"},
 )
 def _noop_whenever_possible(patch: Any) -> None:
     evaluate = Recovery._evaluate_prepare_quorum
@@ -321,8 +362,8 @@ def _noop_whenever_possible(patch: Any) -> None:
 @epaxos(
     "epaxos-fixed-quorum-assumed",
     "Recovery allows for any fast quorum, not only the command leader's next replicas by ID.",
-    5,
     scenario="epaxos-changing-quorums",
+    caught_by={"instance-agreement"},
 )
 def _fixed_quorum_assumed(patch: Any) -> None:
     evaluate = Recovery._evaluate_prepare_quorum
@@ -343,6 +384,7 @@ def _fixed_quorum_assumed(patch: Any) -> None:
     "Recovery adopts the vote with the highest ballot.",
     stress="partial broadcast",
     consequence="Votes are reported without their ballots, so a recovery cannot identify the latest one.",
+    caught_by={"promise-integrity"},
 )
 def _any_vote_recovered(patch: Any) -> None:
     handle = Acceptor.handle_prepare
@@ -359,12 +401,18 @@ def _any_vote_recovered(patch: Any) -> None:
     "A command leader re-proposes the commands of an instance that became a no-op.",
     3,
     scenario="recovered-as-noop",
+    caught_by={"liveness"},
 )
 def _noop_loses_commands(patch: Any) -> None:
     patch(CommandLeader, "requeue", lambda self, instance: False)
 
 
-@epaxos("epaxos-restart-loses-votes", "A restart restores all pre-accept and accept votes.", stress="crashes")
+@epaxos(
+    "epaxos-restart-loses-votes",
+    "A restart restores all pre-accept and accept votes.",
+    stress="crashes",
+    caught_by={"dependency-visibility", "instance-agreement", "promise-integrity", "uniqueness"},
+)
 def _restart_loses_votes(patch: Any) -> None:
     restore = replica.restore  # type: ignore[attr-defined]
 
@@ -381,9 +429,9 @@ def _restart_loses_votes(patch: Any) -> None:
 @epaxos(
     "epaxos-corrupt-vote-ignored",
     "A replica with corrupt votes abstains.",
-    200,
-    "corruption",
-    consequence="A replica loses its record of an instance and reuses a ballot, so two values can be chosen.",
+    consequence="A replica loses its record of an instance but keeps voting, so two values can be chosen.",
+    scenario="epaxos-corrupt-pending-votes",
+    caught_by={"dependency-visibility", "instance-agreement", "promise-integrity", "uniqueness"},
 )
 def _corrupt_vote_ignored(patch: Any) -> None:
     patch(replica, "count_lost_votes", lambda lost, snapshot, applied, n: 0)
@@ -392,8 +440,8 @@ def _corrupt_vote_ignored(patch: Any) -> None:
 @epaxos(
     "epaxos-abstention-ends-early",
     "A replica abstains until all replicas have executed the affected instances.",
-    200,
-    "corruption",
+    scenario="epaxos-corrupt-pending-votes",
+    caught_by={"dependency-visibility", "instance-agreement", "promise-integrity", "uniqueness"},
 )
 def _abstention_ends_early(patch: Any) -> None:
     patch(RecoveringState, "target", property(lambda self: (-1,) * (len(self._peers) + 1)))
@@ -402,7 +450,11 @@ def _abstention_ends_early(patch: Any) -> None:
 # Interference and execution
 
 
-@epaxos("epaxos-clients-unordered", "Commands from the same client interfere, regardless of their keys. [rule 71]")
+@epaxos(
+    "epaxos-clients-unordered",
+    "Commands from the same client interfere, regardless of their keys. [rule 71]",
+    caught_by={"dependency-visibility"},
+)
 def _clients_unordered(patch: Any) -> None:
     to_access_set = interference._to_access_set
 
@@ -415,7 +467,7 @@ def _clients_unordered(patch: Any) -> None:
     patch(interference, "_to_access_set", mutated)
 
 
-@epaxos("epaxos-reads-unordered", "A read interferes with the writes of its keys.")
+@epaxos("epaxos-reads-unordered", "A read interferes with the writes of its keys.", caught_by={"dependency-visibility"})
 def _reads_unordered(patch: Any) -> None:
     to_access_set = interference._to_access_set
 
@@ -430,12 +482,17 @@ def _reads_unordered(patch: Any) -> None:
     "Ties in seq within a component are broken by replica and slot.",
     10,
     scenario="tie-in-component",
+    caught_by={"execution-order"},
 )
 def _seq_only(patch: Any) -> None:
     patch(execution, "_execution_key", lambda instance: instance.seq)
 
 
-@epaxos("epaxos-closure-ignored", "An instance executes only when all of its dependencies are committed.")
+@epaxos(
+    "epaxos-closure-ignored",
+    "An instance executes only when all of its dependencies are committed.",
+    caught_by={"dependency-visibility", "exactly-once", "execution-order", "instance-agreement", "state-equality"},
+)
 def _closure_ignored(patch: Any) -> None:
     unexecuted_deps = Executor._unexecuted_deps
 
@@ -446,13 +503,23 @@ def _closure_ignored(patch: Any) -> None:
 
 
 @epaxos(
-    "epaxos-components-unsorted", "The instances in a component execute in seq order.", 10, scenario="tie-in-component"
+    "epaxos-components-unsorted",
+    "The instances in a component execute in seq order.",
+    10,
+    scenario="tie-in-component",
+    caught_by={"execution-order"},
 )
 def _components_unsorted(patch: Any) -> None:
     patch(execution, "_execution_key", lambda instance: 0)
 
 
-@epaxos("epaxos-batch-split", "An operation batch and its padding slots stay in one instance.", 300, "batches")
+@epaxos(
+    "epaxos-batch-split",
+    "An operation batch and its padding slots stay in one instance.",
+    300,
+    "batches",
+    caught_by={"dependency-visibility"},
+)
 def _batch_split(patch: Any) -> None:
     def mutated(batch: Batch, accesses: list[AccessSet]) -> list[proposal_queue.QueueEntry]:
         return [

@@ -11,6 +11,7 @@ from paxos_twisted_lab.simulator.mutation import mutant
     "forward-lost-as-rejected",
     "A follower that loses track of a forwarded command reports an unknown outcome.",
     scenario="forwarder-isolated",
+    caught_by={"linearizability"},
 )
 def _forward_lost_as_rejected(patch: Any) -> None:
     """Report that a forwarded command was not applied when the leader stops responding."""

@@ -11,6 +11,7 @@ from paxos_twisted_lab.simulator.mutation import mutant
     "idempotency-key-evicted-early",
     "An idempotency key is retained until its user has stored enough newer keys.",
     scenario="idempotency-keys-multipaxos",
+    caught_by={"exactly-once"},
 )
 def _idempotency_key_evicted_early(patch: Any) -> None:
     """Evict idempotency keys after half of their retention."""
@@ -23,6 +24,7 @@ def _idempotency_key_evicted_early(patch: Any) -> None:
     "Commands with the same idempotency key interfere, even if their operations commute.",
     scenario="idempotency-keys-epaxos",
     engine="epaxos",
+    caught_by={"dependency-visibility"},
 )
 def _epaxos_idempotency_keys_unordered(patch: Any) -> None:
     """Ignore idempotency keys when computing dependencies."""

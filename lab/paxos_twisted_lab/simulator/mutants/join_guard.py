@@ -17,6 +17,7 @@ from paxos_twisted_lab.simulator.mutation import mutant
     60,
     "state loss",
     consequence="The node with the replaced disk is never fenced, so it waits forever.",
+    caught_by={"agreement", "liveness", "promise-integrity", "uniqueness"},
 )
 def _replaced_disk_admitted(patch: Any) -> None:
     """Let peers accept a node that has lost its votes to an empty or outdated disk."""
@@ -34,6 +35,7 @@ def _replaced_disk_admitted(patch: Any) -> None:
     "majority-bootstraps",
     "A new cluster bootstraps only when all initial members are present.",
     scenario="two-lost-disks",
+    caught_by={"agreement", "promise-integrity", "uniqueness"},
 )
 def _majority_bootstraps(patch: Any) -> None:
     """Let a majority of nodes with empty disks bootstrap a new cluster without the rest."""
@@ -51,8 +53,8 @@ def _majority_bootstraps(patch: Any) -> None:
 @mutant(
     "bootstrap-before-durable",
     "A new cluster bootstraps only when all nodes have persisted the same initial members.",
-    400,
-    scenario="disk-loss-during-bootstrap",
+    scenario="disk-loss-splits-bootstrap",
+    caught_by={"agreement", "promise-integrity", "scenario", "uniqueness"},
 )
 def _bootstrap_before_durable(patch: Any) -> None:
     """Bootstrap before every node has persisted the initial members' storage IDs."""
@@ -77,6 +79,7 @@ def _bootstrap_before_durable(patch: Any) -> None:
     "disk-copy-unverified",
     "A copied data directory participates only after all peers have confirmed it.",
     scenario="stale-copy-without-witness",
+    caught_by={"agreement", "promise-integrity", "uniqueness"},
 )
 def _disk_copy_unverified(patch: Any) -> None:
     """Start from a disk copy, which may lack recent votes, without checking with all peers."""
@@ -93,6 +96,7 @@ def _disk_copy_unverified(patch: Any) -> None:
     "single-confirmation-admits",
     "One member's confirmation is enough only for a node that has never participated.",
     scenario="stale-copy-without-witness",
+    caught_by={"agreement", "promise-integrity", "uniqueness"},
 )
 def _single_confirmation_admits(patch: Any) -> None:
     """Let a single peer admit an outdated disk copy, even a peer that was offline."""
@@ -103,6 +107,7 @@ def _single_confirmation_admits(patch: Any) -> None:
     "fence-not-persisted",
     "A fenced node persists the fact that it is fenced.",
     scenario="fencing-survives-restart",
+    caught_by={"agreement", "promise-integrity", "uniqueness"},
 )
 def _fence_not_persisted(patch: Any) -> None:
     """Let a node with an outdated disk copy clear its fence by restarting."""
@@ -119,6 +124,7 @@ def _fence_not_persisted(patch: Any) -> None:
     "A returning peer must have its full incarnation history, not just enough records.",
     scenario="recent-copy",
     consequence="The outdated copy is admitted and participates, although it has lost its latest votes.",
+    caught_by={"agreement", "liveness", "promise-integrity", "uniqueness"},
 )
 def _incarnations_unchecked(patch: Any) -> None:
     """Check a returning node's record count but not its incarnation history."""

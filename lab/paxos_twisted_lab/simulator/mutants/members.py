@@ -14,7 +14,8 @@ from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epo
 from paxos_twisted.consensus.primary_backup.view import FIRST_VIEW_NUMBER, first_view
 from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
-from paxos_twisted.replica import reconfiguration
+from paxos_twisted.replica import epoch_transition, reconfiguration
+from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.learner import ReconfigurationConfig
 from paxos_twisted.replica.peer_requests import EpochInfo
@@ -37,16 +38,18 @@ from paxos_twisted_lab.simulator.mutation import mutant
     "EPaxos executes nothing after a reconfiguration command.",
     scenario="members-change-epaxos",
     engine="epaxos",
+    caught_by={"apply-order"},
 )
 @mutant(
     "apply-after-reconfiguration",
     "Commands decided after a reconfiguration command are discarded.",
     scenario="lost-disk-replaced-multipaxos",
-    consequence="A node applies commands after the reconfiguration. They conflict with its state, and it stops.",
+    consequence="A node applies commands after the reconfiguration, so the replicas diverge.",
+    caught_by={"apply-order"},
 )
 def _apply_after_reconfiguration(patch: Any) -> None:
     """Keep applying commands after the reconfiguration command that ends the log."""
-    transition = Reconfigurator._transition_as_member
+    transition, clear = Reconfigurator._transition_as_member, ApplyQueue.clear
 
     def mutated(self: Reconfigurator, command: Reconfiguration) -> Procedure:
         self._driver.state.reconfiguration = None
@@ -54,6 +57,8 @@ def _apply_after_reconfiguration(patch: Any) -> None:
         self._driver.state.reconfiguration = command
         yield from transition(self, command)
 
+    _mid_run_reconfiguration_ignored(patch)
+    patch(ApplyQueue, "clear", lambda self: clear(self) if self._state.reconfiguration is None else None)
     patch(Reconfigurator, "_transition_as_member", mutated)
 
 
@@ -63,6 +68,7 @@ def _apply_after_reconfiguration(patch: Any) -> None:
     200,
     scenario="members-change-multipaxos",
     consequence="One node applies commands after the reconfiguration while others do not, so their states diverge.",
+    caught_by={"apply-order"},
 )
 def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     """Apply the rest of the current run after the reconfiguration command that ends the log."""
@@ -84,6 +90,7 @@ def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     "Of two concurrent reconfigurations, only the first takes effect, even on the proposer of the second.",
     scenario="two-operators-epaxos",
     engine="epaxos",
+    caught_by={"agreement"},
 )
 def _epaxos_second_reconfiguration(patch: Any) -> None:
     propose, on_reconfiguration = Driver.propose_reconfiguration, Reconfigurator.on_reconfiguration
@@ -105,6 +112,7 @@ def _epaxos_second_reconfiguration(patch: Any) -> None:
     "reconfiguration-uses-new-quorum",
     "A reconfiguration needs a majority of the old members.",
     scenario="removed-members-erased-multipaxos",
+    caught_by={"agreement"},
 )
 def _reconfiguration_uses_new_quorum(patch: Any) -> None:
     """Decide a change from three members to one with the new quorum of a single vote."""
@@ -122,6 +130,7 @@ def _reconfiguration_uses_new_quorum(patch: Any) -> None:
     "A learner cannot vote until a reconfiguration makes it a member.",
     scenario="learner-joins-multipaxos",
     consequence="The learner stands in for the member whose disk was lost, without knowing that member's promises.",
+    caught_by={"agreement"},
 )
 def _learner_votes(patch: Any) -> None:
     """Let a node with an empty disk vote as soon as it has fetched the state."""
@@ -139,6 +148,7 @@ def _learner_votes(patch: Any) -> None:
     "The membership is stored in the data directory.",
     scenario="shrink-and-grow",
     consequence="Two of three members are running, but they still assume five members, so nothing is decided.",
+    caught_by={"liveness"},
 )
 def _members_not_persisted(patch: Any) -> None:
     """Read the membership from the configuration file after the cluster has shrunk from five nodes to three."""
@@ -147,6 +157,8 @@ def _members_not_persisted(patch: Any) -> None:
         "metadata_for_epoch",
         lambda *args: msgspec.structs.replace(metadata_for_epoch(*args), members=()),
     )
+    # Without a membership, the initial quorum would be empty.
+    patch(epoch_transition, "select_initial_quorum", lambda previous, members: [node for node, _ in previous])
 
 
 @mutant(
@@ -154,6 +166,7 @@ def _members_not_persisted(patch: Any) -> None:
     "A new epoch discards the previous engine's snapshot state.",
     scenario="lost-disk-replaced-epaxos",
     engine="epaxos",
+    caught_by={"liveness"},
 )
 def _epaxos_old_index_retained(patch: Any) -> None:
     engine_states: dict[NodeId, bytes] = {}
@@ -177,6 +190,7 @@ def _epaxos_old_index_retained(patch: Any) -> None:
     60,
     scenario="members-change-multipaxos",
     consequence="Nodes in the old epoch mistake a healthy node for one with an outdated disk, and fence it.",
+    caught_by={"agreement", "unexpected-stop"},
 )
 @mutant(
     "epaxos-epochs-mixed",
@@ -184,6 +198,7 @@ def _epaxos_old_index_retained(patch: Any) -> None:
     60,
     scenario="members-change-epaxos",
     engine="epaxos",
+    caught_by={"instance-agreement", "unexpected-stop"},
 )
 def _epochs_mixed(patch: Any) -> None:
     """Let nodes from before and after a membership change exchange messages."""
@@ -199,6 +214,7 @@ def _epochs_mixed(patch: Any) -> None:
     60,
     scenario="members-change-epaxos",
     engine="epaxos",
+    caught_by={"dependency-visibility"},
 )
 def _epaxos_reconfiguration_unordered(patch: Any) -> None:
     patch(interference, "FULL_ACCESS", interference.EMPTY_ACCESS)
@@ -229,6 +245,7 @@ def _keep_old_quorum_size(patch: Any, get_role: Callable[[Any], Any]) -> None:
     "A decision needs a majority of the new members.",
     scenario="shrink-and-grow",
     consequence="Two of three members are running, but the leader waits for three votes, so nothing is decided.",
+    caught_by={"liveness"},
 )
 def _learner_counts_old_members(patch: Any) -> None:
     """Count votes with a five-node quorum after the cluster has shrunk to three nodes."""
@@ -240,6 +257,7 @@ def _learner_counts_old_members(patch: Any) -> None:
     "Phase 1 needs a majority of the new members.",
     scenario="shrink-and-grow",
     consequence="Two of three members promise, but candidates wait for three promises, so no leader is elected.",
+    caught_by={"liveness"},
 )
 def _proposer_counts_old_members(patch: Any) -> None:
     """Count promises with a five-node quorum after the cluster has shrunk to three nodes."""
@@ -251,6 +269,7 @@ def _proposer_counts_old_members(patch: Any) -> None:
     "An election needs a majority of the new members.",
     scenario="shrink-and-grow",
     consequence="Two of three members are running, but each waits for three pre-votes, so no leader is elected.",
+    caught_by={"liveness"},
 )
 def _election_counts_old_members(patch: Any) -> None:
     """Count pre-votes with a five-node quorum after the cluster has shrunk to three nodes."""
@@ -266,12 +285,14 @@ def _disable_transition_records(patch: Any) -> None:
     "An epoch begins without instances.",
     scenario="lost-disk-replaced-epaxos",
     engine="epaxos",
+    caught_by={"execution-order", "instance-agreement", "promise-integrity"},
 )
 @mutant(
     "old-votes-retained",
     "An epoch begins without votes.",
     scenario="lost-disk-replaced-multipaxos",
     consequence="A node reports votes from the old epoch in the new one, which could revive discarded commands.",
+    caught_by={"agreement", "promise-integrity"},
 )
 def _old_votes_retained(patch: Any) -> None:
     """Keep the old log's votes when a membership change starts a new log."""
@@ -279,7 +300,10 @@ def _old_votes_retained(patch: Any) -> None:
 
 
 @mutant(
-    "epoch-not-durable", "A node persists a new epoch before sending any message in it.", scenario="shrink-and-grow"
+    "epoch-not-durable",
+    "A node persists a new epoch before sending any message in it.",
+    scenario="shrink-and-grow",
+    caught_by={"durability"},
 )
 def _epoch_not_durable(patch: Any) -> None:
     """Start the next epoch while a power loss could still restore the old one."""
@@ -296,6 +320,7 @@ def _epoch_not_durable(patch: Any) -> None:
     60,
     scenario="members-change-multipaxos",
     consequence="Two nodes lead without running phase 1, and one overwrites the other's decisions.",
+    caught_by={"agreement"},
 )
 def _all_skip_phase1(patch: Any) -> None:
     """Let every node skip phase 1 after a membership change."""
@@ -308,6 +333,7 @@ def _all_skip_phase1(patch: Any) -> None:
     "All nodes derive the same first view, even those that missed the reconfiguration.",
     scenario="first-view-outsider",
     engine="primary-backup",
+    caught_by={"agreement", "uniqueness"},
 )
 def _first_view_mismatch(patch: Any) -> None:
     """Let a node outside the first view assume that it is a member of that view."""
@@ -326,6 +352,7 @@ def _first_view_mismatch(patch: Any) -> None:
     "The first primary of an epoch needs a new view after a restart.",
     scenario="initial-primary-crash",
     engine="primary-backup",
+    caught_by={"uniqueness"},
 )
 @mutant(
     "first-round-reused",
@@ -333,6 +360,7 @@ def _first_view_mismatch(patch: Any) -> None:
     60,
     scenario="initial-leader-crash",
     consequence="The leader has lost its earlier proposals and reuses the same round.",
+    caught_by={"uniqueness"},
 )
 def _first_round_reused(patch: Any) -> None:
     """Let the first leader after a membership change skip phase 1 again on every restart."""
@@ -351,7 +379,12 @@ def _first_round_reused(patch: Any) -> None:
     _after_startup(patch, set_leader)
 
 
-@mutant("sessions-end-with-epoch", "Client sessions survive a membership change.", scenario="members-change-multipaxos")
+@mutant(
+    "sessions-end-with-epoch",
+    "Client sessions survive a membership change.",
+    scenario="members-change-multipaxos",
+    caught_by={"exactly-once"},
+)
 def _sessions_end_with_epoch(patch: Any) -> None:
     """Clear the session table on a membership change, so that retried requests look new."""
 
@@ -366,6 +399,7 @@ def _sessions_end_with_epoch(patch: Any) -> None:
     "A removed node is erased only when a majority of the new members has the state.",
     scenario="removed-members-erased-multipaxos",
     consequence="The only disks with the latest acknowledged commands are erased, and the new member waits forever.",
+    caught_by={"liveness"},
 )
 def _removed_node_erased_early(patch: Any) -> None:
     """Erase the removed nodes as soon as the change is decided, before the new members have the state."""
@@ -377,6 +411,7 @@ def _removed_node_erased_early(patch: Any) -> None:
     "A removed node retains the state for the new members.",
     scenario="removed-members-erased-multipaxos",
     consequence="The only state that the new members can fetch lacks the acknowledged commands.",
+    caught_by={"state-equality"},
 )
 def _removed_node_discards_state(patch: Any) -> None:
     """Make a removed node discard its state before the new members have fetched it."""
@@ -398,6 +433,7 @@ def _removed_node_discards_state(patch: Any) -> None:
     "A reconfiguration admits a specific data directory, not just a node ID.",
     scenario="same-id-other-disk",
     consequence="A node has joined with a data directory that no reconfiguration admitted.",
+    caught_by={"agreement"},
 )
 def _storage_id_unchecked(patch: Any) -> None:
     """Admit any data directory that has the right node ID."""
@@ -415,6 +451,7 @@ def _storage_id_unchecked(patch: Any) -> None:
     "A node that a reconfiguration removes stops participating.",
     scenario="shrink-and-grow",
     consequence="A removed node continues to act as a member.",
+    caught_by={"agreement"},
 )
 def _removed_node_participates(patch: Any) -> None:
     """Skip the check that a node is still a member after a reconfiguration."""
@@ -430,6 +467,7 @@ def _removed_node_participates(patch: Any) -> None:
     "A node that missed a reconfiguration learns of it from its peers.",
     scenario="shrink-and-grow",
     consequence="A member that missed the reconfiguration stays in the old epoch forever.",
+    caught_by={"liveness"},
 )
 def _newer_epoch_ignored(patch: Any) -> None:
     """Never check for membership changes that happened while the node was down."""
@@ -441,6 +479,7 @@ def _newer_epoch_ignored(patch: Any) -> None:
     "An upgraded node uses the old format until the upgrade is finalized.",
     scenario="versions-change-multipaxos",
     consequence="The upgraded node replays its log and computes different balances, so the replicas diverge.",
+    caught_by={"exactly-once", "state-equality"},
 )
 def _new_format_used_early(patch: Any) -> None:
     """Use the new bank version's accounting rules before the cluster has finalized the upgrade."""
@@ -456,6 +495,7 @@ def _new_format_used_early(patch: Any) -> None:
     "A log entry is always applied by the application version of its epoch.",
     scenario="application-upgraded-multipaxos",
     consequence="The upgraded node replays its log with the new rules, which changes acknowledged results.",
+    caught_by={"exactly-once", "state-equality", "unexpected-stop"},
 )
 def _log_replayed_by_new_application(patch: Any) -> None:
     """Run the newest installed application code, whichever version the data directory records."""
@@ -472,7 +512,8 @@ def _log_replayed_by_new_application(patch: Any) -> None:
     "unknown-format-ignored",
     "A node stops when the cluster switches to a format that it does not support.",
     scenario="versions-change-multipaxos",
-    consequence="The node with the old version computes a different balance, so the replicas diverge.",
+    consequence="The node with the old version stays in the old format, so it never rejoins its peers.",
+    caught_by={"exactly-once", "liveness", "state-equality"},
 )
 def _unknown_format_ignored(patch: Any) -> None:
     """Keep using the old bank version's accounting rules after the cluster has finalized the upgrade."""

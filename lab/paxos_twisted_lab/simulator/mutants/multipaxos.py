@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.apps.bank.state_machine import BankResult
+from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp, BankResult
 from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NO_ROUND, NodeId, Slot
 from paxos_twisted.consensus.engine import ReturnedBatch
@@ -45,25 +45,33 @@ def _send_early(patch: Any, message_type: type) -> None:
     patch(Outbox, "send_after", mutated)
 
 
-@mutant("learn-before-durable", "A Learn is sent only after the vote is durable.")
+@mutant("learn-before-durable", "A Learn is sent only after the vote is durable.", caught_by={"promise-integrity"})
 def _learn_before_durable(patch: Any) -> None:
     """Send a vote before it is durable."""
     _send_early(patch, Learn)
 
 
-@mutant("promise-before-durable", "A Promise is sent only after the promised round is durable.")
+@mutant(
+    "promise-before-durable",
+    "A Promise is sent only after the promised round is durable.",
+    caught_by={"promise-integrity"},
+)
 def _promise_before_durable(patch: Any) -> None:
     """Send a promise before it is durable."""
     _send_early(patch, Promise)
 
 
-@mutant("prepare-before-durable", "A Prepare is sent only after the proposer has persisted its round.")
+@mutant(
+    "prepare-before-durable",
+    "A Prepare is sent only after the proposer has persisted its round.",
+    caught_by={"promise-integrity"},
+)
 def _prepare_before_durable(patch: Any) -> None:
     """Request promises before the round is durable."""
     _send_early(patch, Prepare)
 
 
-@mutant("own-vote-before-durable", "A node's own vote counts only when it is durable.")
+@mutant("own-vote-before-durable", "A node's own vote counts only when it is durable.", caught_by={"agreement"})
 def _own_vote_before_durable(patch: Any) -> None:
     """Count the leader's own vote before it is durable."""
     patch(Outbox, "when_durable", lambda self, callback, vote: callback(vote))
@@ -72,7 +80,12 @@ def _own_vote_before_durable(patch: Any) -> None:
 # Restart
 
 
-@mutant("round-reused", "After a restart a proposer starts above every round it may have used.", stress="crashes")
+@mutant(
+    "round-reused",
+    "After a restart a proposer starts above every round it may have used.",
+    stress="crashes",
+    caught_by={"uniqueness"},
+)
 def _round_reused(patch: Any) -> None:
     """Let a restarted node reuse its previous round."""
     increase, prepare = Proposer.increase_crnd, Acceptor.handle_prepare
@@ -92,7 +105,12 @@ def _round_reused(patch: Any) -> None:
     patch(Acceptor, "handle_prepare", mutated_prepare)
 
 
-@mutant("restart-loses-promise", "A restart restores the promised round.", stress="crashes")
+@mutant(
+    "restart-loses-promise",
+    "A restart restores the promised round.",
+    stress="crashes",
+    caught_by={"promise-integrity", "uniqueness"},
+)
 def _restart_loses_promise(patch: Any) -> None:
     """Discard a node's promises when it restarts."""
 
@@ -102,7 +120,12 @@ def _restart_loses_promise(patch: Any) -> None:
     patch(replica, "restore", mutated)
 
 
-@mutant("restart-loses-votes", "A restart restores the acceptor's votes.", stress="crashes")
+@mutant(
+    "restart-loses-votes",
+    "A restart restores the acceptor's votes.",
+    stress="crashes",
+    caught_by={"agreement", "promise-integrity"},
+)
 def _restart_loses_votes(patch: Any) -> None:
     """Discard a node's votes when it restarts."""
 
@@ -113,7 +136,13 @@ def _restart_loses_votes(patch: Any) -> None:
     patch(replica, "restore", mutated)
 
 
-@mutant("corrupt-vote-ignored", "An acceptor abstains on slots whose votes are corrupt.", 200, "corruption")
+@mutant(
+    "corrupt-vote-ignored",
+    "An acceptor abstains on slots whose votes are corrupt.",
+    200,
+    "corruption",
+    caught_by={"agreement", "promise-integrity", "uniqueness"},
+)
 def _corrupt_vote_ignored(patch: Any) -> None:
     """Skip corrupt log records as if they had never been written."""
 
@@ -126,7 +155,11 @@ def _corrupt_vote_ignored(patch: Any) -> None:
 # Acceptor
 
 
-@mutant("accept-does-not-raise-round", "An Accept raises the promised round as a Prepare does.")
+@mutant(
+    "accept-does-not-raise-round",
+    "An Accept raises the promised round as a Prepare does.",
+    caught_by={"promise-integrity"},
+)
 def _accept_does_not_raise_round(patch: Any) -> None:
     """Vote in a round without also promising that round."""
     handle = Acceptor.handle_accept
@@ -140,7 +173,12 @@ def _accept_does_not_raise_round(patch: Any) -> None:
     patch(Acceptor, "handle_accept", mutated)
 
 
-@mutant("accept-below-promise", "An acceptor never votes below the round that it has promised.")
+@mutant(
+    "accept-below-promise",
+    "An acceptor never votes below the round that it has promised.",
+    stress="partial broadcast",
+    caught_by={"promise-integrity"},
+)
 def _accept_below_promise(patch: Any) -> None:
     """Vote in a round lower than the promised one."""
     on_accept = MultiPaxos._on_accept
@@ -153,7 +191,11 @@ def _accept_below_promise(patch: Any) -> None:
     patch(MultiPaxos, "_on_accept", mutated)
 
 
-@mutant("promise-below-promise", "An acceptor promises only rounds higher than the one it has promised.")
+@mutant(
+    "promise-below-promise",
+    "An acceptor promises only rounds higher than the one it has promised.",
+    caught_by={"promise-integrity"},
+)
 def _promise_below_promise(patch: Any) -> None:
     """Promise a round lower than the one already promised."""
     on_prepare = MultiPaxos._on_prepare
@@ -167,7 +209,7 @@ def _promise_below_promise(patch: Any) -> None:
     patch(MultiPaxos, "_on_prepare", mutated)
 
 
-@mutant("promise-omits-decided", "A promise includes the votes for decided slots.")
+@mutant("promise-omits-decided", "A promise includes the votes for decided slots.", caught_by={"promise-integrity"})
 def _promise_omits_decided(patch: Any) -> None:
     """Omit the votes for decided slots from promises."""
     on_prepare = MultiPaxos._on_prepare
@@ -183,6 +225,7 @@ def _promise_omits_decided(patch: Any) -> None:
     "A promise reports the acceptor's first uncompacted slot.",
     scenario="truncated-after-pre-vote",
     consequence="The candidate mistakes a compacted slot for an empty one and may propose a different command for it.",
+    caught_by={"promise-integrity"},
 )
 def _truncated_looks_empty(patch: Any) -> None:
     """Send promises that do not mention compacted votes."""
@@ -212,19 +255,37 @@ def _patch_vote_selection(patch: Any, is_preferred: Callable[[int, int], bool]) 
     patch(Proposer, "_merge_vote", mutated)
 
 
-@mutant("any-vrnd", "Phase 1 adopts the vote with the highest round, not an arbitrary one.", 80, "partial broadcast")
+@mutant(
+    "any-vrnd",
+    "Phase 1 adopts the vote with the highest round, not an arbitrary one.",
+    200,
+    "partial broadcast",
+    caught_by={"agreement"},
+)
 def _any_vrnd(patch: Any) -> None:
     """Make a new leader adopt the last vote that it receives for each slot."""
     _patch_vote_selection(patch, lambda new, old: True)
 
 
-@mutant("lowest-vrnd", "Phase 1 adopts the vote with the highest round, not the lowest.", 80, "partial broadcast")
+@mutant(
+    "lowest-vrnd",
+    "Phase 1 adopts the vote with the highest round, not the lowest.",
+    80,
+    "partial broadcast",
+    caught_by={"agreement"},
+)
 def _lowest_vrnd(patch: Any) -> None:
     """Make a new leader adopt the vote with the lowest round for each slot."""
     _patch_vote_selection(patch, lambda new, old: new < old)
 
 
-@mutant("promise-of-any-round", "Only promises for the current round count.", 400, "late promises")
+@mutant(
+    "promise-of-any-round",
+    "Only promises for the current round count.",
+    400,
+    "late promises",
+    caught_by={"agreement", "liveness"},
+)
 def _promise_of_any_round(patch: Any) -> None:
     """Count delayed promises for earlier rounds."""
     handle = Proposer.handle_promise
@@ -235,7 +296,7 @@ def _promise_of_any_round(patch: Any) -> None:
     patch(Proposer, "handle_promise", mutated)
 
 
-@mutant("phase1-minority", "Phase 1 needs a majority.", 60, "partial broadcast")
+@mutant("phase1-minority", "Phase 1 needs a majority.", stress="partial broadcast", caught_by={"agreement"})
 def _phase1_minority(patch: Any) -> None:
     """Complete phase 1 with one promise less than a quorum."""
     init = Proposer.__init__
@@ -247,7 +308,7 @@ def _phase1_minority(patch: Any) -> None:
     patch(Proposer, "__init__", mutated)
 
 
-@mutant("phase1-binds-nothing", "A new leader re-proposes the values that phase 1 finds.")
+@mutant("phase1-binds-nothing", "A new leader re-proposes the values that phase 1 finds.", caught_by={"agreement"})
 def _phase1_binds_nothing(patch: Any) -> None:
     """Make a new leader ignore all earlier votes, including its own."""
     patch(Proposer, "_bind_values", lambda self: [])
@@ -259,6 +320,7 @@ def _phase1_binds_nothing(patch: Any) -> None:
     5,
     scenario="pipelined-gap",
     consequence="The gap is never filled, so no later slot can be applied and clients wait forever.",
+    caught_by={"liveness"},
 )
 def _no_noops(patch: Any) -> None:
     """Make a new leader skip empty slots instead of filling them with no-ops."""
@@ -268,7 +330,11 @@ def _no_noops(patch: Any) -> None:
     )
 
 
-@mutant("new-commands-too-low", "New commands use slots after those bound by phase 1.")
+@mutant(
+    "new-commands-too-low",
+    "New commands use slots after those bound by phase 1.",
+    caught_by={"agreement", "uniqueness"},
+)
 def _new_commands_too_low(patch: Any) -> None:
     """Make a new leader assign new commands to slots that already have votes."""
     handle = Proposer.handle_promise
@@ -287,6 +353,7 @@ def _new_commands_too_low(patch: Any) -> None:
     "Slots bound by phase 1 count toward the window, so that all undecided votes fit in one promise.",
     stress="frames",
     consequence="The undecided votes no longer fit in one message, so the cluster cannot make progress.",
+    caught_by={"bounded-memory", "liveness"},
 )
 def _bound_bytes_uncounted(patch: Any) -> None:
     """Let each new leader add a full window to the undecided votes that a promise must list."""
@@ -303,7 +370,7 @@ def _bound_bytes_uncounted(patch: Any) -> None:
 # Learner
 
 
-@mutant("learner-minority", "A decision needs the votes of a majority.")
+@mutant("learner-minority", "A decision needs the votes of a majority.", caught_by={"agreement"})
 def _learner_minority(patch: Any) -> None:
     """Decide a slot with one vote less than a quorum."""
     init = Learner.__init__
@@ -320,6 +387,7 @@ def _learner_minority(patch: Any) -> None:
     "Votes from different rounds never form a quorum together.",
     5,
     scenario="mixed-round-learns",
+    caught_by={"agreement"},
 )
 def _learner_mixes_rounds(patch: Any) -> None:
     """Count votes from different rounds together."""
@@ -342,7 +410,7 @@ def _learner_mixes_rounds(patch: Any) -> None:
     patch(Learner, "handle_accept", handle_accept)
 
 
-@mutant("learner-counts-twice", "Duplicate votes from one node count only once.", 60)
+@mutant("learner-counts-twice", "Duplicate votes from one node count only once.", caught_by={"agreement"})
 def _learner_counts_twice(patch: Any) -> None:
     """Count every duplicate of a vote, including the leader's own."""
 
@@ -358,7 +426,9 @@ def _learner_counts_twice(patch: Any) -> None:
     patch(Tally, "__init__", mutated)
 
 
-@mutant("catch-up-sends-votes", "Catch-up sends only decided values, never undecided votes.", 60)
+@mutant(
+    "catch-up-sends-votes", "Catch-up sends only decided values, never undecided votes.", 60, caught_by={"agreement"}
+)
 def _catch_up_sends_votes(patch: Any) -> None:
     """Send undecided votes to a lagging node as if they were decided."""
     on_request = MultiPaxos.on_catch_up_request
@@ -377,10 +447,7 @@ def _catch_up_sends_votes(patch: Any) -> None:
     patch(MultiPaxos, "on_catch_up_request", mutated)
 
 
-@mutant(
-    "apply-over-gaps",
-    "Slots are applied in order, without gaps.",
-)
+@mutant("apply-over-gaps", "Slots are applied in order, without gaps.", caught_by={"apply-order"})
 def _apply_over_gaps(patch: Any) -> None:
     """Apply a decided slot while an earlier one is still undecided."""
 
@@ -395,7 +462,11 @@ def _apply_over_gaps(patch: Any) -> None:
 # Sessions, snapshots and replies
 
 
-@mutant("no-session-table", "A retried request gets its reply from the session table and is not executed again.")
+@mutant(
+    "no-session-table",
+    "A retried request gets its reply from the session table and is not executed again.",
+    caught_by={"exactly-once"},
+)
 def _no_session_table(patch: Any) -> None:
     """Execute retried requests again instead of deduplicating them."""
     find = SessionManager.find
@@ -411,6 +482,7 @@ def _no_session_table(patch: Any) -> None:
     "A delayed request from an expired session is rejected instead of being executed again.",
     200,
     "sessions",
+    caught_by={"exactly-once"},
 )
 def _expired_session_accepted(patch: Any) -> None:
     """Treat a retried request from an expired session as a new request."""
@@ -422,13 +494,25 @@ def _expired_session_accepted(patch: Any) -> None:
     patch(SessionManager, "find", mutated)
 
 
-@mutant("snapshot-without-sessions", "The session table is in the snapshot.", 60, "snapshots")
+@mutant(
+    "snapshot-without-sessions",
+    "The session table is in the snapshot.",
+    60,
+    "snapshots",
+    caught_by={"exactly-once", "state-equality"},
+)
 def _snapshot_without_sessions(patch: Any) -> None:
     """Omit the session table from snapshots, so that retried requests look new."""
     patch(ReplicatedState, "tables", lambda self: dict(enumerate(self.application.tables())))
 
 
-@mutant("batch-not-deduplicated", "Operation batches are deduplicated like other requests.", 80, "batches")
+@mutant(
+    "batch-not-deduplicated",
+    "Operation batches are deduplicated like other requests.",
+    80,
+    "batches",
+    caught_by={"exactly-once"},
+)
 def _batch_not_deduplicated(patch: Any) -> None:
     """Execute retried operation batches again instead of deduplicating them."""
     find = SessionManager.find
@@ -446,19 +530,28 @@ def _batch_not_deduplicated(patch: Any) -> None:
     40,
     "batches",
     consequence="A node applies only half of a batch, and the other operations are lost.",
+    caught_by={"exactly-once"},
 )
 def _batch_partially_applied(patch: Any) -> None:
     """Apply only the first half of each operation batch."""
     apply_batch = ReplicatedState._apply_batch
 
     def mutated(self: ReplicatedState, slot: Slot, batch: OpBatch[Any]) -> Any:
-        half = type(batch.ops).from_ops(list(batch.ops)[: -(-len(batch.ops) // 2)])
+        ops, count = list(batch.ops), -(-len(batch.ops) // 2)
+        # Reads replace the other operations, so that the batch still fills its slots.
+        half = type(batch.ops).from_ops([*ops[:count], *(BankOp(BALANCE, op.account) for op in ops[count:])])
         return apply_batch(self, slot, msgspec.structs.replace(batch, ops=half))
 
     patch(ReplicatedState, "_apply_batch", mutated)
 
 
-@mutant("install-lowers-round", "Installing a snapshot keeps the promised round.", 60, "snapshots")
+@mutant(
+    "install-lowers-round",
+    "Installing a snapshot keeps the promised round.",
+    60,
+    "snapshots",
+    caught_by={"promise-integrity"},
+)
 def _install_lowers_round(patch: Any) -> None:
     """Reset the promised round when installing a peer's snapshot."""
     on_installed = MultiPaxos.on_installed
@@ -474,6 +567,7 @@ def _install_lowers_round(patch: Any) -> None:
     "reply-without-decision",
     "Clients receive results only from applied slots.",
     consequence="A client receives a result for a command that was never decided.",
+    caught_by={"reply-integrity"},
 )
 def _reply_without_decision(patch: Any) -> None:
     """Report success for commands that the engine has abandoned."""
@@ -492,6 +586,7 @@ def _reply_without_decision(patch: Any) -> None:
     "unknown-reported-as-rejected",
     "An abandoned command that was already proposed is reported as unknown, not rejected.",
     stress="client crashes",
+    caught_by={"linearizability"},
 )
 def _unknown_reported_as_rejected(patch: Any) -> None:
     """Make a deposed leader report commands as failed, although they may still be decided."""
@@ -509,6 +604,7 @@ def _unknown_reported_as_rejected(patch: Any) -> None:
     20,
     scenario="wrong-year",
     consequence="The leader stamps a command with the wrong year. An auction would close immediately, or never.",
+    caught_by={"timestamp-accuracy"},
 )
 def _local_clock_trusted(patch: Any) -> None:
     """Make the leader timestamp commands with its own clock, ignoring its peers' clocks."""
@@ -518,9 +614,9 @@ def _local_clock_trusted(patch: Any) -> None:
 @mutant(
     "clock-jump-trusted",
     "A jump in the wall clock is not trusted immediately.",
-    20,
     scenario="wrong-year",
     consequence="The leader stamps a command with the wrong year. An auction would close immediately, or never.",
+    caught_by={"timestamp-accuracy"},
 )
 def _clock_jump_trusted(patch: Any) -> None:
     """Trust the wall clock immediately after it jumps."""
@@ -530,9 +626,9 @@ def _clock_jump_trusted(patch: Any) -> None:
 @mutant(
     "rollback-skipped",
     "The writes of a failed operation are rolled back.",
-    20,
     application="kv",
     consequence="An operation has failed, but its partial writes remain.",
+    caught_by={"exactly-once", "state-equality"},
 )
 def _rollback_skipped(patch: Any) -> None:
     """Skip the rollback of an operation that fails partway through."""
@@ -542,9 +638,9 @@ def _rollback_skipped(patch: Any) -> None:
 @mutant(
     "quota-nondeterministic",
     "All replicas recompute quota usage at the same log positions.",
-    40,
-    "quota",
+    stress="quota",
     consequence="One node rejects a command for exceeding the state quota, while another applies it.",
+    caught_by={"state-equality"},
 )
 def _quota_nondeterministic(patch: Any) -> None:
     """Let each node measure the size of its state at different log positions."""
@@ -566,6 +662,7 @@ def _quota_nondeterministic(patch: Any) -> None:
     3,
     scenario="multipaxos-catch-up",
     consequence="Each snapshot is replaced before the slow node has downloaded it, so that node never catches up.",
+    caught_by={"liveness", "scenario"},
 )
 def _snapshot_replaced_during_transfer(patch: Any) -> None:
     """Replace a snapshot while a lagging peer is still fetching it."""
@@ -578,6 +675,7 @@ def _snapshot_replaced_during_transfer(patch: Any) -> None:
     10,
     scenario="multipaxos-catch-up",
     consequence="A node reports that it is ready, although it is far behind.",
+    caught_by={"scenario"},
 )
 def _ready_without_majority(patch: Any) -> None:
     """Report readiness without waiting for progress reports from peers."""
@@ -595,6 +693,7 @@ def _ready_without_majority(patch: Any) -> None:
     10,
     scenario="multipaxos-catch-up",
     consequence="The lagging node accumulates votes that it cannot apply, so its memory use is unbounded.",
+    caught_by={"scenario"},
 )
 def _unapplied_votes_unbounded(patch: Any) -> None:
     """Let a lagging node keep an unlimited number of unapplied commands in memory."""

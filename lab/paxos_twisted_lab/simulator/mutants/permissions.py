@@ -18,6 +18,7 @@ MULTIPAXOS_SCENARIO = "permissions-change-multipaxos"
     "Every replica checks permissions, not only the leader.",
     scenario=MULTIPAXOS_SCENARIO,
     consequence="One node denies a command for lack of permission, while another applies it.",
+    caught_by={"exactly-once", "state-equality"},
 )
 def _permissions_leader_only(patch: Any) -> None:
     """Check permissions only on the leader."""
@@ -37,6 +38,7 @@ def _permissions_leader_only(patch: Any) -> None:
     "The ID of a deleted user is never reused.",
     scenario=MULTIPAXOS_SCENARIO,
     consequence="A new user gets the name and ID of a deleted one, so the cluster cannot distinguish them.",
+    caught_by={"exactly-once"},
 )
 def _user_id_reused(patch: Any) -> None:
     """Give a new user the ID of a deleted user with the same name."""
@@ -57,6 +59,7 @@ def _user_id_reused(patch: Any) -> None:
     "Snapshots include the user table.",
     scenario=MULTIPAXOS_SCENARIO,
     consequence="A node restored from a snapshot has different permissions, so it denies a command that others apply.",
+    caught_by={"exactly-once", "state-equality"},
 )
 def _snapshot_without_users(patch: Any) -> None:
     """Omit users and their permissions from snapshots."""
@@ -73,6 +76,7 @@ def _snapshot_without_users(patch: Any) -> None:
     "A denied request stays denied if a duplicate is decided later.",
     scenario=MULTIPAXOS_SCENARIO,
     consequence="A request was denied, but a duplicate is decided later and takes effect.",
+    caught_by={"exactly-once"},
 )
 def _denial_not_cached(patch: Any) -> None:
     """Execute a retried request again if it was previously denied."""
@@ -90,6 +94,7 @@ def _denial_not_cached(patch: Any) -> None:
     "A permission change interferes with every command.",
     scenario="permissions-change-epaxos",
     engine="epaxos",
+    caught_by={"dependency-visibility"},
 )
 def _epaxos_permissions_unordered(patch: Any) -> None:
     patch(interference, "FULL_ACCESS", interference.EMPTY_ACCESS)

@@ -3,11 +3,13 @@
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
 from paxos_twisted.consensus.primary_backup.log import ReplicaLog
-from paxos_twisted.consensus.primary_backup.messages import Ack, Update
+from paxos_twisted.consensus.primary_backup.messages import Ack, Heartbeat, NewView, Update
 from paxos_twisted.consensus.primary_backup.progress import PrimaryState
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange
@@ -18,7 +20,7 @@ from paxos_twisted_lab.simulator.mutation import mutant
 primary_backup = partial(mutant, engine="primary-backup")
 
 
-@primary_backup("pb-ack-before-durable", "A backup acknowledges only durable entries.")
+@primary_backup("pb-ack-before-durable", "A backup acknowledges only durable entries.", caught_by={"promise-integrity"})
 def _ack_before_durable(patch: Any) -> None:
     def mutated(self: PrimaryBackup, primary: NodeId) -> None:
         view_number = self.entered_view.number
@@ -27,7 +29,9 @@ def _ack_before_durable(patch: Any) -> None:
     patch(PrimaryBackup, "_acknowledge", mutated)
 
 
-@primary_backup("pb-own-copy-before-durable", "The primary counts its own copy only when it is durable.")
+@primary_backup(
+    "pb-own-copy-before-durable", "The primary counts its own copy only when it is durable.", caught_by={"agreement"}
+)
 def _own_copy_before_durable(patch: Any) -> None:
     patch(PrimaryState, "commit_point", lambda self: _min_acked(self, [self.end]))
 
@@ -36,7 +40,11 @@ def _min_acked(primary: PrimaryState, local_slots: list[Slot]) -> Slot:
     return min([*local_slots, primary.end, *(primary.followers[node].acked for node in primary.required)])
 
 
-@primary_backup("pb-one-backup-enough", "The primary commits only when all backups in the view have the update.")
+@primary_backup(
+    "pb-one-backup-enough",
+    "The primary commits only when all backups in the view have the update.",
+    caught_by={"agreement"},
+)
 def _one_backup_enough(patch: Any) -> None:
     def mutated(self: PrimaryState) -> Slot:
         acked = [self.followers[node].acked for node in self.required]
@@ -48,7 +56,8 @@ def _one_backup_enough(patch: Any) -> None:
 @primary_backup(
     "pb-joins-too-early",
     "A node joins the view only when it has every committed slot.",
-    scenario="primary-dies-joining",
+    scenario="primary-dies-before-catch-up",
+    caught_by={"agreement"},
 )
 def _joins_too_early(patch: Any) -> None:
     def mutated(self: PrimaryBackup, primary: PrimaryState) -> tuple[NodeId, ...]:
@@ -64,12 +73,15 @@ def _joins_too_early(patch: Any) -> None:
     "A view is never smaller than a majority.",
     scenario="primary-loses-disk",
     consequence="The primary acknowledged commands that were only on its own disk. They are lost with that disk.",
+    caught_by={"liveness", "scenario"},
 )
 def _minority_view(patch: Any) -> None:
     patch(PrimaryBackup, "_ensure_majority", lambda self, members: members)
 
 
-@primary_backup("pb-stale-update-accepted", "A backup rejects updates from older views.", seeds_max=150)
+@primary_backup(
+    "pb-stale-update-accepted", "A backup rejects updates from older views.", 400, caught_by={"promise-integrity"}
+)
 def _stale_update_accepted(patch: Any) -> None:
     on_update = PrimaryBackup._on_update
 
@@ -86,7 +98,10 @@ def _stale_update_accepted(patch: Any) -> None:
 
 
 @primary_backup(
-    "pb-view-without-vote", "A majority decides which node is the primary.", scenario="pb-competing-takeovers"
+    "pb-view-without-vote",
+    "A majority decides which node is the primary.",
+    scenario="pb-competing-takeovers",
+    caught_by={"agreement", "uniqueness"},
 )
 def _view_without_vote(patch: Any) -> None:
     request_change = PaxosViewService.request_change
@@ -100,7 +115,13 @@ def _view_without_vote(patch: Any) -> None:
     patch(PaxosViewService, "request_change", mutated)
 
 
-@primary_backup("pb-serves-after-restart", "A restarted primary does not resume its old view.", 80, "crashes")
+@primary_backup(
+    "pb-serves-after-restart",
+    "A restarted primary does not resume its old view.",
+    80,
+    "crashes",
+    caught_by={"uniqueness"},
+)
 def _serves_after_restart(patch: Any) -> None:
     init = PrimaryBackup.__init__
 
@@ -113,7 +134,11 @@ def _serves_after_restart(patch: Any) -> None:
     patch(PrimaryBackup, "__init__", mutated)
 
 
-@primary_backup("pb-successor-drops-entries", "A new primary keeps all of its entries, since they may be committed.")
+@primary_backup(
+    "pb-successor-drops-entries",
+    "A new primary keeps all of its entries, since they may be committed.",
+    caught_by={"agreement"},
+)
 def _successor_drops_entries(patch: Any) -> None:
     start_view = PrimaryBackup._start_view
 
@@ -125,13 +150,16 @@ def _successor_drops_entries(patch: Any) -> None:
 
 
 @primary_backup(
-    "pb-stale-entries-counted", "A backup ignores entries from older views that the new primary lacks.", 120
+    "pb-stale-entries-counted",
+    "A backup ignores entries from older views that the new primary lacks.",
+    120,
+    caught_by={"agreement", "promise-integrity"},
 )
 def _stale_entries_counted(patch: Any) -> None:
     patch(ReplicaLog, "last_matching_slot", lambda self, view_number: self.end)
 
 
-@primary_backup("pb-catch-up-sends-uncommitted", "Catch-up sends only committed entries.")
+@primary_backup("pb-catch-up-sends-uncommitted", "Catch-up sends only committed entries.", caught_by={"agreement"})
 def _catch_up_sends_uncommitted(patch: Any) -> None:
     on_fetch = PrimaryBackup.on_catch_up_request
 
@@ -146,7 +174,9 @@ def _catch_up_sends_uncommitted(patch: Any) -> None:
     patch(PrimaryBackup, "on_catch_up_request", mutated)
 
 
-@primary_backup("pb-restart-loses-log", "A restart restores all acknowledged entries.", stress="crashes")
+@primary_backup(
+    "pb-restart-loses-log", "A restart restores all acknowledged entries.", stress="crashes", caught_by={"agreement"}
+)
 def _restart_loses_log(patch: Any) -> None:
     restore = replica.restore  # type: ignore[attr-defined]
 
@@ -156,7 +186,9 @@ def _restart_loses_log(patch: Any) -> None:
     patch(replica, "restore", mutated)
 
 
-@primary_backup("pb-reply-before-commit", "Clients receive results only for committed commands.")
+@primary_backup(
+    "pb-reply-before-commit", "Clients receive results only for committed commands.", caught_by={"agreement"}
+)
 def _reply_before_commit(patch: Any) -> None:
     patch(PrimaryState, "commit_point", lambda self: self.end)
 
@@ -167,12 +199,22 @@ def _reply_before_commit(patch: Any) -> None:
     5,
     scenario="pb-false-suspicion",
     consequence="The old primary knows of a later view but keeps serving in its own.",
+    caught_by={"liveness", "scenario"},
 )
 def _later_view_ignored(patch: Any) -> None:
-    on_view = PrimaryBackup._on_view
+    on_view, on_new_view, on_heartbeat = PrimaryBackup._on_view, PrimaryBackup._on_new_view, PrimaryBackup._on_heartbeat
 
     def mutated(self: PrimaryBackup, view: View) -> None:
         if self.primary is None or view.primary == self.node:
             on_view(self, view)
 
+    def mutated_on_new_view(self: PrimaryBackup, message: NewView) -> None:
+        if self.primary is None:
+            on_new_view(self, message)
+
+    def mutated_on_heartbeat(self: PrimaryBackup, heartbeat: Heartbeat) -> None:
+        on_heartbeat(self, heartbeat if self.primary is None else msgspec.structs.replace(heartbeat, is_serving=False))
+
     patch(PrimaryBackup, "_on_view", mutated)
+    patch(PrimaryBackup, "_on_heartbeat", mutated_on_heartbeat)
+    patch(PrimaryBackup, "_on_new_view", mutated_on_new_view)

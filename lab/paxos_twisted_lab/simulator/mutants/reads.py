@@ -24,6 +24,7 @@ _ORIGINAL_CLAIM_GETTERS: dict[type, Any] = {
     "read-unconfirmed",
     "A leader serves a read only after a quorum has confirmed its leadership.",
     scenario="old-leader-read",
+    caught_by={"linearizability"},
 )
 def _read_unconfirmed(patch: Any) -> None:
     """Serve reads without checking whether the leader has been deposed."""
@@ -35,6 +36,7 @@ def _read_unconfirmed(patch: Any) -> None:
     "A primary serves a read only after all of its backups have confirmed its view.",
     scenario="old-primary-read",
     engine="primary-backup",
+    caught_by={"linearizability"},
 )
 def _read_unconfirmed_primary(patch: Any) -> None:
     patch(PrimaryBackup, "leader_claim", property(_claim_without_quorum))
@@ -44,6 +46,7 @@ def _read_unconfirmed_primary(patch: Any) -> None:
     "read-confirms-stale-leader",
     "A node that follows a later leader does not confirm an earlier one.",
     scenario="old-leader-read",
+    caught_by={"linearizability"},
 )
 def _read_confirms_stale_leader(patch: Any) -> None:
     """Confirm every leadership check, even from a deposed leader."""
@@ -58,7 +61,12 @@ def _read_confirms_stale_leader(patch: Any) -> None:
     patch(ReadCoordinator, "on_message", mutated)
 
 
-@mutant("read-before-applied", "A read waits until the replica has applied the read index.", stress="reads")
+@mutant(
+    "read-before-applied",
+    "A read waits until the replica has applied the read index.",
+    stress="reads",
+    caught_by={"linearizability"},
+)
 def _read_before_applied(patch: Any) -> None:
     """Serve reads before the replica has applied the read index."""
     set_read_index = ReadCoordinator._complete_request
@@ -69,6 +77,7 @@ def _read_before_applied(patch: Any) -> None:
     "read-joins-earlier-request",
     "A ReadIndex request covers only the reads that arrived before it was sent.",
     scenario="old-leader-read",
+    caught_by={"linearizability"},
 )
 def _read_joins_earlier_request(patch: Any) -> None:
     """Attach new reads to a ReadIndex request that is already in flight."""
@@ -88,6 +97,7 @@ def _read_joins_earlier_request(patch: Any) -> None:
     "read-below-phase-1",
     "A new leader's read index includes the slots bound by phase 1, which may have been acknowledged.",
     scenario="new-leader-read",
+    caught_by={"linearizability"},
 )
 def _read_below_phase_1(patch: Any) -> None:
     """Let a new leader serve reads before it has decided the previous leader's slots."""
@@ -105,6 +115,7 @@ def _read_below_phase_1(patch: Any) -> None:
     300,
     "reads",
     consequence="A client receives a result that is older than its staleness bound.",
+    caught_by={"linearizability"},
 )
 def _read_staleness_unchecked(patch: Any) -> None:
     """Serve bounded-staleness reads without checking the age of the state."""
