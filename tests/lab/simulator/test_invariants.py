@@ -222,56 +222,56 @@ def lose_acknowledged_request(checker: Invariants) -> None:
     checker.check_durability([(7, 2, BankResult(1, 10))])
 
 
-@pytest.mark.parametrize(
-    ("name", "violate"),
-    [
-        pytest.param("agreement", apply_undecided, id="a value without any vote is applied"),
-        pytest.param("agreement", apply_one_vote, id="a value with one durable vote is applied"),
-        pytest.param("agreement", apply_votes_of_two_rounds, id="votes of two rounds are added up"),
-        pytest.param("agreement", apply_another_command, id="the applied command differs from the chosen one"),
-        pytest.param("agreement", propose_against_chosen, id="a higher round contradicts a chosen value"),
-        pytest.param("agreement", choose_below_a_proposal, id="a chosen value contradicts a higher round's proposal"),
-        pytest.param("agreement", catch_up_with_undecided_vote, id="catch-up sends an undecided vote"),
-        pytest.param("uniqueness", propose_two_values_in_round, id="two values in one slot and round"),
-        pytest.param("uniqueness", use_foreign_round, id="a round is used by another node"),
-        pytest.param("uniqueness", reuse_round_after_restart, id="a round is used again after a restart"),
-        pytest.param("promise-integrity", prepare_not_durable, id="a prepare of a round that is not durable"),
-        pytest.param("promise-integrity", promise_not_durable, id="a promise that is not durable"),
-        pytest.param("promise-integrity", promise_hides_a_vote, id="a promise without a vote that was cast"),
-        pytest.param("promise-integrity", promise_with_wrong_value, id="a promise reports the wrong value"),
-        pytest.param(
-            "promise-integrity", promise_with_false_truncation, id="a promise that claims truncation of undecided slots"
-        ),
-        pytest.param("promise-integrity", learn_not_durable, id="a learn of a vote that is not durable"),
-        pytest.param("promise-integrity", decrease_round, id="the durable round decreases"),
-        pytest.param("promise-integrity", vote_below_round, id="a vote below the durable round"),
-        pytest.param("validity", propose_unrequested_value, id="a value that no client sent"),
-        pytest.param("validity", vote_without_proposal, id="a vote without a proposal"),
-    ],
-)
+BEFORE_DECISION = [
+    pytest.param("agreement", apply_undecided, id="a value without any vote is applied"),
+    pytest.param("agreement", apply_one_vote, id="a value with one durable vote is applied"),
+    pytest.param("agreement", apply_votes_of_two_rounds, id="votes of two rounds are added up"),
+    pytest.param("agreement", apply_another_command, id="the applied command differs from the chosen one"),
+    pytest.param("agreement", propose_against_chosen, id="a higher round contradicts a chosen value"),
+    pytest.param("agreement", choose_below_a_proposal, id="a chosen value contradicts a higher round's proposal"),
+    pytest.param("agreement", catch_up_with_undecided_vote, id="catch-up sends an undecided vote"),
+    pytest.param("uniqueness", propose_two_values_in_round, id="two values in one slot and round"),
+    pytest.param("uniqueness", use_foreign_round, id="a round is used by another node"),
+    pytest.param("uniqueness", reuse_round_after_restart, id="a round is used again after a restart"),
+    pytest.param("promise-integrity", prepare_not_durable, id="a prepare of a round that is not durable"),
+    pytest.param("promise-integrity", promise_not_durable, id="a promise that is not durable"),
+    pytest.param("promise-integrity", promise_hides_a_vote, id="a promise without a vote that was cast"),
+    pytest.param("promise-integrity", promise_with_wrong_value, id="a promise reports the wrong value"),
+    pytest.param(
+        "promise-integrity", promise_with_false_truncation, id="a promise that claims truncation of undecided slots"
+    ),
+    pytest.param("promise-integrity", learn_not_durable, id="a learn of a vote that is not durable"),
+    pytest.param("promise-integrity", decrease_round, id="the durable round decreases"),
+    pytest.param("promise-integrity", vote_below_round, id="a vote below the durable round"),
+    pytest.param("validity", propose_unrequested_value, id="a value that no client sent"),
+    pytest.param("validity", vote_without_proposal, id="a vote without a proposal"),
+]
+
+
+@pytest.mark.parametrize(("name", "violate"), BEFORE_DECISION)
 def test_violation_is_detected_before_first_decision(name: str, violate: Callable[[Invariants], None]) -> None:
     with pytest.raises(InvariantError, match=f"^{name}"):
         violate(make_checker())
 
 
-@pytest.mark.parametrize(
-    ("name", "violate"),
-    [
-        pytest.param("agreement", catch_up_with_wrong_value, id="catch-up sends the wrong value"),
-        pytest.param("apply-order", skip_a_slot, id="a slot is skipped"),
-        pytest.param("apply-order", apply_twice, id="a slot is applied twice"),
-        pytest.param("exactly-once", execute_twice, id="a request is executed in a second slot"),
-        pytest.param("state-equality", return_different_result, id="two replicas have different results"),
-        pytest.param("exactly-once", return_wrong_balance, id="the result differs from the model"),
-        pytest.param("reply-integrity", reply_before_apply, id="a reply to a request that is not applied"),
-        pytest.param("reply-integrity", reply_with_wrong_result, id="a reply with another result"),
-        pytest.param("reply-integrity", reply_from_lagging_node, id="a reply by a node that has not applied it"),
-        pytest.param("state-equality", snapshot_with_different_digests, id="two state hashes after one slot"),
-        pytest.param("apply-order", install_backwards, id="a snapshot below what is applied"),
-        pytest.param("apply-order", install_unapplied_snapshot, id="a snapshot of unapplied slots"),
-        pytest.param("durability", lose_acknowledged_request, id="an acknowledged request is lost"),
-    ],
-)
+AFTER_DECISION = [
+    pytest.param("agreement", catch_up_with_wrong_value, id="catch-up sends the wrong value"),
+    pytest.param("apply-order", skip_a_slot, id="a slot is skipped"),
+    pytest.param("apply-order", apply_twice, id="a slot is applied twice"),
+    pytest.param("exactly-once", execute_twice, id="a request is executed in a second slot"),
+    pytest.param("state-equality", return_different_result, id="two replicas have different results"),
+    pytest.param("exactly-once", return_wrong_balance, id="the result differs from the model"),
+    pytest.param("reply-integrity", reply_before_apply, id="a reply to a request that is not applied"),
+    pytest.param("reply-integrity", reply_with_wrong_result, id="a reply with another result"),
+    pytest.param("reply-integrity", reply_from_lagging_node, id="a reply by a node that has not applied it"),
+    pytest.param("state-equality", snapshot_with_different_digests, id="two state hashes after one slot"),
+    pytest.param("apply-order", install_backwards, id="a snapshot below what is applied"),
+    pytest.param("apply-order", install_unapplied_snapshot, id="a snapshot of unapplied slots"),
+    pytest.param("durability", lose_acknowledged_request, id="an acknowledged request is lost"),
+]
+
+
+@pytest.mark.parametrize(("name", "violate"), AFTER_DECISION)
 def test_violation_is_detected_after_first_decision(name: str, violate: Callable[[Invariants], None]) -> None:
     with pytest.raises(InvariantError, match=f"^{name}"):
         violate(make_checker_with_decision())
