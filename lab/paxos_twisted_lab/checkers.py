@@ -120,7 +120,7 @@ def check_leader_changes(
     if not observed:
         return CheckResult(
             name,
-            Verdict.OK if maximum > 1 else Verdict.UNKNOWN,
+            Verdict.SKIPPED if maximum > 1 else Verdict.UNKNOWN,
             "cannot be determined: every node was faulted or restarted",
         )
     leader_changes = max(observed)

@@ -188,6 +188,7 @@ class LocalBackend(LiveBackend):
         try:
             return await run_timed()
         except ClusterError as error:
+            self.overlap_scheduler.failed += 1
             raise ClusterError(
                 f"command still fails after healing {fault.kind} on node {fault.nodes[0]}: {error}"
             ) from error

@@ -5,20 +5,20 @@ from typing import Any, Final
 import msgspec
 from twisted.internet.threads import deferToThread
 
-from paxos_twisted.admin.consistency_check import CheckResult, Verdict
+from paxos_twisted.admin.consistency_check import CheckResult, Verdict, is_available
 from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.local.client_runs import ClientProcess
 
 CLIENT_TIMEOUT_S: Final = 60.0
 
 STEPS: Final = (
-    ("the replicas start and elect a leader", "", ""),
+    ("the replicas start and elect a leader", "", "is available"),
     ("the operator opens an auction", "start auction open", "live"),
     ("ann bids 100", "--id ann bid 100", "success"),
     ("bob bids 150", "--id bob bid 150", "success"),
     ("ann queries the result", "--id ann status", "highest bid 150 by bob"),
-    ("the leader crashes, and another node takes over", "kill-leader", ""),
-    ("ann bids 120, which is less than the old leader acknowledged", "--id ann bid 120", "fail"),
+    ("the leader crashes, and another node takes over", "kill-leader", "is available"),
+    ("ann bids 120, which is less than the old leader acknowledged", "--id ann bid 120", "fail:"),
     ("ann bids 200", "--id ann bid 200", "success"),
     ("bob queries the result", "--id bob status", "highest bid 200 by ann"),
     ("the operator closes the auction", "close", "finished"),
@@ -32,10 +32,12 @@ async def run_walkthrough(experiment: Experiment) -> None:
     """Run `STEPS` with the real `auctionclient` program, crashing the leader midway."""
     await experiment.start(clients=0)
     for number, (description, command, expected) in enumerate(STEPS, 1):
-        output = ""
         if command == "kill-leader":
             await experiment.inject(command)
-        elif command:
+        if command in ("", "kill-leader"):
+            statuses = await experiment.backend.fetch_statuses()
+            output = "the cluster is available" if is_available(statuses.values()) else "the cluster has no leader"
+        else:
             output = (await _run_client(experiment, *command.split())).strip()
         experiment.add_checks(
             [CheckResult(f"{number:>2} {description}", Verdict.OK if expected in output else Verdict.VIOLATION, output)]

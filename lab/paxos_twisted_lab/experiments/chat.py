@@ -104,6 +104,8 @@ async def _compare_logs(experiment: Experiment, skip_slots: Sequence[int]) -> li
         for slot in range(len(log))
         if log.get(Slot(slot)) != longest.get(Slot(slot))
     ]
+    mismatches += [f"node {node} has only {len(logs[node])} lines" for node in alive if len(logs[node]) < len(longest)]
+    mismatches += [f"slot {slot} is missing" for slot in range(max(len(longest), 1)) if slot not in longest]
     summary = f"{len(longest)} lines on nodes {', '.join(map(str, alive))}; see {log_dir}"
     checks = [
         CheckResult(

@@ -47,12 +47,13 @@ async def soak(
     # Use few keys to create contention.
     await experiment.start(clients=6, keys=24, outstanding=3, think_s=0.006)
     for round_number in count(1):
-        await experiment.heal(
-            await experiment.inject(experiment.rng.choice(fault_names) if fault_names else experiment.choose_fault())
-        )
-        if experiment.rng.random() < BACKUP_PROBABILITY:
-            await experiment.verify_backup()
-        experiment.add_checks(scheduler.checks())
+        name = experiment.rng.choice(fault_names) if fault_names else experiment.choose_fault()
+        try:
+            await experiment.heal(await experiment.inject(name))
+            if experiment.rng.random() < BACKUP_PROBABILITY:
+                await experiment.verify_backup()
+        finally:
+            experiment.add_checks(scheduler.checks())
         is_last = round_number == rounds or (seconds is not None and experiment.elapsed_s >= seconds)
         if is_last or round_number % window == 0:
             await experiment.verify(discard=not is_last)

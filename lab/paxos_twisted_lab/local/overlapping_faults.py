@@ -33,6 +33,8 @@ class OverlapScheduler:
         self.injected = 0
         self.retried = 0
         """Number of commands that failed during a fault and were retried."""
+        self.failed = 0
+        """Number of commands that still failed after the fault was healed."""
         self._fraction = fraction
         # A separate generator keeps the main fault sequence independent of `fraction`.
         self._rng = Random(f"mishaps {seed}")
@@ -54,7 +56,7 @@ class OverlapScheduler:
         self._fastest_s[command] = min(elapsed_s, self._fastest_s.get(command, elapsed_s))
 
     def checks(self) -> list[CheckResult]:
-        """Summarize the faults for the report. The check always passes, because a failed retry ends the experiment."""
+        """Check that every command that overlapped with a fault succeeded, at the latest when it was retried."""
         name = "admin commands succeed despite concurrent faults"
         detail = f"{self.injected} overlapped with a fault, {self.retried} retried"
-        return [CheckResult(name, Verdict.OK, detail)] if self.injected else []
+        return [CheckResult(name, Verdict.VIOLATION if self.failed else Verdict.OK, detail)] if self.injected else []
