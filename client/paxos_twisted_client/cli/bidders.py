@@ -85,7 +85,7 @@ def build_report(final: AuctionStatus, bidders: Iterable[Bidder]) -> dict[str, A
     findings += [f"the acknowledged bid {bid.amount} by {bid.bidder} was lost" for bid in lost]
     winning_bids = [bid for bid in attempts if bid.amount == final.highest and bid.bidder == final.bidder]
     if any(bidder.name == final.bidder for bidder in all_bidders) and not any(
-        bid.outcome not in {"fail", "exception"} for bid in winning_bids
+        bid.outcome not in {"fail", "exception", "failed"} for bid in winning_bids
     ):
         findings.append(f"{final.bidder} won with {final.highest}, but that bid failed or was never placed")
     return {

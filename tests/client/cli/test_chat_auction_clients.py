@@ -290,6 +290,7 @@ def test_report_detects_lost_bids_and_wrong_winner() -> None:
     bob = FakeBidder("bob", (50, "success"))
     assert get_findings(CLOSED_STATUS, FakeBidder("ann", (120, "success")), bob) == []
     assert get_findings(CLOSED_STATUS, FakeBidder("ann", (120, "unknown")), bob) == [], "an unacknowledged bid may win"
+    assert get_findings(CLOSED_STATUS, FakeBidder("ann", (120, "failed")), bob), "a rejected request was not applied"
     assert get_findings(CLOSED_STATUS, FakeBidder("ann", (120, "fail")), bob) == [
         "ann won with 120, but that bid failed or was never placed"
     ]
