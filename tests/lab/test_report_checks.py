@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -19,7 +20,7 @@ import paxos_twisted_lab
 from paxos_twisted.admin.admin_client import SlotCounts
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict, check_consistency
 from paxos_twisted.checker.failover.breakdown import BEFORE_FAULT, FailoverBreakdown, Segment
-from paxos_twisted_lab import checkers
+from paxos_twisted_lab import checkers, local_backend
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.commands.runner import run_experiment
 from paxos_twisted_lab.experiment import Reporter
@@ -107,11 +108,12 @@ async def leave_outage_unexplained(experiment: Any, patch: pytest.MonkeyPatch) -
 
 
 async def fail_admin_command(experiment: Any, patch: pytest.MonkeyPatch) -> None:
-    scheduler = OverlapScheduler()
+    scheduler = OverlapScheduler(1.0)
+    backend = AsyncMock(overlap_scheduler=scheduler, config=Mock(members=(1, 2, 3)), now_ns=lambda: 0)
+    patch.setattr(local_backend, "deferToThread", AsyncMock(side_effect=ClusterError("no quorum")))
 
     async def inject(name: str) -> None:
-        scheduler.injected = scheduler.retried = scheduler.failed = 1
-        raise ClusterError("the command still fails")
+        await local_backend.LocalBackend._run_admin_command(backend, name, lambda: None)
 
     patch.setattr(soak, "OverlapScheduler", lambda *args: scheduler)
     patch.setattr(experiment, "inject", inject)

@@ -113,6 +113,6 @@ def test_lease_expires_a_full_ttl_after_its_grant_or_an_outage(engine: str, faul
 
 
 @pytest.mark.parametrize("engine", ["multipaxos", "primary-backup"])
-@pytest.mark.parametrize("seed", [2, 3, 20])
+@pytest.mark.parametrize("seed", range(3))
 def test_swarm_run_passes(engine: str, seed: int) -> None:
     assert not run_seed(seed, config=SimConfig(engine, "etcd")).error

@@ -3,6 +3,8 @@
 import asyncio
 import json
 import re
+import subprocess
+import sys
 import textwrap
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -75,15 +77,36 @@ def test_soak_time_limit_disables_default_round_limit(
     assert script.call_args.args[1] == rounds
 
 
+DIRECTED_SOAK = """
+from paxos_twisted_lab.commands.main import main
+from paxos_twisted_lab.experiments import soak
+
+def choose_fault(experiment, remaining={faults!r}):
+    soak.BACKUP_PROBABILITY = len(remaining) == 1
+    return remaining.pop(0)
+
+soak.Experiment.choose_fault = choose_fault
+main()
+"""
+
+
+def run_soak(faults: list[str], *args: object) -> str:
+    """Run `paxoscluster soak` with exactly these faults and a final backup, and return its JSON report."""
+    program = DIRECTED_SOAK.format(faults=faults)
+    options = map(str, ("--rounds", len(faults), "--seed", 1, "--output", "json", *args))
+    result = subprocess.run(
+        [sys.executable, "-c", program, "soak", *options], capture_output=True, text=True, timeout=900, check=False
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
 def test_short_soak_passes(tmp_path: Path) -> None:
-    args = ("--rounds", 8, "--seed", 51, "--overlap", 0, "--dir", tmp_path / "soak", "--output", "json")
-    report = json.loads(check_output("paxoscluster", "soak", *args))
+    faults = ["membership-change", "version-change", "upgrade", "disk-loss", "pause-follower"]
+    report = json.loads(run_soak(faults, "--overlap", 0, "--dir", tmp_path / "soak"))
     (scenario,) = report["scenarios"]
     assert report["verdict"] == "ok"
-    assert len(scenario["faults"]) == 8
-    assert {"membership-change", "version-change", "upgrade", "disk-loss"} <= {
-        impact["name"] for impact in scenario["faults"]
-    }
+    assert [impact["name"] for impact in scenario["faults"]] == faults
     assert "the restored cluster matches the backup" in {check["name"] for check in scenario["checks"]}
     counts = scenario["counts"]
     assert counts["windows"] == 2
@@ -91,8 +114,7 @@ def test_short_soak_passes(tmp_path: Path) -> None:
 
 
 def test_restored_backup_is_compared_before_leases_expire() -> None:
-    args = ("--rounds", 1, "--seed", 1, "--fault", "pause-follower", "--application", "kv", "--output", "json")
-    output = check_output("paxoscluster", "soak", *args, "--overlap", 1)
+    output = run_soak(["pause-follower"], "--application", "kv", "--overlap", 1)
     assert "the restored cluster matches the backup" in output
     assert "1 overlapped with a fault" in output
 

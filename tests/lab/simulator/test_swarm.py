@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -14,10 +15,12 @@ from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import PROBE_PROFILE, SimCluster
+from paxos_twisted_lab.simulator.counterexample import find_counterexample
 from paxos_twisted_lab.simulator.gallery import build_entries
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
 from paxos_twisted_lab.simulator.invariants import InvariantError, LogInvariants
 from paxos_twisted_lab.simulator.main import cli
+from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.scenario import Scenario, run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
@@ -190,6 +193,7 @@ def test_memory_stays_bounded() -> None:
 @pytest.mark.parametrize(
     "scenario", SCENARIOS.values(), ids=lambda scenario: f"{scenario.number} {scenario.name}: {scenario.properties}"
 )
+@pytest.mark.stage("checks")
 def test_scenario_passes(scenario: Scenario) -> None:
     """Run a single seed. `paxossim scenario` runs more."""
     assert not run_scenario(scenario, 0).error
@@ -278,12 +282,14 @@ def test_replay_prints_and_records_a_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_exercise_solution_matches_sheet() -> None:
+def test_exercise_solution_matches_sheet(monkeypatch: pytest.MonkeyPatch) -> None:
+    search = Mock(return_value=find_counterexample(MUTANTS["learner-minority"]))
+    monkeypatch.setattr("paxos_twisted_lab.simulator.main.find_counterexample", search)
     result = CliRunner().invoke(cli, ["exercise", "--runs", "1", "--seed", "3"])
     assert result.exit_code == 0
     solution = re.search(r"Solution: 1 ([A-F])\.", result.stderr)
     assert solution is not None
-    assert f"- **{solution[1]}** A decision needs the votes of a majority.\n" in result.stdout
+    assert f"- **{solution[1]}** {search.call_args.args[0].rule}\n" in result.stdout
     assert "Accept: proposes" in result.stdout.partition("## Run 1")[2]
 
 

@@ -4,12 +4,14 @@
 from typing import Any
 from unittest.mock import Mock
 
+import pytest
 from twisted.internet.error import ProcessDone, ProcessTerminated
 from twisted.python.failure import Failure
 
+from paxos_twisted_lab.simulator import shrink
 from paxos_twisted_lab.simulator.gallery import CORE_RULES
+from paxos_twisted_lab.simulator.invariants import Violation
 from paxos_twisted_lab.simulator.mutants import MUTANTS
-from paxos_twisted_lab.simulator.shrink import SHRUNK_CASES, run_small_cluster
 from paxos_twisted_lab.webui.gallery import SEARCHES_MAX, GallerySession, ReplayCache
 
 
@@ -54,6 +56,12 @@ def test_only_successful_searches_are_cached() -> None:
     assert (len(gallery.searches), bytes(gallery.sent[-1]["entry"])) == (2, b"{}")
 
 
-def test_shrunk_cases_still_fail() -> None:
-    for name, (seed, excluded) in SHRUNK_CASES.items():
-        assert run_small_cluster(MUTANTS[name], seed, excluded).violation, f"update {name} from find_minimal_case"
+def test_shrunk_case_is_used_only_while_it_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cases are a cache, so a change of timing only makes the search slower."""
+    failing, passing = shrink.ShrinkResult(Violation.from_exception(ValueError()), ()), shrink.ShrinkResult(None, ())
+    monkeypatch.setattr(shrink, "run_small_cluster", lambda *args, **options: failing)
+    assert shrink.find_minimal_case(MUTANTS["any-vrnd"])[:2] == shrink.SHRUNK_CASES["any-vrnd"]
+    monkeypatch.setattr(
+        shrink, "run_small_cluster", lambda _, seed, excluded=(), **options: passing if excluded else failing
+    )
+    assert not shrink.find_minimal_case(MUTANTS["any-vrnd"]).excluded

@@ -137,7 +137,7 @@ def high_latency_reads(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(9, "isolated-node-rejoins", "leader-stability, rounds bounded")
+@scenario(9, "isolated-node-rejoins", "stable leader, rounds bounded")
 def isolated_node_rejoins(harness: Harness) -> None:
     """Isolate a follower for 200 failure timeouts, then reconnect it."""
     cluster = harness.start_cluster(5)
@@ -155,7 +155,7 @@ def isolated_node_rejoins(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(10, "inbound-partition", "leader-stability, liveness")
+@scenario(10, "inbound-partition", "stable leader, liveness")
 def inbound_partition(harness: Harness) -> None:
     """Drop all inbound traffic of the node with the highest ID, whose own messages still get through."""
     cluster = harness.start_cluster(3)
@@ -225,7 +225,7 @@ def constrained(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(14, "chain", "leader-stability bounded")
+@scenario(14, "chain", "few leader changes")
 def chain(harness: Harness) -> None:
     """Cut one link of a three-node cluster."""
     cluster = harness.start_cluster(3)
@@ -241,7 +241,7 @@ def chain(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(15, "half-switch", "leader-stability, liveness")
+@scenario(15, "half-switch", "stable leader, liveness")
 def half_switch(harness: Harness) -> None:
     """Keep nodes 1, 2 and 3 fully connected, and connect node 4 only to 2 and node 5 only to 3."""
     cluster = harness.start_cluster(5)
@@ -258,7 +258,7 @@ def half_switch(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(16, "flapping-link", "throughput > 0, leader-stability bounded")
+@scenario(16, "flapping-link", "throughput > 0, few leader changes")
 def flapping_link(harness: Harness) -> None:
     """Toggle one of the leader's links every half failure timeout."""
     cluster = harness.start_cluster(5)
