@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.portability import SQLITE_DURABILITY_PRAGMAS
@@ -14,6 +15,7 @@ from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, StoreHea
 from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreMismatchError
 from paxos_twisted.storage.recovery import StoredChunk, StoredRows
 from paxos_twisted.storage.transaction import Transaction
+from paxos_twisted.storage.wal import verify_wal
 
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
@@ -57,7 +59,7 @@ def create(path: Path, store_header: bytes, end_marker: bytes) -> None:
     Raises:
         sqlite3.Error: The disk failed.
     """
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = _open(path)
     try:
         connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
         _enable_durability(connection)
@@ -80,7 +82,7 @@ def write_initial_snapshot(
     Raises:
         sqlite3.Error: The disk failed.
     """
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = _open(path)
     try:
         _enable_durability(connection)
         connection.execute("BEGIN IMMEDIATE")
@@ -103,7 +105,7 @@ def write_meta(path: Path, name: str, row: bytes) -> None:
     Raises:
         sqlite3.Error: The disk failed.
     """
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = _open(path)
     try:
         _enable_durability(connection)
         connection.execute(SET_META, (name, row))
@@ -119,7 +121,7 @@ def checkpoint_file(path: Path) -> None:
     Raises:
         sqlite3.Error: The disk failed or is full.
     """
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+    with closing(_open(path)) as connection:
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         _enable_durability(connection)
         checkpoint(connection)
@@ -132,7 +134,7 @@ def read_header_and_metadata(path: Path) -> tuple[StoreHeader, bytes]:
         StorageCorruptError: The store header is unreadable.
         sqlite3.Error: The disk failed, or the file is corrupt.
     """
-    connection = sqlite3.connect(path, isolation_level=None)
+    connection = _open(path)
     try:
         # Exclusive locking needs no shared-memory file, which could not be created on a full disk.
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -168,7 +170,7 @@ def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) 
         StoreMismatchError: The database has the schema of an unsupported format.
         sqlite3.Error: The disk failed.
     """
-    connection = sqlite3.connect(path, isolation_level=None, factory=factory, timeout=0)
+    connection = _open(path, factory=factory, timeout=0)
     try:
         # Set the locking mode before any access, so that SQLite creates no shared-memory file.
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -185,6 +187,13 @@ def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) 
     except BaseException:
         connection.close()
         raise
+    return connection
+
+
+def _open(path: Path, **options: Any) -> sqlite3.Connection:
+    """Open a connection, unless SQLite would silently discard durable transactions and then delete the evidence."""
+    verify_wal(path.with_name(f"{path.name}-wal"), PAGE_BYTES)
+    connection: sqlite3.Connection = sqlite3.connect(path, isolation_level=None, **options)
     return connection
 
 

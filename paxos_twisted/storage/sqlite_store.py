@@ -333,6 +333,11 @@ class SqliteStore:
             )
             if self._immutable_settings is not None:
                 check_immutable_settings(path, verified, self._immutable_settings)
+            # A killed process may have left its last commit, or a renamed database, only in the page cache. Sync them
+            # before writing, because `verify_wal` tolerates only one torn transaction.
+            with (path / WAL_FILE).open("rb") as wal:
+                sync_file(wal.fileno())
+            sync_directory(path)
             if stored_settings is None and self._immutable_settings is not None:
                 with _suppress_disk_full():
                     self._connection.execute(
@@ -348,10 +353,6 @@ class SqliteStore:
             self._planner = TransactionPlanner(codec, recovered, database.list_chunk_keys(self._connection))
             self.file_id = get_file_id(path / DATABASE_FILE)
             self.durable_seq = recovered.last_seq
-            # A killed process may have left its last commit, or a renamed database, only in the page cache.
-            with (path / WAL_FILE).open("rb") as wal:
-                sync_file(wal.fileno())
-            sync_directory(path)
             cleanup.pop_all()
         return recovered
 

@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from paxos_twisted.consensus.records import LogRecord, PromiseRecord, SnapshotChunkRecord, SnapshotCompleteRecord
-from paxos_twisted.storage.directory import DATABASE_FILE, WAL_FILE
+from paxos_twisted.storage.directory import DATABASE_FILE, WAL_FILE, read_metadata
 from paxos_twisted.storage.errors import StorageCorruptError
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.verify import open_log, verify_store
@@ -120,15 +120,61 @@ def test_killed_node_recovers_all_records(image: DiskImage) -> None:
     assert recovered.snapshot is not None
 
 
-@pytest.mark.parametrize("transaction_index", [0, 1, 20, 40])
-@pytest.mark.parametrize("offset", [4, 8, 16, 20, FRAME_HEADER_BYTES, FRAME_HEADER_BYTES + 2000], ids=str)
-def test_wal_corruption_truncates_log(image: DiskImage, transaction_index: int, offset: int) -> None:
-    """SQLite treats WAL corruption as a torn write. The log is consistent but shorter, which peers detect."""
-    image.flip(WAL_FILE, (group_by_transaction(image.frames())[transaction_index][0] + offset) * 8)
+def assert_rejected_unchanged(image: DiskImage, text: str) -> None:
+    """Open the directory as a starting node does, and check that it is rejected and kept for diagnosis."""
+    files = {name: (image.path / name).read_bytes() for name in (DATABASE_FILE, WAL_FILE)}
+    read_metadata(image.path)
+    with pytest.raises(StorageCorruptError, match=text):
+        image.recover()
+    assert all((image.path / name).read_bytes() == data for name, data in files.items())
+
+
+FRAME_OFFSETS = [0, 4, 8, 16, 20, FRAME_HEADER_BYTES, FRAME_HEADER_BYTES + 2000]
+
+
+@pytest.mark.parametrize("transaction_index", [0, 20, 38])
+@pytest.mark.parametrize("offset", FRAME_OFFSETS)
+def test_corrupt_wal_frame_is_not_taken_for_torn_write(image: DiskImage, transaction_index: int, offset: int) -> None:
+    image.flip(WAL_FILE, (group_by_transaction(image.frames())[transaction_index][-1] + offset) * 8)
+    assert_rejected_unchanged(image, r"frame \d+ of node.db-wal is corrupt")
+
+
+def test_one_later_transaction_reveals_corrupt_page(image: DiskImage) -> None:
+    image.flip(WAL_FILE, (group_by_transaction(image.frames())[-2][-1] + 2000) * 8)
+    assert_rejected_unchanged(image, "node.db-wal is corrupt")
+
+
+@pytest.mark.parametrize("offset", range(3, 32, 4))
+def test_corrupt_wal_header_is_not_taken_for_empty_wal(image: DiskImage, offset: int) -> None:
+    image.flip(WAL_FILE, offset * 8)
+    assert_rejected_unchanged(image, "the header of node.db-wal is corrupt")
+
+
+@pytest.mark.parametrize("block", [0, 1, 30])
+def test_zeroed_wal_block_is_detected(image: DiskImage, block: int) -> None:
+    with (image.path / WAL_FILE).open("r+b") as wal:
+        wal.seek(block * 4096)
+        wal.write(bytes(4096))
+    assert_rejected_unchanged(image, "node.db-wal is corrupt")
+
+
+def test_stale_commit_flag_in_torn_frame_header_is_not_a_transaction(tmp_path: Path) -> None:
+    """The sector that ends with the flag keeps its old contents, while the rest of the header is written."""
+    store = create_store(tmp_path / "data")
+    store.write(RECORDS[0])
+    store.write(make_vote(0, size=70 * 4096))
+    with copy_image(tmp_path / "data") as image:
+        store.close()
+        start = next(start for start in group_by_transaction(image.frames())[-1] if (start + 8) % 512 == 0)
+        image.flip(WAL_FILE, (start + 7) * 8)
+        assert image.recover().records == RECORDS[:1]
+
+
+@pytest.mark.parametrize("offset", FRAME_OFFSETS[2:])
+def test_torn_last_transaction_is_discarded(image: DiskImage, offset: int) -> None:
+    image.flip(WAL_FILE, (group_by_transaction(image.frames())[-1][0] + offset) * 8)
     recovered = image.recover()
-    surviving = min(transaction_index, 20) + max(transaction_index - 21, 0)  # Transaction 20 holds the snapshot.
-    assert recovered.records == RECORDS[:surviving]
-    assert (recovered.last_seq, recovered.findings) == (surviving, [])
+    assert (recovered.records, recovered.findings) == (RECORDS[:-1], [])
 
 
 def corrupt_rows(path: Path, *seqs: int) -> None:
@@ -210,13 +256,11 @@ def test_any_bit_flip_in_database_is_safe(stopped_dir: Path, data: st.DataObject
 @pytest.mark.stage("checks")
 @settings(max_examples=60)
 @given(data=st.data())
-def test_any_bit_flip_in_wal_leaves_log_prefix(killed_dir: Path, data: st.DataObject) -> None:
+def test_any_bit_flip_before_last_transactions_is_detected(killed_dir: Path, data: st.DataObject) -> None:
     with copy_image(killed_dir) as image:
-        starts = [start for start, _ in image.frames()]
+        starts = [start for transaction in group_by_transaction(image.frames())[:-3] for start in transaction]
         image.flip(WAL_FILE, data.draw(st.sampled_from(starts)) * 8 + data.draw(st.integers(0, FRAME_BYTES * 8 - 1)))
-        recovered = image.recover()
-        assert recovered.records == RECORDS[: recovered.last_seq]
-        assert recovered.findings == []
+        assert_rejected_unchanged(image, "node.db-wal is corrupt")
 
 
 @settings(max_examples=30)

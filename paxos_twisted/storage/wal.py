@@ -1,0 +1,91 @@
+"""Detection of corruption in SQLite's write-ahead log (WAL), which must happen before SQLite opens it.
+
+SQLite takes the first invalid frame for a torn write, and ignores the rest of the file. However, each transaction is
+synced before the next one starts, so only the last one can be torn. If another transaction follows the invalid frame,
+durable records are lost. [Protocol-Aware Recovery, section 3.3.3; https://www.sqlite.org/fileformat.html, section 4]
+"""
+
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+from paxos_twisted.storage.errors import StorageCorruptError
+
+_HEADER = struct.Struct(">I12x8s2I")  # Magic number, salts and checksum.
+_FRAME_HEADER = struct.Struct(">2I8s2I")  # Page number, database size in a commit frame, salts and checksum.
+_BYTE_ORDERS = {0x377F0682: "<", 0x377F0683: ">"}  # The byte order of the checksum's input, by magic number.
+_SECTOR_BYTES = 512
+
+_Checksum = tuple[int, ...]
+
+
+class _Frame(NamedTuple):
+    is_commit: bool
+    salts: bytes
+    """Equal to the header's salts, unless the frame is left over from before the last checkpoint."""
+    checksum: _Checksum
+    """The stored checksum, which continues that of the previous frame."""
+    data: bytes
+    """The bytes that the checksum covers."""
+
+
+def verify_wal(path: Path, page_bytes: int) -> None:
+    """Check that any damage to a WAL could be a torn write. The file may be missing, and is not modified.
+
+    Raises:
+        StorageCorruptError: SQLite would discard transactions that were durable.
+        OSError: The file cannot be read.
+    """
+    try:
+        with path.open("rb") as file:
+            damage = _find_damage(file, page_bytes)
+    except FileNotFoundError:
+        return
+    if damage:
+        problem = (
+            f"{damage} of {path.name} is corrupt, and later writes follow: the node's promises and votes are unknown. "
+            "Do not delete that file. Move the whole data directory away, start the node with --init, and readmit it "
+            "with: paxosctl member apply"
+        )
+        raise StorageCorruptError([problem])
+
+
+def _find_damage(file: BinaryIO, page_bytes: int) -> str:
+    header = file.read(_HEADER.size).ljust(_HEADER.size, b"\0")
+    magic, salts, *header_checksum = _HEADER.unpack(header)
+    byte_order, frames = _BYTE_ORDERS.get(magic), _read_frames(file, page_bytes)
+    previous = _Frame(False, salts, tuple(header_checksum), b"")
+    if byte_order is None or _extend_checksum((0, 0), header[:-8], byte_order) != previous.checksum:
+        # The header is synced before the first frame is written.
+        return "the header" if any(any(frame.salts) for frame in frames) else ""
+    first_invalid = 0
+    for number, frame in enumerate(frames, 1):
+        is_chained = (
+            frame.salts == salts and _extend_checksum(previous.checksum, frame.data, byte_order) == frame.checksum
+        )
+        # The chain rules out the remains of an earlier torn write. SQLite may repeat a commit frame to fill a sector.
+        if first_invalid and is_chained and previous.is_commit and frame.data != previous.data:
+            return f"frame {first_invalid}"
+        if not (is_chained or first_invalid):
+            first_invalid = number
+        # A torn write can split a frame header between sectors, leaving a commit flag from before the last checkpoint.
+        offset = file.tell() - page_bytes - _FRAME_HEADER.size
+        is_split = offset % _SECTOR_BYTES + _FRAME_HEADER.size > _SECTOR_BYTES
+        previous = frame._replace(is_commit=False) if is_split and not is_chained else frame
+    return ""
+
+
+def _read_frames(file: BinaryIO, page_bytes: int) -> Iterator[_Frame]:
+    size = _FRAME_HEADER.size + page_bytes
+    while len(frame := file.read(size)) == size:
+        _, database_pages, salts, *checksum = _FRAME_HEADER.unpack_from(frame)
+        yield _Frame(database_pages > 0, salts, tuple(checksum), frame[:8] + frame[_FRAME_HEADER.size :])
+
+
+def _extend_checksum(checksum: _Checksum, data: bytes, byte_order: str) -> _Checksum:
+    first, second = checksum
+    for even, odd in struct.iter_unpack(f"{byte_order}2I", data):
+        first = (first + even + second) & 0xFFFFFFFF
+        second = (second + odd + first) & 0xFFFFFFFF
+    return first, second
