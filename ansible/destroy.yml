@@ -1,8 +1,9 @@
 ---
 # Remove the cluster, including all data, the clients and the monitoring configuration. This cannot be undone.
+# NAME is the inventory's cluster_name. Nothing is removed if a host belongs to a cluster with another name or CA.
 #
-#   ansible-playbook destroy.yml -e confirm=yes
-#   ansible-playbook destroy.yml -e confirm=yes -e destroy_packages=yes   also purge the monitoring packages
+#   ansible-playbook destroy.yml -e confirm=NAME
+#   ansible-playbook destroy.yml -e confirm=NAME -e destroy_packages=yes   also purge the monitoring packages
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -13,13 +14,13 @@
   hosts: all
   gather_facts: false
   tasks:
-    - name: Require confirm=yes
+    - name: Require the cluster's name as confirmation
       ansible.builtin.assert:
-        that: confirm | default('no') | string | lower in ['yes', 'true']
+        that: confirm | default('') | string == cluster_name | default('lab') | string
         quiet: true
         fail_msg: >-
           This removes the cluster and all its data from {{ ansible_play_hosts_all | join(', ') }}.
-          No changes were made. To proceed, pass -e confirm=yes.
+          No changes were made. To proceed, pass the cluster's name: -e confirm={{ cluster_name | default('lab') }}
       run_once: true
 
 - name: Remove current and former nodes
@@ -31,6 +32,11 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: facts
+
+    - name: Check that the hosts belong to this cluster
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_destroy
 
     - name: Require the host's facts
       ansible.builtin.fail:
@@ -161,5 +167,5 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: remove_certificates
-      when: groups['paxosnodes'] is subset(ansible_play_hosts_all) # with --limit, the remaining nodes still need them
+      when: groups['paxosnodes'] is subset(ansible_play_hosts) # nodes that were skipped or failed still need them
       run_once: true

@@ -163,6 +163,8 @@ def change_problems(
     if not changes:
         return []
     summary = "; ".join(changes)
+    if any(change.startswith("cluster: ") for change in changes):
+        return [f"these hosts run another cluster ({summary}); use other hosts, or that cluster's inventory"]
     for key in IMMUTABLE_KEYS:
         if any(change.startswith(f"{key}: ") for change in changes):
             return [
@@ -221,6 +223,34 @@ def bootstrap_problems(machines: Mapping[str, Mapping[str, Any] | None], nodes: 
     if previously_enabled := [host for host, facts in cluster_facts.items() if facts["unit"]["enabled"] == "enabled"]:
         return [f"no node has data, but {_hosts_have(previously_enabled)} run before. Are the disks mounted? {hint}"]
     return []
+
+
+def ownership_problems(
+    machines: Mapping[str, Mapping[str, Any]], managed: Collection[str], cluster: str, authorities: Collection[str]
+) -> list[str]:
+    """Check that removing a cluster would not affect a node of another one. Different clusters often share a name.
+
+    Args:
+        machines: The result of `host_facts` by host.
+        managed: The hosts from which the software is removed. Other hosts may run a cluster with a different name.
+        cluster: The inventory's cluster name.
+        authorities: The digests of the CA certificates that identify the inventory's cluster, or "none" for no CA.
+    """
+    problems = []
+    for host, machine in machines.items():
+        if not (facts := machine.get("facts")):
+            continue
+        name, digest = configured_cluster_name(facts), facts["authority_digest"] or "none"
+        if name != cluster and host not in managed:
+            continue
+        if name and name != cluster:
+            problems.append(f"{host} runs cluster {name!r}, not {cluster!r}")
+        elif (name or digest != "none") and digest not in authorities:
+            problems.append(
+                f"{host} and cluster_cert_dir do not have the same CA, so its cluster may be someone else's. "
+                f"If it is yours and its certificates are lost, add -e destroy_ca={digest}"
+            )
+    return problems
 
 
 def start_problems(
@@ -529,6 +559,7 @@ class FilterModule:
             "changes_members": changes_members,
             "moves_half": moves_half,
             "bootstrap_problems": bootstrap_problems,
+            "ownership_problems": ownership_problems,
             "host_port": _host_port,
             "configured_cluster_name": configured_cluster_name,
             "unreachable_reason": unreachable_reason,

@@ -326,7 +326,6 @@ def test_empty_node_in_existing_cluster_requires_reconfiguration() -> None:
 @pytest.mark.parametrize(
     ("old", "new"),
     [
-        pytest.param("cluster: lab", "cluster: other", id="another cluster"),
         pytest.param("engine: multipaxos", "engine: other", id="another engine"),
         pytest.param("application: bank", "application: other", id="another application"),
     ],
@@ -336,6 +335,31 @@ def test_immutable_setting_change_is_rejected_even_with_full_stop(old: str, new:
     key = old.partition(":")[0]
     assert f"the nodes' data was written with different settings, which cannot change ({key}: " in problem
     assert "destroy.yml" in problem
+
+
+def test_deploying_over_another_cluster_does_not_suggest_destroying_it() -> None:
+    (problem,) = paxos.change_problems(CLUSTER.replace("cluster: lab", "cluster: other"), {"node1": CLUSTER}, True)
+    assert "these hosts run another cluster" in problem
+    assert "destroy" not in problem
+
+
+@pytest.mark.parametrize(
+    ("host", "config", "authority", "message"),
+    [
+        ("node1", "cluster: lab", "ours", ""),
+        ("node1", "", "", ""),
+        ("node1", "cluster: other", "", "node1 runs cluster 'other', not 'lab'"),
+        ("node1", "cluster: lab", "theirs", "destroy_ca=theirs"),
+        ("node1", "cluster: lab", "", "destroy_ca=none"),
+        ("node1", "", "theirs", "destroy_ca=theirs"),
+        ("spare", "cluster: lab", "theirs", "destroy_ca=theirs"),
+        ("spare", "cluster: other", "theirs", ""),
+    ],
+)
+def test_destroy_checks_cluster_name_and_ca(host: str, config: str, authority: str, message: str) -> None:
+    machines = {host: make_facts(config=config, authority_digest=authority), "down": {"unreachable": True}}
+    problems = paxos.ownership_problems(machines, ["node1", "down"], "lab", ["ours", ""])
+    assert [message in problem for problem in problems] == ([True] if message else [])
 
 
 IDS = {"node1": 1, "node2": 2, "node3": 3}

@@ -165,9 +165,11 @@ def test_unknown_and_invalid_variables_are_rejected() -> None:
 
 @pytest.mark.ansible
 def test_destroy_requires_confirmation() -> None:
-    output = run(find_program("ansible-playbook"), "-i", "inventories/virtual", "destroy.yml", code=2)
+    output = run(
+        find_program("ansible-playbook"), "-i", "inventories/virtual", "destroy.yml", "-e", "confirm=yes", code=2
+    )
     assert "This removes the cluster and all its data from" in output
-    assert "No changes were made. To proceed, pass -e confirm=yes." in " ".join(output.split())
+    assert "No changes were made. To proceed, pass the cluster's name: -e confirm=virtual" in " ".join(output.split())
 
 
 @pytest.mark.ansible

@@ -87,7 +87,7 @@ def destroy_and_check(run: Run, node: str) -> None:
     """Run destroy.yml, and check that it removes exactly the managed files from `node` and the monitoring host."""
     unrelated = ["/etc/prometheus/rules/theirs.yml", "/opt/paxos-twisted/theirs"]
     run("./paxoslab", "ssh", "monitor", f"sudo touch {' '.join(unrelated)}")
-    run(*playbook("destroy", "-e", "confirm=yes"))
+    run(*playbook("destroy", "-e", "confirm=virtual"))
     installed_paths = "/opt/paxos-twisted/* /etc/paxos* /var/lib/paxosnode/data /usr/local/bin/* /usr/local/lib/paxos*"
     monitoring_paths = "/etc/prometheus/certs/* /etc/prometheus/rules/* /etc/prometheus/targets/* /etc/grafana/paxos"
     command = f"sudo sh -c 'ls -d {installed_paths} {monitoring_paths} 2>/dev/null'"

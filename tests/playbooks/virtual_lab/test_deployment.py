@@ -66,5 +66,12 @@ def test_clients_on_different_hosts_share_state(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("deployed_lab")
+def test_destroy_spares_another_cluster_with_the_same_name(run: Run, tmp_path: Path) -> None:
+    output = run(*playbook("destroy", "-e", "confirm=virtual", "-e", f"cluster_cert_dir={tmp_path}"), code=2)
+    assert "node1 and cluster_cert_dir do not have the same CA" in output
+    assert not any(row["changed"] for row in parse_recap(output).values())
+
+
+@pytest.mark.usefixtures("deployed_lab")
 def test_destroy_removes_only_managed_files(run: Run) -> None:
     destroy_and_check(run, "node1")

@@ -65,9 +65,7 @@
       were made. Restore the certificate directory that the cluster was deployed with, or pass -e deploy_stop_all=yes to
       replace all certificates.
   vars:
-    cluster_authority: "{{ cluster_cert_dir }}/ca.crt"
-    cluster_own: "{{ lookup('ansible.builtin.file', cluster_authority) | trim | hash('sha256') if cluster_authority is exists else '' }}"
-    cluster_others: "{{ cluster_found.values() | map(attribute='authority_digest') | reject('equalto', '') | unique | difference([cluster_own]) }}"
+    cluster_others: "{{ cluster_found.values() | map(attribute='authority_digest') | reject('equalto', '') | unique | difference([cluster_authority_digest]) }}"
   run_once: true
 
 # This runs on the controller, even in check mode. Existing certificates are kept unless they expire soon.
