@@ -26,6 +26,7 @@ from paxos_twisted.consensus.read_index import (
     ReadIndexReply,
 )
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest, Reply
+from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.interfaces import Network
 from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -105,8 +106,8 @@ class ReadCoordinator:
         """Total cost of the pending reads."""
         self.reads_served = 0
         """Number of reads served so far."""
-        self.reconfiguration_round = NO_ROUND
-        """The round in which this node proposed a reconfiguration. It issues no more read indexes in that round."""
+        self._reconfiguration_round = NO_ROUND  # The last round in which this node proposed a reconfiguration.
+        self._reconfigurations: list[Reconfiguration] = []  # Those of that round that may still be decided.
         self._node = node
         self._engine = engine
         self._state = state
@@ -153,6 +154,17 @@ class ReadCoordinator:
                     and message.request_id == self._in_flight.request_id
                 ):
                     self._complete_request(message.slot)
+
+    def on_reconfiguration_proposed(self, command: Reconfiguration) -> None:
+        """Stop issuing read indexes in this round, because this node may be the last to learn that its epoch ended."""
+        if self._reconfiguration_round != self._engine.round:
+            self._reconfiguration_round, self._reconfigurations = self._engine.round, []
+        self._reconfigurations.append(command)
+
+    def on_reconfiguration_rejected(self, command: Reconfiguration) -> None:
+        """Resume issuing read indexes, unless another reconfiguration was proposed in this round."""
+        if command in self._reconfigurations:
+            self._reconfigurations.remove(command)
 
     def on_tick(self) -> None:
         """Retry an overdue request, or refresh the read index if none is in flight."""
@@ -211,7 +223,7 @@ class ReadCoordinator:
     def _get_leader_claim(self) -> LeaderClaim | None:
         """Return this node's leader claim, or None if it may not issue read indexes."""
         claim = self._engine.leader_claim
-        return None if claim is None or claim.rnd == self.reconfiguration_round else claim
+        return None if claim is None or (self._reconfigurations and claim.rnd == self._reconfiguration_round) else claim
 
     def _execute(self, batch: ReadBatch, max_extra_cost: int) -> int:
         """Execute a batch and return its cost. If it proves too expensive, the rest goes to the back of the queue."""
@@ -291,6 +303,16 @@ class ReadCoordinator:
         assert request is not None
         for peer, request_id in request.peer_requests:
             self._network.send((peer,), ReadIndexReply(self._node, request_id, slot))
+        self._await_apply(slot, request)
+
+    def _await_apply(self, slot: Slot, request: PendingReadIndex) -> None:
+        """Queue a completed request, merging it with earlier ones whose read indexes are no lower.
+
+        A read index is also valid for all earlier reads. Theirs may include slots that were lost with a failed leader,
+        and that only new writes would fill.
+        """
+        while self._awaiting_apply and self._awaiting_apply[-1][0] >= slot:
+            request.reads[:0] = self._awaiting_apply.pop()[1].reads
         self._awaiting_apply.append((slot, request))
 
     def _redirect_queued(self) -> None:

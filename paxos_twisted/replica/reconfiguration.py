@@ -17,7 +17,13 @@ import msgspec
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
 from paxos_twisted.consensus.exported_state import InitialState, LogSegment, make_initial_state
-from paxos_twisted.consensus.node_metadata import LearnerStatus, NodeMetadata, describe_removal, metadata_for_epoch
+from paxos_twisted.consensus.node_metadata import (
+    LearnerStatus,
+    NodeMetadata,
+    describe_removal,
+    has_quorum_joined,
+    metadata_for_epoch,
+)
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
 from paxos_twisted.replica.driver import Driver
@@ -314,8 +320,23 @@ class Reconfigurator:
             if source is not None and self._now_ms >= self._next_fetch_ms:
                 yield from self.learner.fetch_state(source, self._peers)
                 self._next_fetch_ms = self._now_ms + config.refetch_interval_ms
-        if removal is not None:
+        if removal is not None and not (yield from self._is_vote_needed(removal)):
             yield from self._fence(removal)
+
+    def _is_vote_needed(self, epoch: EpochInfo) -> Exchange[bool]:
+        """Return whether this node must keep voting although `epoch` has removed it [rule 38].
+
+        Until a quorum has entered the next epoch, all nodes with its state may fail. The other members can then learn
+        of the reconfiguration only by completing the old log.
+        """
+        join_guard = self._driver.join_guard
+        if not join_guard.is_participating or epoch.number > join_guard.metadata.epoch + 1:
+            return False
+        peers = merge_peers(NO_NODE, self._config.configured_peers, epoch.members)  # A successor may have this ID.
+        storage_ids = {member.node: member.storage_id for member in epoch.members}
+        reports = yield from self._query([peer for peer in peers if peer.node in storage_ids])
+        entered = [storage_ids[report.peer.node] for report in reports if report.epoch.number >= epoch.number]
+        return not has_quorum_joined(storage_ids.values(), entered)
 
     def _query(self, peers: Sequence[Peer]) -> Exchange[list[PeerReport]]:
         """Return the reports of the reachable peers that have this node's cluster name."""

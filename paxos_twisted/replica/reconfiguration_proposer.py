@@ -48,12 +48,11 @@ class ReconfigurationProposer:
         """Propose a new membership, format version or application version.
 
         The command is piggybacked on the next run, at which point `on_proposed` is called. This node then serves no
-        linearizable reads for the rest of its round, because it may be the last to learn that the epoch has ended.
+        linearizable reads for the rest of its round, unless the engine rejects the command without sending it.
         """
 
         def add_reconfiguration() -> None:
             if self._engine.accepts_proposals:
-                self._reads.reconfiguration_round = self._engine.round
                 pending_count = self._proposal_queue.pending_count + self._apply_queue.command_count
                 position = Slot(self._state.applied + pending_count + 1)
                 candidates = self._rank_leader_candidates(members)
@@ -66,6 +65,7 @@ class ReconfigurationProposer:
                     candidates[0] if candidates else NO_NODE,
                     application_version,
                 )
+                self._reads.on_reconfiguration_proposed(reconfiguration)
                 self._proposal_queue.add(msgspec.msgpack.encode(reconfiguration), [cast(Entry, reconfiguration)])
                 on_proposed()
 

@@ -325,3 +325,15 @@ def test_learner_transition_record_is_bounded() -> None:
 )
 def test_initial_quorum_uses_fewest_learners(old_members: dict[int, str], expected_quorum: list[int]) -> None:
     assert select_initial_quorum(list(old_members.items()), MEMBERS) == expected_quorum  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(("second_epoch", "expected"), [(0, []), (1, [SaveLastKnown, AnnounceMembers])])
+@pytest.mark.parametrize("successor", [3, 7])
+def test_removed_member_votes_until_quorum_has_entered_next_epoch(
+    successor: int, second_epoch: int, expected: list[type]
+) -> None:
+    cluster, _, _ = start_cluster()
+    machine = Reconfigurator(CONFIG, cluster.drivers[CONFIG.node], PEERS, NodeMetadata(), 0)
+    members = (*MEMBERS[:2], MemberInfo(NodeId(successor), "db7:7101", "", "disk 7"))
+    reports = [make_report(1, 20, 1, members), make_report(successor, 20, second_epoch, members)]
+    assert types_of(run_poll(machine, 1000, serve(reports))) == expected

@@ -529,3 +529,13 @@ def _unknown_format_ignored(patch: Any) -> None:
     _disable_transition_records(patch)
     patch(ReconfigurationConfig, "supports", lambda self, format_version: True)
     patch(Reconfigurator, "next_output", mutated)
+
+
+@mutant(
+    "removed-node-fenced-early",
+    "A removed node that missed the reconfiguration keeps voting until a quorum has entered the next epoch.",
+    scenario="removed-member-needed-multipaxos",
+    caught_by={"liveness"},
+)
+def _removed_node_fenced_early(patch: Any) -> None:
+    patch(Reconfigurator, "_is_vote_needed", lambda self, epoch: iter(()))

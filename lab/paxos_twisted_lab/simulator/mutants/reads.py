@@ -120,3 +120,13 @@ def _read_below_phase_1(patch: Any) -> None:
 def _read_staleness_unchecked(patch: Any) -> None:
     """Serve bounded-staleness reads without checking the age of the state."""
     patch(ReadCoordinator, "is_fresh", lambda self, max_staleness_ms: True)
+
+
+@mutant(
+    "read-blocked-by-rejected-change",
+    "A leader resumes reads if its reconfiguration is rejected without being sent.",
+    scenario="reconfiguration-rejected",
+    caught_by={"liveness"},
+)
+def _read_blocked_by_rejected_change(patch: Any) -> None:
+    patch(ReadCoordinator, "on_reconfiguration_rejected", lambda self, command: None)

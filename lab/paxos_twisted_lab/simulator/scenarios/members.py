@@ -5,7 +5,7 @@ from functools import partial
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, VersionedStoreWorkload
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, VersionedStoreWorkload, WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_invariants
 from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
@@ -221,6 +221,60 @@ def same_id_other_disk(harness: Harness) -> None:
     harness.check(not cluster.disk(node).read_metadata().is_member, f"node {node} is not a member with its new disk")
     cluster.finish()
 
+
+@scenario(34, "reconfiguration-rejected", "liveness of reads")
+def reconfiguration_rejected(harness: Harness) -> None:
+    """Request a membership change once while all disks are full, and read after the leader has recovered."""
+    cluster = harness.start_cluster(3)
+    cluster.run(1000)
+    leader = cluster.wait_for_leader()
+    for node in cluster.ids:
+        cluster.disk(node).is_full = True
+    cluster.add_clients(1, WorkloadProfile(requests=1, reads=False, restart_share=0))
+    cluster.run(500)
+    members = tuple(
+        MemberInfo(node, cluster.spec.addresses[node], "", cluster.disk(node).storage_id) for node in cluster.ids
+    )
+    cluster.nodes[leader].run_admin_request(lambda driver: driver.propose_reconfiguration(members))
+    for node in leader, *cluster.followers():
+        cluster.run(100)
+        cluster.disk(node).is_full = False
+    cluster.run(1000)
+    harness.check(not cluster.membership.epoch, "the change is rejected")
+    cluster.add_clients(1, WorkloadProfile(requests=5, reads=True, restart_share=0))
+    harness.wait_for_replies(cluster, 5)
+    cluster.finish()
+
+
+def removed_member_needed(harness: Harness) -> None:
+    """Let only a departing member see the new epoch before the one node that has entered it fails."""
+    cluster = harness.start_cluster(5)
+    cluster.operator.set_members(cluster.ids[:3])
+    wait_for_epoch(cluster, 1)
+    learner = cluster.ids[3]
+    cluster.lose_disk(learner)
+    cluster.restart(learner)
+    cluster.run(1000)
+    leader = cluster.wait_for_leader() if cluster.adapter.has_leader else cluster.members[0]
+    retained, removed = (node for node in cluster.members if node != leader)
+    cluster.operator.set_members(sorted([leader, retained, learner]))
+    cluster.run_until(lambda: cluster.membership.epoch == 2, 5000, "the change is decided")
+    for node in cluster.ids:
+        cluster.isolate(node)
+    cluster.run(100)
+    cluster.heal_both(leader, removed)
+    cluster.run(2000)
+    cluster.cut_power(leader)
+    for node in cluster.ids:
+        cluster.rejoin(node)
+    cluster.restart(removed)
+    cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster, 5, 2 * cluster.liveness_timeout_ms())
+    cluster.finish()
+
+
+for engine in ("multipaxos", "epaxos"):
+    scenario(35, f"removed-member-needed-{engine}", "liveness", engine=engine)(removed_member_needed)
 
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     scenario(33, f"lost-disk-replaced-{engine}", "agreement, durability", engine=engine)(lost_disk_replaced)
