@@ -115,6 +115,11 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
 
     Above it, a new key is rejected unless its user has reached one of the two limits above.
     """
+    conflict_keys: int = 500_000
+    """Size of the EPaxos conflict index above which its garbage collection waits only for a majority.
+
+    A key takes about 300 bytes. The limit is reached only when a replica is down for a long time.
+    """
 
     def compute_log_scale(self, snapshot_bytes: int) -> float:
         """Return the factor by which the log after a snapshot of this size may exceed its usual length.
@@ -404,13 +409,6 @@ EPAXOS_INFLIGHT_PER_KEY_MAX: Final = 8
 
 This bounds dependency chains and strongly connected components. It still allows a new instance every few milliseconds
 when round trips take tens of milliseconds.
-"""
-
-EPAXOS_KEYS_MAX: Final = 500_000
-"""Maximum number of keys in the conflict index, at about 300 bytes each.
-
-It is reached only when a replica is down for a long time. Locally executed entries are then evicted, and recoveries
-that need them are left to other replicas.
 """
 
 EPAXOS_OVERDUE_SCAN_MAX: Final = 512

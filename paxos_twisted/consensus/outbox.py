@@ -1,7 +1,7 @@
 """Buffer for engine output that delays messages until the writes they depend on are durable."""
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, TypeVar
 
 from paxos_twisted.common.types import NodeId
@@ -12,9 +12,14 @@ ArgT = TypeVar("ArgT")
 
 
 class Outbox:
-    """Accumulator for an engine's records and messages. Writes are numbered as in `Output`."""
+    """Accumulator for an engine's records and messages. Writes are numbered as in `Output`.
 
-    def __init__(self) -> None:
+    Args:
+        immediate_types: The message types that are safe to send before the sender's earlier writes are durable.
+    """
+
+    def __init__(self, immediate_types: Container[type]) -> None:
+        self._immediate_types = immediate_types
         self.output = Output(1)
         self.durable_write_no = 0
         """The number of the last durable write."""
@@ -33,15 +38,22 @@ class Outbox:
         self.output.records.append(record)
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Queue a message that does not wait for the disk."""
+        """Queue a message. It waits until all records so far are durable, unless its type is exempt [rule 49]."""
+        if type(message) in self._immediate_types:
+            self.send_now(receivers, message)
+        else:
+            self.send_after(receivers, message)
+
+    def send_now(self, receivers: tuple[NodeId, ...], message: Any) -> None:
+        """Queue a message that does not wait for the disk, whatever its type."""
         if receivers:
             self.output.sends.append((receivers, message))
 
     def send_after(self, receivers: tuple[NodeId, ...], message: Any) -> None:
-        """Queue a message to be sent once all records so far are durable."""
+        """Queue a message to be sent once all records so far are durable, whatever its type."""
         required_write_no = self.required_write_no
         if required_write_no <= self.durable_write_no:
-            self.send(receivers, message)
+            self.send_now(receivers, message)
         elif receivers:
             self.output.sends_after.append((required_write_no, receivers, message))
 

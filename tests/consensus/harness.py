@@ -247,6 +247,10 @@ class EngineCluster:
             snapshot = Snapshot(engine.adu, tuple(host.applied), engine_state)
             self._write_snapshot(node, SnapshotWrite(snapshot, is_from_peer=False))
 
+    def send_snapshot(self, node: int, receivers: Sequence[int]) -> None:
+        """Send a node's durable snapshot."""
+        self._send(node, receivers, self.hosts[node].snapshot)
+
     # Sequences of steps
 
     def sync_all(self) -> None:
@@ -304,7 +308,7 @@ class EngineCluster:
         host.returned += output.returned
         host.events += output.events
         if output.snapshot_requesters:
-            self._send(node, output.snapshot_requesters, host.snapshot)
+            self.send_snapshot(node, output.snapshot_requesters)
         if output.is_snapshot_stale:
             self.take_snapshot(node)
         self.check(node)

@@ -197,6 +197,10 @@ class Interpreter:
         for node in self._parse_nodes(nodes):
             self.cluster.take_snapshot(node)
 
+    def do_offer(self, node: str, receivers: str) -> None:
+        """Send a snapshot, as a node does in reply to a request that may have been delayed."""
+        self.cluster.send_snapshot(int(node), self._parse_nodes(receivers))
+
     def do_expect(self, nodes: str, *names: str) -> None:
         """Assert that each node has applied exactly these commands. Rewriting a script cannot change this."""
         for node in self._parse_nodes(nodes):

@@ -204,6 +204,7 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
             decisions_buffered=(2 * alpha, 100_000, 100_000)[int(rand() * 3)],
             chunk_bytes=(40, 400)[int(rand() * 2)],
             truncate_rows=(4, 16)[int(rand() * 2)],
+            conflict_keys=make_rng(cluster_seed, "conflict keys").choice((1, 10, 500_000)),
             proposals=(100, 100_000, 100_000, 100_000)[int(rand() * 4)],
             writes_queued_bytes=(2000, 2**27, 2**27, 2**27)[int(rand() * 4)],
         ),

@@ -199,22 +199,22 @@ class Acceptor:
 
         Returns:
             Every interfering instance outside `deps` whose committed dependencies (or initial ones, if it is
-            uncommitted) omit `instance`. None if the index has evicted the entries needed to determine this.
+            uncommitted) omit `instance`. None if version 0.3.0 has evicted the entries needed to determine this.
         """
-        if any(dep < evicted for dep, evicted in zip(deps, self.index.evicted, strict=True)):
-            return None
         conflicts: list[Conflict] = []
         access = instance.access
         newest, executed = self.index.latest_conflicts(access), self.index.latest_executed_conflicts(access)
         for replica, log in enumerate(self.instances.logs):
-            last_dep = deps[replica]
-            if last_dep < self.index.floor[replica]:
-                # The index has no entries below the floor. This instance is not executed locally, so it cannot have
-                # taken the fast path and may become a no-op. See the `conflicts` module for the argument.
-                conflicts.append(Conflict(replica, self.index.floor[replica], True))
-                continue
             if replica == instance.replica:
                 continue  # A command leader always orders its own interfering instances.
+            last_dep = deps[replica]
+            if self.index.quorum_floor[replica] <= last_dep < self.index.evicted[replica]:
+                return None
+            if last_dep < (floor := max(self.index.floor[replica], self.index.quorum_floor[replica])):
+                # The index has no entries below the floor. This instance is not executed locally, so it cannot have
+                # taken the fast path and may become a no-op. See the `conflicts` module for the argument.
+                conflicts.append(Conflict(replica, floor, True))
+                continue
             if executed[replica] > last_dep:
                 # An executed instance cannot depend on `instance`, which is unexecuted.
                 conflicts.append(Conflict(replica, executed[replica], True))

@@ -93,7 +93,7 @@ class CommandLeader:
         proposal = Proposal(instance, recipients, self.n, self.acceptor.now_ms, self.settings.retransmit_timeout_ms)
         self.proposals[slot] = proposal
         self.journal.write_dirty()
-        self.outbox.send_after(recipients, self._make_pre_accept(instance))
+        self.outbox.send(recipients, self._make_pre_accept(instance))
         self.outbox.when_durable(self._on_local_vote, proposal)
 
     def _make_pre_accept(self, instance: Instance) -> PreAccept:
@@ -140,7 +140,7 @@ class CommandLeader:
                 # the commands, crash, and then report the instance as uncommitted to a recovery, which would replace it
                 # with a no-op. [rule 69 c]
                 instance.is_commit_pending = True
-                self.journal.write(instance, COMMITTED)
+                self.journal.write(instance)
                 self.outbox.when_durable(self._commit_fast, proposal)
             case ProposalStep.ACCEPT:
                 self._start_slow_path(proposal)
@@ -232,7 +232,7 @@ class CommandLeader:
         if proposal.is_accepting:
             self._send_accepts(proposal, peers)
         else:
-            self.outbox.send_after(peers, self._make_pre_accept(proposal.instance))
+            self.outbox.send(peers, self._make_pre_accept(proposal.instance))
 
     # Completion
 
@@ -254,6 +254,14 @@ class CommandLeader:
         self._in_flight_commands -= count
         self.queue.on_executed(body, access)
         return True
+
+    def abandon(self, slot: Slot) -> None:
+        """Return the commands of an instance that a snapshot covers, since they will produce no results here."""
+        self.proposals.pop(slot, None)
+        if slot in self.in_flight:
+            count, body, _ = self.in_flight[slot]
+            self.outbox.output.returned.append(ReturnedBatch(Batch(body, count), True, "not-leader"))
+            self.release(slot)
 
     def return_pending(self, reason: str) -> None:
         """Return all pending commands so that clients can retry elsewhere. In-flight instances continue."""

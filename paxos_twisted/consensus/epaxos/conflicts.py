@@ -4,7 +4,7 @@ For each key and replica, the index stores the latest slots that read and write 
 because a dependency on a slot includes all earlier slots of that replica. The index also stores the latest *executed*
 slots, because recovery must detect interfering instances that were executed and then compacted.
 
-Garbage collection uses four vectors. Each is bounded by the minimum of the previous one across all replicas::
+Garbage collection uses four vectors::
 
     executed   Executed by this replica, and durable.
     settled    Executed by all replicas. New local instances depend on at least this.
@@ -12,12 +12,18 @@ Garbage collection uses four vectors. Each is bounded by the minimum of the prev
                This replica no longer pre-accepts lower deps unchanged. It is durable before it is announced.
     floor      Promised by all. Keys whose latest instances are at or below it are dropped.
 
-Dropping keys below the floor is safe:
+Waiting for all replicas keeps a lagging one on the fast path. While the index exceeds `Limits.conflict_keys`, a
+majority is enough, and the result is `quorum_floor`. It is kept apart from `floor` because version 0.3.0, which may
+read this replica's snapshots, applies `floor` to the command leader's own log too. That needs its promise.
 
-1. Suppose that an instance with initial dependencies below the local floor took the fast path.
-2. Every member of its fast quorum pre-accepted it unchanged, and so did that before making its promise.
-3. At the time of the promise, all replicas had executed the instance. Otherwise, the promise would be lower.
-4. Therefore, if such an instance is not executed locally, it did not take the fast path. Validation may report
+A promise counts toward a floor only once this replica has executed every instance that its sender knew of. Dropping
+keys below the floor is then safe:
+
+1. Suppose that an instance took the fast path with an initial dependency on another log that is below the floor.
+2. Some member of its fast quorum has promised that floor. It pre-accepted the instance unchanged, so it knew of the
+   instance before it made its promise.
+3. This replica has therefore executed the instance.
+4. Conversely, if such an instance is not executed locally, it did not take the fast path. Validation may report
    that an interfering instance was executed without it.
 
 `seq` only orders instances within a strongly connected component. An instance that any replica has executed cannot
@@ -49,13 +55,13 @@ class ConflictIndex:
         "_all_writes",
         "_any_access",
         "_any_writes",
-        "_is_evicting",
         "_keys",
         "_n",
         "_sweep_cursor",
         "evicted",
         "floor",
         "promised",
+        "quorum_floor",
         "settled",
     )
 
@@ -70,15 +76,16 @@ class ConflictIndex:
         self._any_writes = _make_vector(n)  # Instances that write any application key.
         self._any_access = _make_vector(n)  # All instances except no-ops.
         self._sweep_cursor: Iterator[Key] = iter(())
-        self._is_evicting = False  # True from `start_eviction` until the sweep completes.
         self.settled: list[int] = [NO_SLOT] * n
         """Minimum dependencies of new local instances, which ignore the `seq` of instances up to here."""
         self.promised: list[int] = [NO_SLOT] * n
         """Minimum dependencies that this replica pre-accepts unchanged."""
         self.floor: list[int] = [NO_SLOT] * n
         """The bound at or below which keys are dropped. Like the other vectors, it never decreases."""
+        self.quorum_floor: list[int] = [NO_SLOT] * n
+        """Like `floor`, but promised only by a majority."""
         self.evicted: list[int] = [NO_SLOT] * n
-        """The bound up to which keys were evicted to limit memory. Conflicts below it cannot be determined."""
+        """The bound up to which keys were evicted. It exceeds `quorum_floor` only if version 0.3.0 evicted them."""
 
     def __len__(self) -> int:
         """Return the number of indexed keys."""
@@ -226,7 +233,7 @@ class ConflictIndex:
     # Garbage collection
 
     def settle(self, settled: Iterable[int]) -> None:
-        """Advance `settled` to a vector that all replicas have executed."""
+        """Advance `settled` to a vector that enough replicas have executed."""
         _merge(self.settled, settled)
 
     def promise(self, promised: Iterable[int]) -> None:
@@ -239,13 +246,11 @@ class ConflictIndex:
         _merge(self.floor, floor)
         self.promise(self.floor)
 
-    def start_eviction(self, executed: Sequence[int]) -> None:
-        """Let `sweep` evict all keys whose instances are executed, to bound the size of the index."""
-        if not self._is_evicting:
-            self._is_evicting = True
-            self._sweep_cursor = iter(list(self._keys))
-            _merge(self.evicted, executed)
-            self.promise(executed)
+    def advance_quorum_floor(self, floor: Iterable[int]) -> None:
+        """Advance `quorum_floor` to a vector that a majority has promised, and let `sweep` evict the keys below it."""
+        _merge(self.quorum_floor, floor)
+        _merge(self.evicted, self.quorum_floor)
+        self.promise(self.evicted)
 
     def sweep(self, keys_max: int) -> None:
         """Scan the next `keys_max` keys and drop those at or below `floor` or `evicted`."""
@@ -256,7 +261,6 @@ class ConflictIndex:
                 break
         else:
             self._sweep_cursor = iter(list(self._keys))
-            self._is_evicting = False
         self._drop(scanned, [max(pair) for pair in zip(self.floor, self.evicted, strict=True)])
 
     def _drop(self, keys: Iterable[Key], threshold: Sequence[int]) -> None:
@@ -287,6 +291,7 @@ class ConflictIndex:
             tuple(self.promised),
             tuple(self.floor),
             tuple(self.evicted),
+            tuple(self.quorum_floor),
         )
 
     def merge(self, snapshot: "IndexSnapshot") -> None:
@@ -304,7 +309,7 @@ class ConflictIndex:
         _merge(self.evicted, snapshot.evicted)
         _merge(self.floor, snapshot.floor)
         self.promise(snapshot.promised)
-        self.promise(self.evicted)
+        self.advance_quorum_floor(snapshot.quorum_floor)
 
 
 class IndexSnapshot(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -315,6 +320,8 @@ class IndexSnapshot(msgspec.Struct, array_like=True, frozen=True, gc=False):
     promised: tuple[int, ...]
     floor: tuple[int, ...]
     evicted: tuple[int, ...]
+    quorum_floor: tuple[int, ...] = ()
+    """Version 0.3.0 omits and ignores this field. It sees only that keys were evicted, which is safe."""
 
 
 def _make_vector(n: int) -> list[int]:

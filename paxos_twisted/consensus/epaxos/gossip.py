@@ -3,12 +3,42 @@
 See `paxos_twisted.consensus.epaxos.conflicts` for the safety argument. [rule 76]
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from operator import le
+from typing import NamedTuple
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
 from paxos_twisted.consensus.epaxos.instance import InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import Deps, Heartbeat
+
+
+class Report(NamedTuple):
+    """A replica's vectors at one instant. See `Heartbeat`."""
+
+    executed: Deps
+    promised: Deps
+    highest: Deps
+
+
+class ReportTracker:
+    """Tracker of one replica's reports. A report is covered once everything up to its `highest` is executed here."""
+
+    def __init__(self, instances: InstanceSpace) -> None:
+        empty: Deps = (NO_SLOT,) * instances.n
+        self._instances = instances
+        # Under load, the latest report is never covered in time, so one earlier report is retained until it is.
+        self._covered = self._pending = self._latest = Report(empty, empty, empty)
+
+    def add(self, report: Report) -> None:
+        """Record a report, which may have been reordered."""
+        self._latest = Report(*(tuple(map(max, old, new)) for old, new in zip(self._latest, report, strict=True)))
+
+    def poll_covered(self) -> Report:
+        """Return the latest retained report that is covered."""
+        while self._covered is not self._latest and all(map(le, self._pending.highest, self._instances.executed)):
+            self._covered, self._pending = self._pending, self._latest
+        return self._covered
 
 
 class Gossip:
@@ -28,7 +58,8 @@ class Gossip:
         """Each peer's durable executed vector. It never decreases."""
         self._compacted: dict[NodeId, list[Slot]] = {node: [NO_SLOT] * instances.n for node in peers}
         self._settled: dict[NodeId, Deps] = dict.fromkeys(peers, empty)
-        self._promised: dict[NodeId, Deps] = dict.fromkeys(peers, empty)
+        self._reports = {node: ReportTracker(instances) for node in peers}
+        self._local_reports = ReportTracker(instances)
         self.durable_executed: Deps = instances.executed
         """The executed vector that this replica may announce. Its commits are durable, so a restart replays them."""
         self.durable_promised: Deps = tuple(index.promised)
@@ -41,9 +72,9 @@ class Gossip:
         for peer_vectors, reported in (
             (self.executed, heartbeat.executed),
             (self._settled, heartbeat.settled),
-            (self._promised, heartbeat.promised),
         ):
             peer_vectors[heartbeat.sender] = tuple(map(max, peer_vectors[heartbeat.sender], reported))
+        self._reports[heartbeat.sender].add(Report(heartbeat.executed, heartbeat.promised, heartbeat.highest))
         for log, highest in zip(self.instances.logs, heartbeat.highest, strict=True):
             log.highest = max(log.highest, highest)
 
@@ -58,20 +89,21 @@ class Gossip:
         if self._pending_executed is None and self.instances.executed != self.durable_executed:
             self._pending_executed = write_no, self.instances.executed
 
-    def next_promise(self) -> Deps | None:
+    def next_promise(self, *, is_index_full: bool) -> Deps | None:
         """Advance the settled vector and return a higher dependency promise, or None if none is possible."""
         index = self.index
-        index.settle(_elementwise_min(self.executed, self.durable_executed))
-        target = _elementwise_min(self._settled, tuple(index.settled))
+        executed = self.all_executed
+        if is_index_full:
+            executed = _elementwise_majority(self.executed.values(), self.durable_executed)
+        index.settle(executed)
+        target = executed if is_index_full else _elementwise_min(self._settled, tuple(index.settled))
         if self._pending_promised is not None or all(
             target_slot <= promised for target_slot, promised in zip(target, index.promised, strict=True)
         ):
             return None
-        # The promise must not exceed the initial deps of an instance that some replica may not have executed.
+        # Peers on version 0.3.0 count a promise at once, so it must not exceed an unsettled instance's initial deps.
         limit = list(target)
-        for log, settled in zip(
-            self.instances.logs, _elementwise_min(self.executed, self.durable_executed), strict=True
-        ):
+        for log, settled in zip(self.instances.logs, executed, strict=True):
             for slot in range(settled + 1, log.highest + 1):
                 instance = log.entries.get(slot)
                 if instance is not None and instance.init_deps is not None:
@@ -84,22 +116,35 @@ class Gossip:
         self.index.promise(promise)
         self._pending_promised = write_no, promise
 
-    def advance_floor(self) -> None:
-        """Advance the index floor to the slots that all replicas have promised and this one has durably executed."""
-        minimum = _elementwise_min(self._promised, self.durable_promised)
-        self.index.advance_floor(map(min, minimum, self.durable_executed))
+    def advance_floor(self, *, is_index_full: bool) -> None:
+        """Advance the index floors to the slots that are promised in covered reports, and durably executed here."""
+        self._local_reports.add(Report(self.durable_executed, self.durable_promised, self.instances.highest))
+        promises = {node: reports.poll_covered().promised for node, reports in self._reports.items()}
+        local = tuple(map(min, self._local_reports.poll_covered().promised, self.durable_executed))
+        self.index.advance_floor(_elementwise_min(promises, local))
+        if is_index_full:
+            self.index.advance_quorum_floor(_elementwise_majority(promises.values(), local))
 
     @property
-    def quorum_executed(self) -> Deps:
-        """The prefix of each instance log that a majority has durably executed."""
-        vectors = [*self.executed.values(), self.durable_executed]
-        quorum = len(vectors) // 2 + 1
-        return tuple(sorted(slots, reverse=True)[quorum - 1] for slots in zip(*vectors, strict=True))
+    def all_executed(self) -> Deps:
+        """The prefix of each instance log that all replicas have durably executed."""
+        return _elementwise_min(self.executed, self.durable_executed)
+
+    @property
+    def compactable(self) -> Deps:
+        """The prefix of each instance log that all replicas have executed, or a majority by its covered reports.
+
+        If two replicas each compacted an instance that the other lacks, neither could install the other's snapshot.
+        This bound prevents that, because their majorities share a member. Of that member's two reports, the later one
+        includes both instances, and the replica that relied on it has executed both. Installing a snapshot is not
+        subject to it.
+        """
+        executed = (reports.poll_covered().executed for reports in self._reports.values())
+        return tuple(map(max, self.all_executed, _elementwise_majority(executed, self.durable_executed)))
 
     def has_executed_all(self, target: Deps) -> bool:
         """Return whether all replicas have durably executed everything up to `target`."""
-        minimum = _elementwise_min(self.executed, self.durable_executed)
-        return all(slot >= target_slot for slot, target_slot in zip(minimum, target, strict=True))
+        return all(map(le, target, self.all_executed))
 
     def lag(self, connected: frozenset[NodeId]) -> int:
         """Return the number of instances by which this replica trails its connected peers."""
@@ -136,3 +181,8 @@ def _elementwise_min(reported: Mapping[NodeId, Deps], local: Deps) -> Deps:
     for vector in reported.values():
         minimum = tuple(map(min, minimum, vector))
     return minimum
+
+
+def _elementwise_majority(reported: Iterable[Deps], local: Deps) -> Deps:
+    """Return the highest slot in each log that a majority including this replica has reached."""
+    return tuple(min(slots[0], sorted(slots)[(len(slots) - 1) // 2]) for slots in zip(local, *reported, strict=True))

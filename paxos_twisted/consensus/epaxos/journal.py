@@ -48,8 +48,8 @@ class Journal:
             self.write(instance)
         self._acceptor.dirty.clear()
 
-    def write(self, instance: Instance, status: int | None = None) -> None:
-        """Write an instance's state, optionally overriding its `status`. The commands are written only once."""
+    def write(self, instance: Instance) -> None:
+        """Write an instance's state, including a pending commit. The commands are written only once."""
         is_first_write = instance.first_write_position is None
         if is_first_write:
             instance.first_write_position = self.position
@@ -60,7 +60,7 @@ class Journal:
                 self.position,
                 instance.replica,
                 instance.slot,
-                min(instance.status, COMMITTED) if status is None else status,
+                COMMITTED if instance.is_commit_pending else min(instance.status, COMMITTED),
                 instance.bal,
                 instance.vbal,
                 instance.deps,
@@ -86,7 +86,7 @@ class Journal:
             if instance.is_body_written or (instance.is_noop and instance.first_write_position is not None):
                 commits.append((instance.replica, instance.slot, instance.seq, instance.is_noop, instance.deps))
             else:
-                self.write(instance, COMMITTED)
+                self.write(instance)
         self._unwritten_commits.clear()
         if commits:
             self._outbox.persist(CommitBatchRecord(self.position, tuple(commits)))
@@ -127,17 +127,13 @@ class Journal:
     def _compact_instances(self) -> None:
         """Discard executed instances that the durable snapshot covers [rule 76].
 
-        Instances executed by all replicas are discarded immediately. Those executed by a majority are discarded, oldest
-        first, once they exceed the retention limits.
-
-        The majority requirement prevents a deadlock. After a cluster-wide power loss, each replica could have a
-        snapshot with an instance that no other replica has executed. If those instances were compacted, every replica
-        would need a peer's snapshot, but no such snapshot would cover its own executed set.
+        Instances executed by all replicas are discarded immediately. The others in `Gossip.compactable` are discarded,
+        oldest first, once they exceed the retention limits.
         """
         retained_bytes = 0
-        settled = self._acceptor.index.settled
-        for replica, (log, quorum_executed) in enumerate(
-            zip(self._acceptor.instances.logs, self._gossip.quorum_executed, strict=True)
+        all_executed = self._gossip.all_executed
+        for replica, (log, compactable) in enumerate(
+            zip(self._acceptor.instances.logs, self._gossip.compactable, strict=True)
         ):
             retained_count = 0
             for slot in sorted(log.entries, reverse=True):
@@ -149,22 +145,22 @@ class Journal:
                     retained_count > self._limits.log_retention_slots
                     or retained_bytes > self._limits.log_retention_bytes // 8
                 )
-                if slot <= settled[replica] or (slot <= quorum_executed and is_over_limit):
+                if slot <= all_executed[replica] or (slot <= compactable and is_over_limit):
                     del log.entries[slot]
 
     def _truncate(self, slot: Slot) -> None:
         """Delete the records written before position `slot`.
 
-        Instances that the snapshot does not cover, or that no majority has executed, are rewritten first. An abstaining
+        Instances that the snapshot does not cover, or that are not yet compactable, are rewritten first. An abstaining
         replica deletes nothing, because the next restart must still detect the corruption.
         """
         if self._outbox.is_abstaining:
             return
-        quorum_executed = self._gossip.quorum_executed
+        compactable = self._gossip.compactable
         for instance in self._acceptor.instances:
             if instance.first_write_position is None or instance.first_write_position >= slot:
                 continue
-            if self._snapshot_executed.contains(*instance.id) and instance.slot <= quorum_executed[instance.replica]:
+            if self._snapshot_executed.contains(*instance.id) and instance.slot <= compactable[instance.replica]:
                 continue
             instance.first_write_position = None
             self.write(instance)

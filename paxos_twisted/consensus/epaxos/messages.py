@@ -245,3 +245,15 @@ Message = (
     | HighestInstanceQuery
     | HighestInstanceReply
 )
+
+IMMEDIATE_TYPES = frozenset({
+    # A proposal is not a vote, and its ballot was durable before the PreAccept or Prepare was sent.
+    Accept,
+    # A commit rests on a quorum of durable votes, or on the command leader's durable fast-path commit.
+    Commit, FetchCommits, Compacted,
+    # The executed and promised vectors are already durable. Heartbeats must get through while a disk is stuck.
+    Heartbeat, HeartbeatReply,
+    # Reporting a slot that the sender later forgets only makes the receiver abstain for longer.
+    HighestInstanceQuery, HighestInstanceReply,
+})  # fmt: skip
+"""The messages that need not wait for the sender's earlier writes. All others do [rule 49]."""

@@ -1,7 +1,7 @@
 """An outbox that counts messages and suppresses them during corruption recovery."""
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.epaxos.messages import FetchCommits, HighestInstanceQuery, Message
+from paxos_twisted.consensus.epaxos.messages import IMMEDIATE_TYPES, FetchCommits, HighestInstanceQuery, Message
 from paxos_twisted.consensus.outbox import Outbox
 
 COUNTERS = (
@@ -14,7 +14,7 @@ class EPaxosOutbox(Outbox):
     """The outbox of an EPaxos replica, which also collects its metric counters."""
 
     def __init__(self, *, is_abstaining: bool) -> None:
-        super().__init__()
+        super().__init__(IMMEDIATE_TYPES)
         self.is_abstaining = is_abstaining
         """Whether to drop all messages except `FetchCommits` and `HighestInstanceQuery`."""
         self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)
@@ -26,10 +26,3 @@ class EPaxosOutbox(Outbox):
             return
         self.counters["messages"] += len(receivers)
         super().send(receivers, message)
-
-    def send_after(self, receivers: tuple[NodeId, ...], message: Message) -> None:
-        """Queue a message to be sent once all records so far are durable."""
-        assert not self.is_abstaining
-        if self.required_write_no > self.durable_write_no:  # Otherwise, `send` counts it.
-            self.counters["messages"] += len(receivers)
-        super().send_after(receivers, message)

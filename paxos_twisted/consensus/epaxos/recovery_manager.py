@@ -141,7 +141,7 @@ class RecoveryManager:
         local_reply = self._acceptor.handle_prepare(prepare)
         assert isinstance(local_reply, PrepareReply)
         self._journal.write_dirty()
-        self._outbox.send_after(self.peers, prepare)
+        self._outbox.send(self.peers, prepare)
         self._outbox.when_durable(self.on_prepare_reply, local_reply)
 
     def on_prepare_reply(self, reply: PrepareReply) -> None:
@@ -277,7 +277,7 @@ class RecoveryManager:
         replica, slot = recovery.instance.id
         awaited_peers = tuple(node for node in recovery.awaited_nodes() if node != self.node)
         if recovery.phase in (RecoveryPhase.PREPARE, RecoveryPhase.WAIT):
-            self._outbox.send_after(awaited_peers, Prepare(self.node, replica, slot, recovery.ballot))
+            self._outbox.send(awaited_peers, Prepare(self.node, replica, slot, recovery.ballot))
         if recovery.phase is RecoveryPhase.WAIT:
             self._outbox.send(self.peers, Waiting(self.node, replica, slot, recovery.votes))
         elif recovery.phase is RecoveryPhase.VALIDATE:

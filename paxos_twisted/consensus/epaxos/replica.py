@@ -10,7 +10,7 @@ from typing import Any, assert_never
 
 import msgspec
 
-from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX, EPAXOS_KEYS_MAX
+from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.base_replica import BaseReplica
 from paxos_twisted.consensus.engine import NOTHING_STORED, Batch, DecidedRun, DiskState, LinkState, Output, StoredState
@@ -541,7 +541,7 @@ class EPaxos(BaseReplica):
             return
         if isinstance(reply, PrepareReply | AcceptReply | ValidateReply) and reply.ballot:
             self._yield_to_ballot((message.replica, message.slot), reply.ballot)
-        self.outbox.send_after((message.sender,), reply)
+        self.outbox.send((message.sender,), reply)
 
     def _on_request_for_compacted(self, message: Any) -> None:
         """Reply with `Compacted` to a vote request for a compacted instance."""
@@ -646,8 +646,7 @@ class EPaxos(BaseReplica):
         self.recoveries.discard(instance.id)
         self.overdue.discard(instance.id)
         if instance.replica == self.replica_index:
-            self.command_leader.proposals.pop(instance.slot, None)
-            self.command_leader.release(instance.slot)
+            self.command_leader.abandon(instance.slot)
 
     # Gap repair: fetching commits, recovering instances or requesting a snapshot
 
@@ -763,18 +762,18 @@ class EPaxos(BaseReplica):
     def _send_heartbeat(self) -> None:
         """Garbage-collect the conflict index and broadcast a heartbeat."""
         gossip, index = self.gossip, self.index
+        # A replica that has lost votes does not know all instances that it pre-accepted, so it counts for no majority.
+        is_index_full = len(index) > self.limits.conflict_keys and self.recovering is None
         if self.recovering is not None:
             self._try_to_resume(self.recovering)
         elif self.disk is not DiskState.FULL:
-            promise = gossip.next_promise()
+            promise = gossip.next_promise(is_index_full=is_index_full)
             if promise is not None:
                 self._persist_promise(promise)
         self.journal.write_commits()
         gossip.update_durable(self.outbox.durable_write_no, self.outbox.required_write_no)
-        gossip.advance_floor()
+        gossip.advance_floor(is_index_full=is_index_full)
         index.sweep(SWEEP_KEYS)
-        if len(index) > EPAXOS_KEYS_MAX:
-            index.start_eviction(self.instances.executed)
         self.rtt.on_probe(self.now_ms)
         self.outbox.send(self.peers, self.make_heartbeat())
         self._update_caught_up()

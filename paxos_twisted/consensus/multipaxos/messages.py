@@ -212,3 +212,13 @@ __all__ = [
     "Resign",
     "Vote",
 ]
+
+IMMEDIATE_TYPES = frozenset({
+    # A proposal is not a vote, and its round is never used again after a restart.
+    Accept,
+    # A decision rests on a quorum of durable votes, whatever the sender forgets.
+    Decided, CatchUpRequest, CatchUpReply,
+    # These only affect who runs for leader and when. They must get through while a disk is stuck.
+    HeartbeatRequest, HeartbeatReply, PreVote, PreVoteReply, Reject, Resign,
+})  # fmt: skip
+"""The messages that need not wait for the sender's earlier writes. All others do [rule 49]."""

@@ -45,6 +45,7 @@ from paxos_twisted.consensus.events import (
 from paxos_twisted.consensus.multipaxos.election import StickyElection
 from paxos_twisted.consensus.multipaxos.learner import Learner
 from paxos_twisted.consensus.multipaxos.messages import (
+    IMMEDIATE_TYPES,
     Accept,
     Decided,
     Decision,
@@ -107,7 +108,7 @@ class MultiPaxos(LogReplica):
         rng: Random,
         stored: StoredState = NOTHING_STORED,
     ) -> None:
-        super().__init__(node, members, settings, Outbox())
+        super().__init__(node, members, settings, Outbox(IMMEDIATE_TYPES))
         restored = restore(node, stored.records, stored.lost_headers, stored.snapshot, stored.applied)
         self.adu = self.recorded_adu = restored.adu
         self.acceptor = restored.acceptor
@@ -435,7 +436,7 @@ class MultiPaxos(LogReplica):
             if is_local:
                 outbox.when_durable(self._on_learn, learn)
             else:
-                outbox.send_after((accept.sender,), Learn(self.node, learn.slot, learn.rnd, None, learn.count))
+                outbox.send((accept.sender,), Learn(self.node, learn.slot, learn.rnd, None, learn.count))
         if not is_local:
             self.deferred_accepts.append(accept)
             if len(self.deferred_accepts) > DEFERRED_ACCEPTS_MAX:
@@ -722,7 +723,7 @@ class MultiPaxos(LogReplica):
             return
         self._yield_to_round(prepare.crnd)
         self.outbox.persist(PromiseRecord(prepare.crnd))
-        self.outbox.send_after((prepare.sender,), promise)
+        self.outbox.send((prepare.sender,), promise)
 
     def _has_live_leader_other_than(self, candidate: NodeId) -> bool:
         return self.election.leader != candidate and self.election.has_live_leader(
@@ -768,7 +769,7 @@ class MultiPaxos(LogReplica):
         self.role = CANDIDATE
         self.outbox.persist(PromiseRecord(prepare.crnd))
         self.outbox.output.events.append(Phase1Started(prepare.crnd, prepare.slot))
-        self.outbox.send_after(self.peers, prepare)
+        self.outbox.send(self.peers, prepare)
         self.outbox.when_durable(self._on_promise, promise)
         timeout_ms = settings.phase1_ms << min(self._phase1_failures, 3)
         self._phase1_deadline_ms = self.now_ms + timeout_ms + self._rng.randrange(timeout_ms // 4 + 1)

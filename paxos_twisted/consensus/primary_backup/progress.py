@@ -35,11 +35,11 @@ class FollowerProgress:
         "unacked_since_ms",
     )
 
-    def __init__(self, start: Slot, is_streaming: bool, resend_ms: int) -> None:
+    def __init__(self, start: Slot, resend_ms: int) -> None:
         self.has_entered = False
         """Whether the peer has acknowledged this view."""
-        self.is_streaming = is_streaming
-        """Whether the peer receives updates. Nodes outside the view do so only when nearly caught up."""
+        self.is_streaming = False
+        """Whether the peer receives updates. Backups do once the view is durable, and others when nearly caught up."""
         self.next_slot = start
         """The next slot to send."""
         self.acked: Slot = NO_SLOT
@@ -110,6 +110,9 @@ class PrimaryState:
         self.node = node
         self.view = view
         self.start = start
+        self.announced_start = start
+        """The end (exclusive) of the slots known to be committed in earlier views, which every member stores."""
+        self.is_view_durable = False
         self.end = end
         """The last assigned slot. It never decreases."""
         self.stop = end + 1
@@ -118,9 +121,7 @@ class PrimaryState:
         """Whether the slots inherited from another primary are committed."""
         self.acked = NO_SLOT
         """The last slot that is durable locally."""
-        self.followers = {
-            peer: FollowerProgress(start, peer in view.members, resend_ms) for peer in peers if peer != node
-        }
+        self.followers = {peer: FollowerProgress(start, resend_ms) for peer in peers if peer != node}
         self.joining: set[NodeId] = set()
         """Nodes outside the view whose acknowledgments are already required."""
         self.requested: set[NodeId] = set()

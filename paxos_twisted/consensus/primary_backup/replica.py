@@ -28,6 +28,7 @@ from paxos_twisted.consensus.events import (
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import (
+    IMMEDIATE_TYPES,
     LINEAGE_MAX,
     Ack,
     Commit,
@@ -92,7 +93,7 @@ class PrimaryBackup(LogReplica):
         rng: Random,
         stored: StoredState = NOTHING_STORED,
     ) -> None:
-        super().__init__(node, members, settings, Outbox())
+        super().__init__(node, members, settings, Outbox(IMMEDIATE_TYPES))
         restored = restore(stored.records, stored.lost_headers, stored.snapshot, stored.applied)
         self.log: ReplicaLog = restored.log
         self.runs = self.log.entries
@@ -136,6 +137,7 @@ class PrimaryBackup(LogReplica):
         self.pre_vote_tracker = PreVoteTracker(self.node, self.quorum_size, rng)
         self.rejoin_backoff = RejoinBackoff(self.settings.delay_ms)
         self._electable_from_ms = 0
+        self._adu_at_request = (0, NO_SLOT)  # The last requested view number, and `adu` at its first request.
         self._last_denied: ViewPreVote | None = None  # The last pre-vote denied because the primary was live.
 
         self.view_service.drain()  # Replay the recovered view log.
@@ -164,7 +166,7 @@ class PrimaryBackup(LogReplica):
     @property
     def round(self) -> int:
         """The latest view number, which serves as the round in the `Engine` interface."""
-        return self.view.number
+        return max(self.view.number, self.entered_view.number)  # Only the number survives of a corrupt view.
 
     @property
     def leader(self) -> NodeId:
@@ -469,6 +471,7 @@ class PrimaryBackup(LogReplica):
             stop = NO_TRUNCATION  # Re-entering after record corruption. The primary relies on the existing entries.
         self.log.discard_from(stop)
         self.entered_view = view
+        self._primary_commit = NO_SLOT  # A commit point vouches only for the entries of its own view.
         self.lineage.append((view.number, stop))
         self.outbox.persist(ViewEnteredRecord(view.number, view.members, view.nonce, stop))
 
@@ -561,7 +564,7 @@ class PrimaryBackup(LogReplica):
             follower = primary.followers[sender]
             is_ack_missing = not follower.has_entered or follower.acked < heartbeat.adu
             if heartbeat.entered_view_number < primary.view.number or is_ack_missing:
-                self.outbox.send((sender,), self._make_new_view(primary))
+                self._resend_new_view(primary, (sender,))
         self._process_new_views()
 
     def _on_deposed(self, deposed: Deposed) -> None:
@@ -683,7 +686,7 @@ class PrimaryBackup(LogReplica):
         """Acknowledge the matching prefix once it is durable."""
         view_number = self.entered_view.number
         if primary not in (self.node, NO_NODE) and view_number == self.view.number:
-            self.outbox.send_after((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
+            self.outbox.send((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
 
     def _on_catch_up_reply(self, reply: CatchUpReply) -> None:
         """Store and deliver committed values from a peer, then request more if needed."""
@@ -721,33 +724,43 @@ class PrimaryBackup(LogReplica):
             self._first_client_slot = end + 1
         primary = PrimaryState(self.node, view, start, end, self.peers, self.settings.phase2_ms)
         primary.is_takeover_complete = self.primary is not None  # A continuing primary inherits nothing.
+        requested_number, requested_adu = self._adu_at_request
+        if self.primary is None and requested_number == view.number:
+            # Slots fetched since the request may come from a later view, so the backups may store other values there.
+            primary.announced_start = requested_adu + 1
         self.primary = primary
         self._in_flight.clear()
         self._in_flight_bytes = 0
         for entry in list(log.merge_entries(start, end + 1, view.number, self.limits.run_bytes)):
             self._append(entry)
+        # NewView makes the backups discard entries. It waits for the write, because this node could otherwise restart
+        # in the old view and help its primary to commit those entries.
+        outbox.send(self.peers, self._make_new_view(primary))
+        outbox.when_durable(self._start_streaming, primary)
         outbox.when_durable(self._on_durable, (view.number, end))
-        new_view = self._make_new_view(primary)
-        if self.view_service.needs_majority:
-            outbox.send(self.peers, new_view)
-        else:
-            # Only the local disk records this view number, which must not be reused after a crash. NewView therefore
-            # waits for the write, and updates wait for each backup's first acknowledgment.
-            outbox.send_after(self.peers, new_view)
-            for follower in primary.followers.values():
-                follower.is_streaming = False
         self._follow(self.node, view.number)
         self.schedule_heartbeat()
         self._announced_commit = NO_SLOT
-        for backup in view.backups:
-            self._stream(primary, backup, primary.followers[backup])
         outbox.run_durable_callbacks()
         self._advance_commit(primary)
+
+    def _start_streaming(self, primary: PrimaryState) -> None:
+        """Start sending updates to the backups, which would have ignored any that overtook the NewView."""
+        primary.is_view_durable = True
+        if self.primary is primary:
+            for backup in primary.view.backups:
+                primary.followers[backup].is_streaming = True
+                self._stream(primary, backup, primary.followers[backup])
+
+    def _resend_new_view(self, primary: PrimaryState, receivers: tuple[NodeId, ...]) -> None:
+        """Repeat the NewView if the first one has been sent. It does not depend on any later write."""
+        if primary.is_view_durable:
+            self.outbox.send_now(receivers, self._make_new_view(primary))
 
     def _make_new_view(self, primary: PrimaryState) -> NewView:
         """Build the announcement of the primary's view."""
         lineage = () if self.view_service.needs_majority else tuple(self.lineage)
-        return NewView(self.node, primary.view, primary.start, primary.stop, lineage)
+        return NewView(self.node, primary.view, primary.announced_start, primary.stop, lineage)
 
     # Primary: replication
 
@@ -820,7 +833,7 @@ class PrimaryBackup(LogReplica):
         if primary is None or not (follower := primary.followers[node]).is_streaming:
             return
         if not follower.has_entered:
-            self.outbox.send((node,), self._make_new_view(primary))
+            self._resend_new_view(primary, (node,))
         if follower.in_flight_bytes:
             follower.rewind(self.log.first, follower.resend_ms)
             self._stream(primary, node, follower)
@@ -831,9 +844,6 @@ class PrimaryBackup(LogReplica):
         if primary is None or ack.view_number != primary.view.number or ack.slot > primary.end:
             return
         follower = primary.followers[ack.sender]
-        if not follower.is_streaming and ack.sender in primary.view.members:
-            follower.is_streaming = True
-            self._stream(primary, ack.sender, follower)
         if not follower.on_ack(ack.slot, self.now_ms, self.settings.phase2_ms):
             return
         self._advance_commit(primary)
@@ -1039,6 +1049,8 @@ class PrimaryBackup(LogReplica):
     def _request_view(self, members: tuple[NodeId, ...]) -> None:
         assert members[0] == self.node
         members = self._ensure_majority(members)
+        if self._adu_at_request[0] <= self.view.number:
+            self._adu_at_request = self.view.number + 1, self.log.adu
         self.outbox.output.events.append(ViewChangeRequested(self.view.number + 1, members[1:]))
         self.view_service.request_change(ViewChange(self.view.number, members, self.nonce))
 

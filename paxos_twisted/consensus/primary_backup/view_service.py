@@ -209,13 +209,13 @@ class PaxosViewService:
                 outbox.persist(ViewLogRecord(record))
         if output.records:
             self._writes.append((output.write_no, outbox.required_write_no))
-        for receivers, message in output.sends:
-            outbox.send(receivers, ViewLogMessage(node, message))
+        for receivers, message in output.sends:  # The embedded engine's outbox has decided which messages must wait.
+            outbox.send_now(receivers, ViewLogMessage(node, message))
         for write_no, receivers, message in output.sends_after:
             if self._writes and write_no >= self._writes[0][0]:
                 outbox.send_after(receivers, ViewLogMessage(node, message))
             else:
-                outbox.send(receivers, ViewLogMessage(node, message))
+                outbox.send_now(receivers, ViewLogMessage(node, message))
         for peer in output.snapshot_requesters:
             outbox.send((peer,), ViewSnapshot(node, self.paxos.adu, self.view))
         views, self._installed_views = self._installed_views, []

@@ -198,12 +198,13 @@ def test_snapshot_does_not_copy_integer_keys() -> None:
     assert index.snapshot().keys is index._keys
 
 
-def test_eviction_raises_minimum_dependencies() -> None:
+def test_eviction_in_old_snapshot_raises_minimum_dependencies() -> None:
     index = ConflictIndex(N)
     index.add(0, 3, 1, AccessSet(writes=frozenset({"a"}), writes_any=True))
     index.add(0, 9, 1, AccessSet(writes=frozenset({"b"}), writes_any=True))
-    index.start_eviction((5, -1, -1))
-    index.start_eviction((9, -1, -1))  # Ignored while an eviction is in progress.
+    old = ConflictIndex(N)
+    old.evicted = [5, -1, -1]
+    index.merge(old.snapshot())
     for _ in range(3):
         index.sweep(1)
     assert len(index) == 1

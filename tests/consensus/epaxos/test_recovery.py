@@ -329,7 +329,7 @@ def test_compacted_instance_is_reported_as_conflict() -> None:
 
 def test_validate_below_evicted_slots_gets_no_reply() -> None:
     acceptor = make_acceptor(3)
-    acceptor.index.start_eviction((5, 5, 5, 5, 5))
+    acceptor.index.evicted = [5] * 5
     acceptor.handle_prepare(Prepare(4, 0, 9, 1004))
     assert acceptor.handle_validate(Validate(4, 0, 9, 1004, NO_DEPS, 1, make_body())) is None
 

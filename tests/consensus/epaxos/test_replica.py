@@ -508,3 +508,32 @@ def test_replicas_serve_after_first_heartbeat_exchange() -> None:
     cluster = EPaxosCluster(3)
     cluster.deliver_all()
     assert all(host.engine and host.engine.accepts_proposals for host in cluster.hosts.values())
+
+
+@pytest.mark.parametrize("n", [3, 5])
+def test_conflict_index_stays_bounded_with_bare_majority(n: int) -> None:
+    cluster = start_cluster(n, settings=msgspec.structs.replace(SETTINGS, limits=Limits(conflict_keys=20)))
+    for node in cluster.ids[n // 2 + 1 :]:
+        cluster.crash(node)
+    for account in range(150):
+        cluster.propose(1 + account % 2, cluster.make_command(account))
+        cluster.run(TICK_MS)
+        assert all(len(cluster[node].index) < 80 for node in cluster.running)
+    assert cluster[1].adu == 149
+    snapshot = cluster[1].index.snapshot()
+    assert max(snapshot.floor) < 0 < max(snapshot.evicted), "version 0.3.0 must not take a majority's floor for its own"
+
+
+def test_floor_waits_for_instances_that_precede_a_promise() -> None:
+    """A promise adopted from a snapshot ignores local votes, so it does not rule out an earlier fast-path commit."""
+    cluster = start_cluster(3, settings=msgspec.structs.replace(SETTINGS, delay_ms=1000, recovery_timeout_ms=1000))
+    cluster.should_drop = lambda _, message: isinstance(message, Commit) and message.sender == 3
+    cluster.propose(3, cluster.make_command(1))
+    cluster.propose(1, cluster.make_command(2))
+    cluster.deliver_all()
+    for node in cluster.ids:
+        cluster[node]._persist_promise((0, -1, -1))
+    cluster.run(300)
+    cluster.crash(3)
+    cluster.settle()
+    assert (sum_counter(cluster, "recovered"), sum_counter(cluster, "recovered_noop")) == (1, 0)

@@ -9,7 +9,18 @@ from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
 from paxos_twisted.consensus.events import LeaderChanged, ViewChanged
 from paxos_twisted.consensus.primary_backup import PrimaryBackup
-from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, Deposed, NewView, Resign, Update
+from paxos_twisted.consensus.primary_backup.messages import (
+    Ack,
+    Commit,
+    Deposed,
+    NewView,
+    Resign,
+    Update,
+    ViewChangeRequest,
+    ViewLogMessage,
+    ViewPreVote,
+    ViewPreVoteReply,
+)
 from paxos_twisted.consensus.primary_backup.replica import JOIN_LAG_SLOTS_MAX
 from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord, ViewSnapshotRecord
 from paxos_twisted.protocol.command import split_run
@@ -646,3 +657,36 @@ def test_joining_node_needs_inherited_slots() -> None:
     cluster.restart(NodeId(1))
     cluster.run_until(cluster.is_converged)
     assert cluster.acknowledged == 2
+
+
+def test_corrupt_view_record_does_not_lower_round() -> None:
+    """A node confirms the reads of any primary whose view is at least its round."""
+    cluster = start_cluster()
+    cluster.kill(1)
+    cluster.run_until(lambda: cluster[2].accepts_proposals)
+    cluster.isolate(3)
+    restart_without_last_view(cluster, NodeId(3))
+    assert cluster[3].view.number < cluster[3].round == cluster[2].round
+
+
+def test_superseded_primary_does_not_commit_stale_entries_of_its_backups() -> None:
+    """Node 2 fetches a slot of a later view before it learns that its own view was decided."""
+    cluster = start_cluster(5)
+    cluster.propose(1)
+    cluster.in_flight.clear()
+    cluster.sync_all()
+    cluster[1].resign("requested")
+    cluster.deliver_all((Resign, ViewPreVote, ViewPreVoteReply, ViewChangeRequest))
+    cluster.isolate(1)
+    cluster.isolate(2)
+    cluster.run_until(lambda: cluster.primary is not None and cluster.primary.view.members == (3, 4, 5))
+    committed = cluster.propose(3)
+    cluster.blocked_links -= {(2, 4), (4, 2), (1, 2), (2, 1)}
+    cluster.should_drop = lambda node, message: (node, type(message)) in {(1, CatchUpReply), (2, ViewLogMessage)}
+    cluster.run_until(lambda: cluster[2].adu == 0)
+    cluster.should_drop = lambda node, message: (node, type(message)) == (1, CatchUpReply)
+    cluster.run_until(lambda: cluster[1].entered_view.primary == 2)
+    cluster.should_drop = None
+    cluster.heal()
+    cluster.run_until(cluster.is_converged)
+    assert cluster.hosts[1].applied == committed

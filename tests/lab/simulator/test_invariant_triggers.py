@@ -107,7 +107,13 @@ PRIMARY_BACKUP: Triggers = {
     "agreement: .* starts without committed slot": [*COMMIT, NewView(2, View(3, (2,)), 0, 0)],
     "agreement: .* different command to committed slot": [*COMMIT, Update(2, 3, 0, SECOND, -1)],
     "agreement: .* not durable on all members": [ENTER, UPDATE, apply(1)],
-    "agreement: .* view 3 started without it": [ENTER, (1, APPEND), NewView(2, View(3, (2,)), 0, 0), apply(1)],
+    "agreement: .* view 3 started without it": [
+        ENTER,
+        (1, APPEND),
+        (2, ViewEnteredRecord(3, (2,), 0, 0)),
+        NewView(2, View(3, (2,)), 0, 0),
+        apply(1),
+    ],
     "uniqueness: two different views": [ENTER, NewView(2, View(2, (2,)), 0, 0)],
     "uniqueness: node 2 acts as the primary": [ENTER, Update(2, 2, 0, FIRST, -1)],
     "uniqueness: .* serves in view 2 again": [UPDATE, RESTART, UPDATE],
@@ -116,6 +122,7 @@ PRIMARY_BACKUP: Triggers = {
     "promise-integrity: .* only persisted view 0": [Ack(2, 2, -1)],
     "promise-integrity: .* acknowledges slot 0": [ENTER, Ack(1, 2, 0)],
     "promise-integrity: .* while in view 0": [(2, APPEND)],
+    "promise-integrity: node 1 announces view 3": [ENTER, NewView(1, View(3, (1,)), 0, 0)],
     "promise-integrity: the durable view": [ENTER, (1, ViewEnteredRecord(1, (1,), 0, 0))],
     "promise-integrity: the view snapshot": [
         (1, ViewLogRecord(PromiseRecord(2001))),

@@ -295,11 +295,11 @@ def test_valid_execution_passes() -> None:
 def replicate_in_view(invariants: PrimaryBackupInvariants, view_number: int, stop: int) -> None:
     """Make node 2 start a single-member view with `stop` slots, and then store request 1 in slot 0."""
     view = View(view_number, (NODE_2,))
-    invariants.on_send(NODE_2, NewView(NODE_2, view, 0, stop))
     invariants.on_durable(
         NODE_2,
         [ViewEnteredRecord(view_number, (NODE_2,), 0, stop), AppendRecord(view_number, 0, 1, encode_request(1), -1)],
     )
+    invariants.on_send(NODE_2, NewView(NODE_2, view, 0, stop))
 
 
 def test_late_observed_view_moves_commit_to_later_view() -> None:
@@ -312,6 +312,7 @@ def test_late_observed_view_moves_commit_to_later_view() -> None:
     replicate_in_view(invariants, 4, 1)
     invariants.on_applied(NODE_2, 0, [make_command(1)], [BankResult(1, 10)])
     assert invariants.commit_views == [2]
+    invariants.on_durable(NODE_1, [ViewEnteredRecord(3, (NODE_1, NODE_2), 0, 0)])
     invariants.on_send(NODE_1, NewView(NODE_1, View(3, (NODE_1, NODE_2)), 0, 0))
     assert invariants.commit_views == [4]
     with pytest.raises(InvariantError, match="agreement: the primary of view 5 starts without committed slot 0"):

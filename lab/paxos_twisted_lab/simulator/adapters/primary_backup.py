@@ -2,7 +2,7 @@
 
 * Agreement: a slot is applied only when it is durable on all members of a view, and later primaries preserve it.
 * Unique proposals: each view number has one view and one primary incarnation, which assigns one command per slot.
-* Promise integrity: acknowledgments reflect durable state, a node's durable view number never decreases, and it stores
+* Promise integrity: Ack and NewView reflect durable state, a node's durable view number never decreases, and it stores
   no entries from older views.
 
 The embedded view log is checked with the Multi-Paxos invariants.
@@ -146,6 +146,7 @@ class PrimaryBackupInvariants(LogInvariants):
                 self._record_view(message.view)
                 self._check_primary(node, message.view.number)
                 self._check_view_start(message.view.number, message.stop)
+                self._check_view_is_durable(node, message.view.number, "announces")
             case Commit():
                 self._check_primary(node, message.view_number)
             case Heartbeat() if message.is_serving:
@@ -204,13 +205,16 @@ class PrimaryBackupInvariants(LogInvariants):
                 )
             slot += 1
 
-    def _on_ack(self, node: NodeId, ack: Ack) -> None:
-        if self.durable_view_numbers[node] < ack.view_number:
+    def _check_view_is_durable(self, node: NodeId, view_number: ViewNumber, action: str) -> None:
+        if self.durable_view_numbers[node] < view_number:
             self.report_rule_breach(
                 "promise-integrity",
-                f"node {node} acknowledges in view {ack.view_number}, but has only persisted view "
+                f"node {node} {action} view {view_number}, but has only persisted view "
                 f"{self.durable_view_numbers[node]}",
             )
+
+    def _on_ack(self, node: NodeId, ack: Ack) -> None:
+        self._check_view_is_durable(node, ack.view_number, "acknowledges in")
         for slot in range(len(self.commands), ack.slot + 1):
             if (slot, ack.view_number) not in self.stored[node] and not self._is_committed_after_reconfiguration(slot):
                 self.report_rule_breach(

@@ -43,7 +43,7 @@ def _send_early(patch: Any, message_type: Any) -> None:
 
     def mutated(self: EPaxosOutbox, receivers: tuple[NodeId, ...], message: Any) -> None:
         if isinstance(message, message_type):
-            self.send(receivers, message)
+            self.send_now(receivers, message)
         else:
             send_after(self, receivers, message)
 

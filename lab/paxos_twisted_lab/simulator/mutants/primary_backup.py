@@ -9,7 +9,7 @@ from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
 from paxos_twisted.consensus.primary_backup.log import ReplicaLog
-from paxos_twisted.consensus.primary_backup.messages import Ack, Heartbeat, NewView, Update
+from paxos_twisted.consensus.primary_backup.messages import IMMEDIATE_TYPES, Ack, Heartbeat, NewView, Update
 from paxos_twisted.consensus.primary_backup.progress import PrimaryState
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange
@@ -24,9 +24,16 @@ primary_backup = partial(mutant, engine="primary-backup")
 def _ack_before_durable(patch: Any) -> None:
     def mutated(self: PrimaryBackup, primary: NodeId) -> None:
         view_number = self.entered_view.number
-        self.outbox.send((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
+        self.outbox.send_now((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
 
     patch(PrimaryBackup, "_acknowledge", mutated)
+
+
+@primary_backup(
+    "pb-new-view-before-durable", "A primary announces a view only when it is durable.", caught_by={"promise-integrity"}
+)
+def _new_view_before_durable(patch: Any) -> None:
+    patch(replica, "IMMEDIATE_TYPES", IMMEDIATE_TYPES | {NewView})
 
 
 @primary_backup(
