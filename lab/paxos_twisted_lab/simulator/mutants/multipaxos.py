@@ -592,8 +592,8 @@ def _unknown_reported_as_rejected(patch: Any) -> None:
     """Make a deposed leader report commands as failed, although they may still be decided."""
     handle_returned = RequestHandler.on_returned
 
-    def mutated(self: RequestHandler, returned: ReturnedBatch, status: ReplicaStatus) -> None:
-        handle_returned(self, msgspec.structs.replace(returned, proposed=False), status)
+    def mutated(self: RequestHandler, returned: ReturnedBatch, status: ReplicaStatus) -> object:
+        return handle_returned(self, msgspec.structs.replace(returned, proposed=False), status)
 
     patch(RequestHandler, "on_returned", mutated)
 
