@@ -1,6 +1,7 @@
 """End-to-end simulator tests: determinism, swarm runs, scenarios and the `paxossim` commands."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -52,7 +53,9 @@ def test_seed_determines_run_in_any_process() -> None:
 @pytest.mark.long
 def test_every_configuration_and_scenario_is_deterministic() -> None:
     names = [name for name in RUNS if name.endswith("seed 0")]
-    assert compute_digests(ROOT, names, hash_seed=1) == compute_digests(ROOT, names[::-1], hash_seed=2)
+    with ThreadPoolExecutor() as pool:
+        first, second = pool.map(compute_digests, (ROOT, ROOT), (names, names[::-1]), (1, 2))
+    assert first == second
 
 
 @pytest.mark.long

@@ -572,12 +572,13 @@ def _install_lowers_round(patch: Any) -> None:
 def _reply_without_decision(patch: Any) -> None:
     """Report success for commands that the engine has abandoned."""
 
-    def mutated(self: RequestHandler, returned: ReturnedBatch, status: ReplicaStatus) -> None:
+    def mutated(self: RequestHandler, returned: ReturnedBatch, status: ReplicaStatus) -> object:
         commands = self._state.decoder.decode(wrap_in_array(returned.batch.body, returned.batch.count))
         for command in commands:
             if isinstance(command, Command):
                 result = BankResult(command.op.account, 0)
                 self._reply(command.client, OpReply(command.client, command.seq, result))
+        return commands
 
     patch(RequestHandler, "on_returned", mutated)
 
