@@ -178,6 +178,11 @@ class Interpreter:
         for node in self._parse_nodes(nodes):
             self.cluster.crash(node)
 
+    def do_corrupt(self, node: str, kind: str) -> None:
+        """Corrupt the oldest record of a kind on a node's disk. The node notices when it starts."""
+        host = self.cluster.hosts[int(node)]
+        host.corrupt([type(record).__name__ for record in host.records].index(kind))
+
     def do_start(self, nodes: str) -> None:
         """Start the nodes from their disks."""
         for node in self._parse_nodes(nodes):

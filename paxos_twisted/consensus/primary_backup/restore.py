@@ -102,6 +102,9 @@ def restore(
     if appended.stop > log.adu + 1:
         for entry in appended.slice(log.adu + 1, appended.stop):
             log.entries.put(entry)
+    if chosen.stop > log.adu + 1:  # Corruption has cut the replay short, but the node acknowledged these slots too.
+        for run in chosen.slice(log.adu + 1, chosen.stop):
+            log.entries.put(LogEntry(run.slot, 0, run.body, run.count))
     if applied != snapshot:
         unreadable.add(0, snapshot + 1)  # The snapshot must be fetched from a peer.
     for range_start, stop in unreadable:
