@@ -475,9 +475,7 @@ class Driver:
             self.host.flush_io(is_write_awaited=bool(output.sends_after))
             self._apply()
         for returned in output.returned:
-            for command in self._request_handler.on_returned(returned, self.status):
-                if type(command) is Reconfiguration and not returned.proposed:
-                    self.reads.on_reconfiguration_rejected(command)
+            self._request_handler.on_returned(returned, self.status)
         for event in output.events:
             self.host.on_event(event)
         for peer in output.snapshot_requesters:

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from paxos_twisted.common.types import NO_NODE, NO_ROUND, NodeId, Round, Slot
+from paxos_twisted.common.types import NO_NODE, NodeId, Round, Slot
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.read_index import (
     ConfirmLeader,
@@ -26,7 +26,6 @@ from paxos_twisted.consensus.read_index import (
     ReadIndexReply,
 )
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest, Reply
-from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.interfaces import Network
 from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -106,8 +105,6 @@ class ReadCoordinator:
         """Total cost of the pending reads."""
         self.reads_served = 0
         """Number of reads served so far."""
-        self._reconfiguration_round = NO_ROUND  # The last round in which this node proposed a reconfiguration.
-        self._reconfigurations: list[Reconfiguration] = []  # Those of that round that may still be decided.
         self._node = node
         self._engine = engine
         self._state = state
@@ -155,24 +152,13 @@ class ReadCoordinator:
                 ):
                     self._complete_request(message.slot)
 
-    def on_reconfiguration_proposed(self, command: Reconfiguration) -> None:
-        """Stop issuing read indexes in this round, because this node may be the last to learn that its epoch ended."""
-        if self._reconfiguration_round != self._engine.round:
-            self._reconfiguration_round, self._reconfigurations = self._engine.round, []
-        self._reconfigurations.append(command)
-
-    def on_reconfiguration_rejected(self, command: Reconfiguration) -> None:
-        """Resume issuing read indexes, unless another reconfiguration was proposed in this round."""
-        if command in self._reconfigurations:
-            self._reconfigurations.remove(command)
-
     def on_tick(self) -> None:
         """Retry an overdue request, or refresh the read index if none is in flight."""
         now_ms = self._clock()
         request = self._in_flight
         if request is not None and now_ms - self._last_sent_ms >= RETRANSMIT_TIMEOUT_MS:
             self._preferred_voters = ()
-            if self._engine.leader == self._leader and _claim_key(self._get_leader_claim()) == _claim_key(self._claim):
+            if self._engine.leader == self._leader and _claim_key(self._engine.leader_claim) == _claim_key(self._claim):
                 self._send()  # Keep the request ID, so that a slow reply to the first attempt still counts.
             else:
                 self._restart_request(request)
@@ -185,8 +171,10 @@ class ReadCoordinator:
             self._restart_request(self._in_flight)
         if self._in_flight is None and (self._next_request.reads or self._next_request.peer_requests):
             self._start_request()
-        awaiting_apply, applied, ready = self._awaiting_apply, self._state.applied, self._ready
-        while awaiting_apply and awaiting_apply[0][0] <= applied:
+        awaiting_apply, ready = self._awaiting_apply, self._ready
+        # A read index that includes a reconfiguration is never reached: the next epoch may have acknowledged writes.
+        reached = self._state.applied - (self._state.reconfiguration is not None)
+        while awaiting_apply and awaiting_apply[0][0] <= reached:
             request = awaiting_apply.popleft()[1]
             self._fresh_as_of_ms = max(request.sent_ms, self._fresh_as_of_ms or 0)
             ready += request.reads
@@ -220,11 +208,6 @@ class ReadCoordinator:
 
     # Internals
 
-    def _get_leader_claim(self) -> LeaderClaim | None:
-        """Return this node's leader claim, or None if it may not issue read indexes."""
-        claim = self._engine.leader_claim
-        return None if claim is None or (self._reconfigurations and claim.rnd == self._reconfiguration_round) else claim
-
     def _execute(self, batch: ReadBatch, max_extra_cost: int) -> int:
         """Execute a batch and return its cost. If it proves too expensive, the rest goes to the back of the queue."""
         read, wall_time_ms, application = self._state.read, self._wall_time_ms, self._state.application
@@ -243,7 +226,7 @@ class ReadCoordinator:
 
     def _start_request(self) -> None:
         """Close the current batch and request a read index for it."""
-        claim, leader = self._get_leader_claim(), self._engine.leader
+        claim, leader = self._engine.leader_claim, self._engine.leader
         if claim is None and leader in (NO_NODE, self._node):
             self._redirect_queued()
             return
@@ -288,7 +271,7 @@ class ReadCoordinator:
 
     def _on_read_index(self, message: ReadIndex) -> None:
         """Handle a follower's request, which also counts as its leadership confirmation for that request."""
-        claim = self._get_leader_claim()
+        claim = self._engine.leader_claim
         if claim is None:
             return  # The sender retries once it knows the current leader.
         is_confirmation = message.sender in claim.voters and message.rnd <= claim.rnd

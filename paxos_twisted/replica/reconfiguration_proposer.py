@@ -12,7 +12,6 @@ from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.join_guard import JoinGuard
 from paxos_twisted.replica.proposal_queue import Entry, ProposalQueue
-from paxos_twisted.replica.reads import ReadCoordinator
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 
@@ -28,7 +27,6 @@ class ReconfigurationProposer:
         join_guard: JoinGuard,
         proposal_queue: ProposalQueue,
         apply_queue: ApplyQueue,
-        reads: ReadCoordinator,
     ) -> None:
         self._config = config
         self._engine = engine
@@ -36,7 +34,6 @@ class ReconfigurationProposer:
         self._join_guard = join_guard
         self._proposal_queue = proposal_queue
         self._apply_queue = apply_queue
-        self._reads = reads
 
     def propose(
         self,
@@ -47,8 +44,7 @@ class ReconfigurationProposer:
     ) -> None:
         """Propose a new membership, format version or application version.
 
-        The command is piggybacked on the next run, at which point `on_proposed` is called. This node then serves no
-        linearizable reads for the rest of its round, unless the engine rejects the command without sending it.
+        The command is piggybacked on the next run, at which point `on_proposed` is called.
         """
 
         def add_reconfiguration() -> None:
@@ -65,7 +61,6 @@ class ReconfigurationProposer:
                     candidates[0] if candidates else NO_NODE,
                     application_version,
                 )
-                self._reads.on_reconfiguration_proposed(reconfiguration)
                 self._proposal_queue.add(msgspec.msgpack.encode(reconfiguration), [cast(Entry, reconfiguration)])
                 on_proposed()
 

@@ -82,8 +82,8 @@ class RequestHandler:
         for command in commands:
             self._reply(command.client, status.make_redirect(command.client, command.seq))
 
-    def on_returned(self, returned: ReturnedBatch, status: ReplicaStatus) -> Sequence[object]:
-        """Reply to the clients of commands that the engine has rejected or abandoned, and return the commands."""
+    def on_returned(self, returned: ReturnedBatch, status: ReplicaStatus) -> None:
+        """Reply to the clients of commands that the engine has rejected or abandoned."""
         body, count = returned.batch.body, returned.batch.count
         decoded = self._proposals.pop_decoded(body)
         commands = self._state.decoder.decode(wrap_in_array(body, count)) if decoded is None else decoded[0]
@@ -108,7 +108,6 @@ class RequestHandler:
             else:
                 reply = status.make_redirect(client, seq)
             self._reply(client, reply)
-        return commands
 
     def _filter_for_low_space(self, body: Run, commands: Sequence[Command[Any]]) -> tuple[Run, Sequence[Command[Any]]]:
         """Reject the commands that need disk space, and return the rest."""

@@ -3,9 +3,7 @@
 from types import SimpleNamespace
 
 from paxos_twisted.apps.bank.state_machine import Bank
-from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.consensus.read_index import LeaderClaim
-from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.reads import ReadCoordinator
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -49,14 +47,3 @@ def test_later_read_index_releases_reads_that_wait_for_lost_slots() -> None:
     assert leader.served == []
     leader.read("third", read_index=5)
     assert leader.served == ["first", "second", "third"]
-
-
-def test_rejected_retry_does_not_resume_reads_while_reconfiguration_is_in_flight() -> None:
-    leader, command = Leader(), Reconfiguration(0, (), 6, LATEST_FORMAT)
-    leader.reads.on_reconfiguration_proposed(command)
-    leader.reads.on_reconfiguration_proposed(command)
-    leader.reads.on_reconfiguration_rejected(command)
-    leader.read("one in flight")
-    leader.reads.on_reconfiguration_rejected(command)
-    leader.read("none in flight")
-    assert leader.served == ["none in flight"]

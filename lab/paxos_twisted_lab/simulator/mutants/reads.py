@@ -1,4 +1,4 @@
-"""Mutants that serve stale reads. The rules apply to all leader-based engines."""
+"""Mutants that serve stale reads or block reads. The rules apply to all leader-based engines."""
 
 from typing import Any
 
@@ -6,6 +6,7 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, LeaderClaim, ReadIndexMessage
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
 from paxos_twisted_lab.simulator.mutation import mutant
 
@@ -124,9 +125,52 @@ def _read_staleness_unchecked(patch: Any) -> None:
 
 @mutant(
     "read-blocked-by-rejected-change",
-    "A leader resumes reads if its reconfiguration is rejected without being sent.",
+    "A leader keeps serving reads after it proposes a reconfiguration, which may never be decided.",
     scenario="reconfiguration-rejected",
     caught_by={"liveness"},
 )
 def _read_blocked_by_rejected_change(patch: Any) -> None:
-    patch(ReadCoordinator, "on_reconfiguration_rejected", lambda self, command: None)
+    """Issue no read indexes for the rest of the round in which a reconfiguration was requested."""
+    propose = Driver.propose_reconfiguration
+
+    def mutated_propose(self: Any, *args: Any, **kwargs: Any) -> None:
+        self.engine.suspended_round = self.engine.round
+        propose(self, *args, **kwargs)
+
+    def mutated_claim(self: Any) -> LeaderClaim | None:
+        is_suspended = getattr(self, "suspended_round", None) == self.round
+        return None if is_suspended else _ORIGINAL_CLAIM_GETTERS[type(self)](self)
+
+    patch(Driver, "propose_reconfiguration", mutated_propose)
+    for engine_type in _ORIGINAL_CLAIM_GETTERS:
+        patch(engine_type, "leader_claim", property(mutated_claim))
+
+
+@mutant(
+    "read-blocked-by-lost-slots",
+    "A later read index also releases earlier reads, whose index may include slots that were lost.",
+    scenario="lost-read-index",
+    caught_by={"liveness"},
+)
+def _read_blocked_by_lost_slots(patch: Any) -> None:
+    """Make every read wait for all earlier read indexes."""
+    patch(ReadCoordinator, "_await_apply", lambda self, slot, request: self._awaiting_apply.append((slot, request)))
+
+
+@mutant(
+    "read-after-epoch-end",
+    "A read whose index includes a reconfiguration is retried in the next epoch.",
+    scenario="read-after-epoch-end-multipaxos",
+    caught_by={"linearizability"},
+)
+def _read_after_epoch_end(patch: Any) -> None:
+    """Serve such reads from the final state of the old epoch."""
+    flush = ReadCoordinator.flush
+
+    def mutated(self: ReadCoordinator, max_cost: int) -> int:
+        reconfiguration, self._state.reconfiguration = self._state.reconfiguration, None
+        cost = flush(self, max_cost)
+        self._state.reconfiguration = reconfiguration
+        return cost
+
+    patch(ReadCoordinator, "flush", mutated)

@@ -223,6 +223,7 @@ def same_id_other_disk(harness: Harness) -> None:
 
 
 @scenario(34, "reconfiguration-rejected", "liveness of reads")
+@scenario(34, "reconfiguration-rejected-primary-backup", "liveness of reads", engine="primary-backup")
 def reconfiguration_rejected(harness: Harness) -> None:
     """Request a membership change once while all disks are full, and read after the leader has recovered."""
     cluster = harness.start_cluster(3)
@@ -241,8 +242,9 @@ def reconfiguration_rejected(harness: Harness) -> None:
         cluster.disk(node).is_full = False
     cluster.run(1000)
     harness.check(not cluster.membership.epoch, "the change is rejected")
-    cluster.add_clients(1, WorkloadProfile(requests=5, reads=True, restart_share=0))
-    harness.wait_for_replies(cluster, 5)
+    for reads in True, False:
+        cluster.add_clients(1, WorkloadProfile(requests=5, reads=reads, restart_share=0))
+        harness.wait_for_replies(cluster, 5)
     cluster.finish()
 
 
@@ -273,10 +275,8 @@ def removed_member_needed(harness: Harness) -> None:
     cluster.finish()
 
 
-for engine in ("multipaxos", "epaxos"):
-    scenario(35, f"removed-member-needed-{engine}", "liveness", engine=engine)(removed_member_needed)
-
 for engine in ("multipaxos", "epaxos", "primary-backup"):
+    scenario(35, f"removed-member-needed-{engine}", "liveness", engine=engine)(removed_member_needed)
     scenario(33, f"lost-disk-replaced-{engine}", "agreement, durability", engine=engine)(lost_disk_replaced)
     scenario(33, f"learner-joins-{engine}", "agreement, state-equality", engine=engine)(learner_joins)
     scenario(34, f"two-operators-{engine}", "agreement", engine=engine)(two_operators)

@@ -1,0 +1,99 @@
+"""Scenarios in which a read index includes slots that are lost, undecided or the last of their epoch (38)."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from paxos_twisted.common.types import NO_SLOT, NodeId
+from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, PreVote
+from paxos_twisted.consensus.primary_backup.messages import Ack
+from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.clients import SimClient
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.scenario import Harness, scenario
+
+
+def _send_request(cluster: SimCluster, node: NodeId, *, is_read: bool) -> SimClient:
+    """Start a client that sends one request, and can reach only `node`."""
+    (client,) = cluster.add_clients(1, WorkloadProfile(requests=1, reads=is_read, timeout_ms=3000, restart_share=0))
+    cluster.unreachable.update((client.index, other) for other in cluster.ids if other != node)
+    client.prefer_node(node)
+    return client
+
+
+def _propose_members(cluster: SimCluster, nodes: Sequence[NodeId]) -> None:
+    """Ask the leader for a membership change, without retrying."""
+    members = tuple(MemberInfo(node, cluster.spec.addresses[node], "", cluster.disk(node).storage_id) for node in nodes)
+    cluster.nodes[cluster.wait_for_leader()].run_admin_request(lambda driver: driver.propose_reconfiguration(members))
+
+
+@scenario(38, "lost-read-index", "liveness of reads")
+def lost_read_index(harness: Harness) -> None:
+    """Give the followers a read index with a slot that only the leader has, then kill it and send only reads."""
+    cluster = harness.start_cluster(3)
+    leader, followers = cluster.wait_for_leader(), cluster.followers()
+    cluster.network.filter = lambda src, dst, message: (
+        None if isinstance(message, Accept) or (isinstance(message, PreVote) and src != leader) else 0
+    )
+    writer = _send_request(cluster, leader, is_read=False)
+    cluster.run(200)
+    cluster.unreachable.add((writer.index, leader))  # A write would fill the lost slot.
+    cluster.kill(leader)
+    cluster.restart(leader)
+    cluster.run(2000)
+    claim = cluster.engine(leader).leader_claim
+    harness.check(claim is not None and claim.slot > cluster.adu(leader), "the read index includes an undecided slot")
+    cluster.kill(leader)
+    cluster.network.filter = None
+    for node in followers:
+        _send_request(cluster, node, is_read=True)
+    harness.wait_for_replies(cluster, len(followers))
+    cluster.finish()
+
+
+def read_after_epoch_end(harness: Harness) -> None:
+    """Read at a leader that inherits a reconfiguration, after the next epoch has acknowledged a write."""
+    cluster = harness.start_cluster(3)
+    cluster.run(1000)
+    first, others = cluster.wait_for_leader(), cluster.followers()
+    _propose_members(cluster, [first])
+
+    def hide_decision(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        if src == first:
+            return None if cluster.engine(first).adu > NO_SLOT else 0
+        return None if dst != first and isinstance(message, Learn | Ack) else 0
+
+    cluster.network.filter = hide_decision
+    cluster.run_until(lambda: cluster.membership.epoch == 1, 5000, "the change is decided")
+    cluster.isolate(first)
+    _send_request(cluster, first, is_read=False)
+    harness.wait_for_replies(cluster, 1)
+    cluster.run_until(
+        lambda: any(cluster.engine(node).leader_claim for node in others), 5000, "the old epoch has a new leader"
+    )
+    for node in others:
+        _send_request(cluster, node, is_read=True)
+    cluster.run(200)
+    cluster.network.filter = None
+    cluster.run_until(lambda: all(cluster.nodes[node].epoch for node in others), 5000, "the old epoch ends")
+    cluster.finish()
+
+
+def read_during_undecided_change(harness: Harness) -> None:
+    """Read while a reconfiguration cannot be decided, because it is the first write to find the disks full."""
+    cluster = harness.start_cluster(3)
+    cluster.run(1000)
+    for node in cluster.ids:
+        cluster.disk(node).is_full = True
+    _propose_members(cluster, cluster.ids)
+    cluster.run(1000)
+    leader = cluster.wait_for_leader()
+    harness.check(cluster.engine(leader).pending_count == 1, "the change is proposed but not decided")
+    _send_request(cluster, leader, is_read=True)
+    harness.wait_for_replies(cluster, 1)
+    cluster.finish()
+
+
+for engine in ("multipaxos", "primary-backup"):
+    scenario(38, f"read-after-epoch-end-{engine}", "linearizability", engine=engine)(read_after_epoch_end)
+    scenario(38, f"undecided-change-{engine}", "liveness of reads", engine=engine)(read_during_undecided_change)
