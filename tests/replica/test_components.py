@@ -7,11 +7,9 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import Bank
-from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import DiskState
-from paxos_twisted.consensus.read_index import LeaderClaim
 from paxos_twisted.protocol.client import NoLeader, Redirect, RequestRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState
@@ -20,8 +18,6 @@ from paxos_twisted.replica.flow_control import FlowControl
 from paxos_twisted.replica.join_guard import JoinGuard, JoinState
 from paxos_twisted.replica.peer_progress import PeerProgress
 from paxos_twisted.replica.proposal_queue import ProposalQueue
-from paxos_twisted.replica.reads import ReadCoordinator
-from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
 from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.replica.snapshots import (
     SnapshotManager,
@@ -151,53 +147,3 @@ def test_redirect_follows_from_status(changes: dict[str, Any], reply_type: type,
     reply = status.make_redirect(77, 1)
     assert type(reply) is reply_type
     assert text in repr(reply)
-
-
-def test_leader_serves_no_reads_after_proposing_reconfiguration() -> None:
-    io, config, state, proposed, outcomes = RecordingIO(), make_config(), ReplicatedState(Bank(), 1000), [], []
-    claim = LeaderClaim(rnd=1, slot=NO_SLOT, voters=(), required_acks=0)
-    engine = SimpleNamespace(
-        leader=ONE,
-        leader_claim=claim,
-        round=1,
-        accepts_proposals=True,
-        pending_count=0,
-        on_propose=proposed.append,
-        on_clock=lambda now_s: None,
-    )
-    reads = ReadCoordinator(
-        node=ONE,
-        engine=engine,
-        state=state,
-        network=io,
-        clock=lambda: 0,
-        wall_time_ms=lambda: 0,
-        read_status=read_new_node_status,
-        last_request_id=0,
-    )
-    proposals = ProposalQueue(config, engine, state, io.io, lambda size: None)
-    guard = JoinGuard(
-        config, RecoveredState(engine), WriteBarrier(io, 0, io.flush_soon), network=io, host=io, make_nonce=lambda: "1"
-    )
-    proposer = ReconfigurationProposer(
-        config,
-        engine,
-        state,
-        join_guard=guard,
-        proposal_queue=proposals,
-        apply_queue=ApplyQueue(state, LIMITS, io.io.clock),
-        reads=reads,
-    )
-    batch = SimpleNamespace(
-        max_staleness_ms=0,
-        cost=1,
-        reads=(),
-        send_results=lambda _: outcomes.append("served"),
-        redirect=lambda _: outcomes.append("redirected"),
-    )
-    proposer.propose((), LATEST_FORMAT, lambda: outcomes.append("proposed"))
-    for _ in range(2):
-        reads.submit(batch)
-        reads.flush(10)
-        proposals.propose()
-    assert (outcomes, len(proposed)) == (["served", "proposed", "redirected"], 1)

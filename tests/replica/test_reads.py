@@ -3,7 +3,9 @@
 from types import SimpleNamespace
 
 from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.consensus.read_index import LeaderClaim
+from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.reads import ReadCoordinator
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -14,7 +16,7 @@ class Leader:
     def __init__(self) -> None:
         self.served: list[str] = []
         self.engine = SimpleNamespace(leader=1, round=1001)
-        state = ReplicatedState(Bank(), 10**6)
+        self.state = state = ReplicatedState(Bank(), 10**6)
         state.applied = 5
         self.reads = ReadCoordinator(
             node=1,
@@ -47,3 +49,11 @@ def test_later_read_index_releases_reads_that_wait_for_lost_slots() -> None:
     assert leader.served == []
     leader.read("third", read_index=5)
     assert leader.served == ["first", "second", "third"]
+
+
+def test_read_index_that_includes_a_reconfiguration_is_never_reached() -> None:
+    leader = Leader()
+    leader.state.reconfiguration = Reconfiguration(0, (), 5, LATEST_FORMAT)
+    leader.read("before the reconfiguration", read_index=4)
+    leader.read("after the reconfiguration", read_index=5)
+    assert leader.served == ["before the reconfiguration"]
