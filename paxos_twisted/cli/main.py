@@ -109,8 +109,7 @@ def status(options: GlobalOptions, watch: bool, interval: float, wait: float | N
     while True:
         statuses = fetch_statuses(apis)
         is_healthy = is_available(statuses.values()) and all(
-            isinstance(node_status, NodeStatus) and (wait is None or node_status.ready)
-            for node_status in statuses.values()
+            isinstance(node_status, NodeStatus) and node_status.ready for node_status in statuses.values()
         )
         if is_healthy or (remaining_s := deadline - time.monotonic()) <= 0:
             break

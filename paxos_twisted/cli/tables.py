@@ -152,7 +152,7 @@ def _render_title(name: str, statuses: Statuses, reachable: Mapping[NodeId, Node
     text = Text.assemble((name, "bold"), "  ", (" · ".join(detail for detail in details if detail), "dim"), "  ")
     leader = find_leader(reachable.values())
     if leader is not None:
-        text.append(f"★ leader: node {leader}", "bold green")
+        text.append(f"★ leader: node {leader}", "bold green" if reachable[NodeId(leader)].ready else "bold yellow")
     elif _lacks_quorum(statuses, reachable, starting):
         text.append("no quorum", "bold red")
     elif is_available(reachable.values()):
@@ -174,7 +174,7 @@ def _lacks_quorum(statuses: Statuses, reachable: Mapping[NodeId, NodeStatus], st
 
 def _render_node_row(status: NodeStatus, max_adu: int, is_diverged: bool) -> dict[str, Text]:
     role = {
-        "leader": Text("★ leader", "bold green"),
+        "leader": Text("★ leader", "bold green" if status.ready else "bold yellow"),
         "candidate": Text("◌ candidate", "yellow"),
         "follower": Text("  follower"),
         "replica": Text("● replica", "bold green"),

@@ -223,6 +223,11 @@ class LogReplica(BaseReplica):
         raise NotImplementedError
 
     @property
+    def pending_count(self) -> int:
+        """The number of client commands that are queued or in flight."""
+        raise NotImplementedError
+
+    @property
     def first_log_slot(self) -> Slot:
         """The first slot that has not been compacted."""
         raise NotImplementedError
@@ -232,6 +237,11 @@ class LogReplica(BaseReplica):
         return self.failure_detector.connected() - {self.node}
 
     # Catch-up
+
+    @property
+    def oldest_pending_slot(self) -> Slot | None:
+        """The first undecided slot, or None if no proposal is pending."""
+        return self.adu + 1 if self.pending_count else None
 
     def update_readiness(self, connected: Collection[NodeId], min_peers: int) -> None:
         """Compare this node's progress with that of the connected peers, at least `min_peers` of which must report."""

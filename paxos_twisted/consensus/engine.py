@@ -297,6 +297,11 @@ class Engine(Protocol):
         ...
 
     @property
+    def oldest_pending_slot(self) -> Slot | None:
+        """The slot that this node's oldest proposal is waiting for, or None if no proposal is pending."""
+        ...
+
+    @property
     def adu(self) -> Slot:
         """The last log position delivered in `Output.decided` ("all decided up to"), or `NO_SLOT`."""
         ...

@@ -221,6 +221,7 @@ class Driver:
         self.forwarder.on_tick(now_ms)
         self.expediter.on_tick(now_ms)
         self.join_guard.on_tick(now_ms)
+        self._status_reader.on_tick(now_ms)
         if not self.join_guard.is_participating:
             return
         self._report_disk_state()

@@ -3,6 +3,7 @@
 import msgspec
 
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, ClientId, NodeId, Slot
+from paxos_twisted.consensus.base_replica import TICK_ELAPSED_MS_MAX
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.protocol.client import NoLeader, Redirect, Reply, RequestRejected
@@ -16,6 +17,9 @@ from paxos_twisted.replica.write_barrier import WriteBarrier
 
 RETRY_AFTER_MS = 10
 """Retry delay suggested to clients while there is no leader: about the duration of an election."""
+
+STALL_TIMEOUT_MS = 5000
+"""Time without progress on a pending write or proposal after which a node is not ready."""
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,6 +47,8 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_slot: Slot
     """The last slot in the latest durable snapshot, or `NO_SLOT`."""
     disk_state: DiskState
+    disk_problem: str
+    """The reason the disk does not complete writes, or "" if it does."""
     has_free_space: bool
     """Whether the local disk has free space beyond its reserves."""
     last_write_no: int
@@ -70,8 +76,27 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
         return NoLeader(client, seq, RETRY_AFTER_MS, f"node {self.node} has no known leader")
 
 
+class StallTimer:
+    """Timer of how long a queue has had the same head. Load does not affect it as long as the queue moves."""
+
+    def __init__(self) -> None:
+        self._head: int | None = None
+        self._waited_ms = self._last_tick_ms = 0
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the head has waited for `STALL_TIMEOUT_MS`, excluding periods when the process was paused."""
+        return self._waited_ms >= STALL_TIMEOUT_MS
+
+    def on_tick(self, now_ms: int, head: int | None) -> None:
+        """Record the number of the oldest item in the queue, or None if it is empty."""
+        elapsed_ms = min(now_ms - self._last_tick_ms, TICK_ELAPSED_MS_MAX)
+        self._waited_ms = self._waited_ms + elapsed_ms if head is not None and head == self._head else 0
+        self._head, self._last_tick_ms = head, now_ms
+
+
 class StatusReader:
-    """Read-only view that derives a replica's status from its components.
+    """Observer that derives a replica's status, including its readiness, from its components.
 
     `cluster_clock` is given only if the application needs the cluster time to serve clients.
     """
@@ -98,6 +123,13 @@ class StatusReader:
         self._snapshots = snapshots
         self._progress = progress
         self._cluster_clock = cluster_clock
+        self._write_timer, self._proposal_timer = StallTimer(), StallTimer()
+
+    def on_tick(self, now_ms: int) -> None:
+        """Check whether the pending writes and proposals are making progress."""
+        durable = self._writes.durable_write_no
+        self._write_timer.on_tick(now_ms, durable + 1 if durable < self._writes.last_write_no else None)
+        self._proposal_timer.on_tick(now_ms, self._engine.oldest_pending_slot)
 
     @property
     def leader(self) -> NodeId:
@@ -109,16 +141,29 @@ class StatusReader:
         """The reason this node is not ready, or "" if it is caught up and can serve or redirect clients."""
         if not self._join_guard.is_participating:
             return self._join_guard.describe_problem()
-        if self._engine.not_ready_reason:
-            return self._engine.not_ready_reason
+        if reason := self._disk_problem or self._engine.not_ready_reason:
+            return reason
         if self._engine.leader == NO_NODE:
             return "no leader is known" if self._is_ordered else "this node cannot serve clients now"
+        if self._proposal_timer.is_stalled:
+            return (
+                f"a command has been waiting for a quorum for over {STALL_TIMEOUT_MS // 1000} s; check the disks and "
+                "connections of the other nodes"
+            )
         if self._cluster_clock is not None and not self._cluster_clock.is_ready:
             return "waiting for clock readings from peers"
         count = self._apply_queue.command_count
         return (
             f"{count} decided commands are waiting to be applied" if count > self._config.limits.inflight_cost else ""
         )
+
+    @property
+    def _disk_problem(self) -> str:
+        if self._writes.disk_state is DiskState.FULL:
+            return "the disk is full, so this node cannot store commands; free space on the data volume"
+        if self._write_timer.is_stalled:
+            return f"the disk has completed no write for over {STALL_TIMEOUT_MS // 1000} s; check the data volume"
+        return ""
 
     def read(self) -> ReplicaStatus:
         """Return the current status."""
@@ -137,6 +182,7 @@ class StatusReader:
             metadata=join_guard.metadata,
             snapshot_slot=NO_SLOT if snapshot is None else snapshot.slot,
             disk_state=self._writes.disk_state,
+            disk_problem=self._disk_problem,
             has_free_space=self._progress.has_free_space,
             last_write_no=self._writes.last_write_no,
             durable_write_no=self._writes.durable_write_no,

@@ -60,7 +60,10 @@ class SystemdNotifier:
 
 
 class Watchdog(Service):
-    """Service that pings the systemd watchdog and sends READY=1 when the node first becomes ready."""
+    """Service that pings the systemd watchdog and sends READY=1 when the node first becomes ready.
+
+    The status line keeps following the node's readiness after that.
+    """
 
     name = "watchdog"
 
@@ -100,15 +103,12 @@ class Watchdog(Service):
     def _tick(self) -> None:
         if self.notifier.watchdog_s:
             self.notifier.ping_watchdog()
-        if self.is_ready:
-            return
         reason = self.not_ready_reason()
-        if reason is None:
-            # Retried on the next tick if the socket's queue is full.
-            self.is_ready = self.notifier.notify_ready("serving")
-        elif reason != self._reason:
+        # A notification is retried on the next tick if the socket's queue is full.
+        if reason is None and not self.is_ready:
+            self.is_ready, self._reason = self.notifier.notify_ready("serving"), None
+        elif reason != self._reason and self.notifier.notify_status(reason or "serving"):
             self._reason = reason
-            self.notifier.notify_status(reason)
 
 
 class LagProbe(Service):

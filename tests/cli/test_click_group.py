@@ -87,6 +87,7 @@ LEADERLESS = {"engine": "epaxos", "role": "replica", "round": -1}
         pytest.param(make_statuses(n3=UNREACHABLE), 4, id="unreachable node"),
         pytest.param(make_statuses(**FULL_DISKS), 4, id="no leader"),
         pytest.param({NodeId(n): make_status(n, **LEADERLESS) for n in (1, 2, 3)}, 0, id="leaderless and ready"),
+        pytest.param(make_statuses(n3=make_status(3, ready=False)), 4, id="one node is not ready"),
         pytest.param(
             {NodeId(n): make_status(n, ready=False, **LEADERLESS) for n in (1, 2, 3)}, 4, id="leaderless and not ready"
         ),

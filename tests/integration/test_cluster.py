@@ -335,7 +335,7 @@ def test_message_faults_are_set_shown_and_cleared(cluster: LocalCluster) -> None
     assert "no message faults" in paxosctl(cluster, "fault", 1, "show")
     paxosctl(cluster, "fault", 1, "set", "1->2 loss=0.5", "1->3 delay=20ms jitter=5ms", "--seed", 7)
     assert "1->3 delay=20ms jitter=5ms" in paxosctl(cluster, "fault", 1, "show")
-    assert "node 1 has message faults: 1->2 loss=0.5" in paxosctl(cluster, "status")
+    assert "node 1 has message faults: 1->2 loss=0.5" in run("paxosctl", "-c", cluster.config_path, "status").stdout
     assert paxosctl(cluster, "fault", "all", "clear").count("no message faults") == 3
     rejection = run("paxosctl", "--config", cluster.config_path, "fault", 1, "set", "1->9 partition")
     assert rejection.returncode == 1

@@ -3,6 +3,7 @@
 import errno
 import shutil
 import socket
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -43,6 +44,7 @@ from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.http import AdminRequestError
 from paxos_twisted.storage.errors import StoreNotEmptyError
+from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.transport import dial
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.relaxed_timeouts import RELAXED_CONFIG
@@ -512,6 +514,25 @@ def test_disk_failure_stops_node(cluster: InProcessCluster, monkeypatch: pytest.
     cluster.pump(lambda: leader in cluster.failures)
     assert "Input/output error" in cluster.failures[leader]
     assert cluster.nodes[leader].listener.port is None
+    client.close()
+
+
+def test_hung_fsync_on_all_nodes_fails_readiness(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    client = RawClient(cluster, cluster.leader)
+    client.read_reply()
+    is_released, write = threading.Event(), SqliteStore._write
+    monkeypatch.setattr(SqliteStore, "_write", lambda *arguments: is_released.wait() and write(*arguments))
+    monkeypatch.setattr("paxos_twisted.replica.status.STALL_TIMEOUT_MS", 200)
+    try:
+        client.deposit(1)
+        cluster.pump(
+            lambda: all("completed no write" in str(node.status.not_ready_reason()) for node in cluster.nodes.values())
+        )
+    finally:
+        is_released.set()
+    cluster.wait_ready()
     client.close()
 
 

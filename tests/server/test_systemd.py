@@ -89,7 +89,7 @@ def make_watchdog(manager: tuple[FakeSystemd, str], **environ: str) -> tuple[Wat
     return Watchdog(clock, notifier, lambda: reasons[-1]), clock, reasons
 
 
-def test_status_is_reported_until_first_ready(manager: tuple[FakeSystemd, str]) -> None:
+def test_status_follows_readiness(manager: tuple[FakeSystemd, str]) -> None:
     service, clock, reasons = make_watchdog(manager)
     service.startService()
     clock.pump([0.25] * 4)
@@ -104,6 +104,7 @@ def test_status_is_reported_until_first_ready(manager: tuple[FakeSystemd, str]) 
         "STATUS=the node is recovering its log",
         "STATUS=no leader is known",
         "READY=1\nSTATUS=serving",
+        "STATUS=no leader is known",
     ]  # STOPPING=1 is never sent.
     assert clock.getDelayedCalls() == []
 

@@ -221,6 +221,11 @@ class EPaxos(BaseReplica):
         return self.command_leader.pending_count
 
     @property
+    def oldest_pending_slot(self) -> Slot | None:
+        """The slot of the oldest local instance that is not yet executed, or None if there is none."""
+        return next(iter(self.command_leader.in_flight), None)
+
+    @property
     def adu(self) -> Slot:
         """The position of the last executed command."""
         return self.journal.position

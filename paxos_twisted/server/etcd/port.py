@@ -176,4 +176,4 @@ class EtcdService(Service):
         return self._components.clients.authenticator.authenticate(principal, "")
 
     def _not_ready_reason(self) -> str | None:
-        return not_ready_reason(self._components) if self.running else "the node is shutting down"
+        return not_ready_reason(self._lifecycle, self._components)

@@ -47,9 +47,7 @@ class NodeStatusProvider:
 
     def not_ready_reason(self) -> str | None:
         """Return the reason the node cannot serve requests, or None if it is ready."""
-        if self._lifecycle.is_terminating:
-            return self._lifecycle.failure or "the node is shutting down"
-        return not_ready_reason(self._replica.components)
+        return not_ready_reason(self._lifecycle, self._replica.components)
 
     def is_leader(self) -> bool:
         """Return whether the node leads and is not shutting down."""
@@ -93,7 +91,7 @@ class NodeStatusProvider:
             for peer, link in links.links.items()
         }
         driver_status["commands"]["from_snapshot"] = driver.state.slots_from_snapshot
-        reason = not_ready_reason(components)
+        reason = self.not_ready_reason()
         return {
             "cluster": config.shared.cluster,
             "node": driver.node,
@@ -136,16 +134,21 @@ class NodeStatusProvider:
 
     def render_members(self) -> HttpResponse:
         """Render the decided membership, or 503 if the node is not ready and may have missed a change."""
-        components = self._replica.components
-        reason = not_ready_reason(components)
+        components, reason = self._replica.components, self.not_ready_reason()
         if components is None or reason is not None:
             return text_response(503, f"not ready: {reason}")
         members = sorted(components.driver.status.metadata.members, key=lambda member: member.node)
         return json_response([msgspec.structs.asdict(member) for member in members])
 
 
-def not_ready_reason(components: NodeComponents | None) -> str | None:
-    """Return the reason the node cannot serve requests, or None if it is ready."""
+def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) -> str | None:
+    """Return the reason the node cannot serve requests, or None if it is ready.
+
+    Everything that reports readiness uses this function. It adds the state of the process and of its connections to
+    `Driver.not_ready_reason`.
+    """
+    if lifecycle.is_terminating:
+        return lifecycle.failure or "the node is shutting down"
     if components is None:
         return "the node is recovering its log"
     driver, links = components.driver, components.links
@@ -153,6 +156,8 @@ def not_ready_reason(components: NodeComponents | None) -> str | None:
         return components.clients.availability.cluster_conflict or "membership change in progress"
     if driver.status.join_state is JoinState.FENCED:
         return driver.not_ready_reason
+    if driver.status.disk_problem:  # It can also keep the node from completing handshakes.
+        return driver.status.disk_problem
     rejections = links.rejections()
     if rejections and not any(link.is_up for link in links.links.values()):
         return rejections[0]
