@@ -746,11 +746,11 @@ class SnapshotBuilder:
         self._chunk_bytes = state.limits.chunk_bytes
         self._tables = [(table_id, table.freeze()) for table_id, table in state.tables().items()]
         self._hasher = StateDigest(self.slot)
-        self._engine_state = b""
+        self._engine_state = memoryview(b"")  # A view, so that taking a chunk does not copy the rest.
 
     def set_engine_state(self, engine_state: bytes) -> None:
         """Include the engine's state ahead of the tables. Call this before the first `next_chunk`."""
-        self._engine_state = engine_state
+        self._engine_state = memoryview(engine_state)
 
     def next_chunk(self) -> bytes | None:
         """Serialize and return the next chunk, or None when the snapshot is complete.
@@ -761,7 +761,7 @@ class SnapshotBuilder:
         size = 0
         if self._engine_state:
             body, self._engine_state = self._engine_state[: self._chunk_bytes], self._engine_state[self._chunk_bytes :]
-            sections.append((ENGINE_STATE_ID, 0, body))
+            sections.append((ENGINE_STATE_ID, 0, bytes(body)))
             size = len(body)
         while self._tables and size < self._chunk_bytes:
             table_id, view = self._tables[0]
