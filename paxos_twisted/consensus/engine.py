@@ -181,6 +181,14 @@ class PartialOrderEngine(Protocol):
         """
         ...
 
+    def begin_install(self) -> None:
+        """Stop executing commands until `on_installed`, because an accepted snapshot is replacing the one on disk.
+
+        The disk keeps the snapshot with the highest position. That one includes all earlier ones only if the engine
+        adopts every snapshot that is stored.
+        """
+        ...
+
     def on_installed(self, slot: Slot, engine_state: bytes) -> None:
         """Resume from a peer's snapshot, which is now installed and durable.
 

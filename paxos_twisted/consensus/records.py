@@ -259,6 +259,7 @@ class DepsPromiseRecord(msgspec.Struct, array_like=True, tag=11, frozen=True, gc
     position: Slot
     """The local execution position. See `InstanceRecord.position`."""
     deps: tuple[int, ...]
+    """One slot per replica. If it is empty, the replica has lost its snapshot and abstains until its next promise."""
 
     @property
     def header(self) -> RecordHeader:

@@ -230,6 +230,8 @@ class Driver:
         if self.is_ordered and self.state.application.has_deadlines:
             self._detect_outage()
         self.proposal_queue.propose_due(now_ms)
+        if self.snapshots.receiver.is_ready_to_install:
+            self._install_snapshot()
         quorum_has_space = self._progress.quorum_has_space
         self.snapshots.on_tick(
             now_ms,
@@ -525,6 +527,8 @@ class Driver:
         """Process the decisions that belong to the current state, and then replace it with a downloaded snapshot."""
         self.flush()
         self._process_output(self.engine.take_output())
+        if self.apply_queue.command_count and not self.is_ordered:
+            return  # Clients may be waiting for these results. The engine has paused, so a later tick can install it.
         if self.snapshots.install():
             self.forwarder.abandon_all("installed a snapshot")
             self.tail.reset(self.state.applied)

@@ -449,10 +449,10 @@ class SnapshotReceiver:
             loader.verify(offer.digest)
         except SnapshotError:
             return  # The snapshot is corrupt. Catch-up will trigger another offer.
-        if self._partial_order_engine is not None and not self._partial_order_engine.accepts_snapshot(
-            loader.engine_state
-        ):
-            return  # It lacks locally executed commands. A later snapshot will include them.
+        if self._partial_order_engine is not None:
+            if not self._partial_order_engine.accepts_snapshot(loader.engine_state):
+                return  # It lacks locally executed commands. A later snapshot will include them.
+            self._partial_order_engine.begin_install()
         snapshot = SnapshotCompleteRecord(offer.slot, offer.chunk_count, offer.digest)
         self._store.base_slot = None
         self._committed = snapshot, self._store.commit(snapshot)
@@ -468,15 +468,12 @@ class SnapshotReceiver:
         self._committed, self.is_ready_to_install = None, False
         self._store.on_durable(snapshot)
         self._store.latest_bytes, self._store.is_requested = loader.size, False
-        engine_state = loader.engine_state
-        if self._partial_order_engine is not None and not self._partial_order_engine.accepts_snapshot(engine_state):
-            return False  # More commands were executed meanwhile. The snapshot is still valid for a restart.
         is_ahead = snapshot.slot > self._engine.adu
         if is_ahead:
             self._state.install_from(loader)
             self._store.base_slot = snapshot.slot if is_retained else None
         if self._partial_order_engine is not None:
-            self._partial_order_engine.on_installed(snapshot.slot, engine_state)
+            self._partial_order_engine.on_installed(snapshot.slot, loader.engine_state)
         else:
             self._engine.on_installed(snapshot.slot)
         return is_ahead

@@ -76,6 +76,8 @@ class Host:
         self.records: list[LogRecord | RecordHeader] = []
         """The durable log. Only the header remains of a corrupt record."""
         self.snapshot = Snapshot()
+        self.snapshot_slot = NO_SLOT
+        """The slot of the stored snapshot. If that is corrupt, `snapshot` is empty."""
         self.pending_writes: deque[LogWrite | SnapshotWrite] = deque()
         self.durable_write_no = 0
         self.held_sends: deque[tuple[int, tuple[int, ...], Any]] = deque()
@@ -94,7 +96,7 @@ class Host:
     def read_disk(self) -> StoredState:
         records = [row for row in self.records if not isinstance(row, RecordHeader)]
         lost = [row for row in self.records if isinstance(row, RecordHeader)]
-        return StoredState(records, lost, self.snapshot.slot, self.snapshot.slot, self.snapshot.engine_state)
+        return StoredState(records, lost, self.snapshot_slot, self.snapshot.slot, self.snapshot.engine_state)
 
     def store(self, write: LogWrite) -> None:
         """Append a write to the durable log, and delete as much as its truncation records allow."""
@@ -148,7 +150,7 @@ class EngineCluster:
         host, rng = self.hosts[node], Random(self.rng.random())
         assert host.engine is None, f"node {node} is already running"
         host.engine = self.spec.factory(node, self.ids, self.settings, rng, host.read_disk(), Bank())
-        self._load_snapshot(node)
+        self._load_snapshot(node, host.snapshot)
         self.drain(node)
         for peer in self._list_reachable_peers(node):
             self._report_link(node, peer, LinkState.UP)
@@ -214,6 +216,8 @@ class EngineCluster:
             host.engine.on_message(src, round_trip(message))
             self.drain(dst)
         elif message.slot > host.engine.adu and not host.is_writing_snapshot and self._accepts(dst, message):
+            if not self.spec.is_totally_ordered:
+                host.engine.begin_install()
             self._write_snapshot(dst, SnapshotWrite(message, is_from_peer=True))
 
     def sync(self, node: int) -> None:
@@ -353,17 +357,18 @@ class EngineCluster:
         self.hosts[node].pending_writes.append(write)
 
     def _finish_snapshot(self, node: int, write: SnapshotWrite) -> None:
-        snapshot, engine = write.snapshot, self[node]
-        self.hosts[node].snapshot = snapshot
+        snapshot, host, engine = write.snapshot, self.hosts[node], self[node]
+        if snapshot.slot >= host.snapshot_slot:  # Like the real disk, keep the snapshot with the higher slot.
+            host.snapshot, host.snapshot_slot = snapshot, snapshot.slot
         if not write.is_from_peer:
             engine.on_snapshot(snapshot.slot)
         elif self._accepts(node, snapshot):
             if snapshot.slot > engine.adu:
-                self._load_snapshot(node)
+                self._load_snapshot(node, snapshot)
             engine.on_installed(snapshot.slot, *(() if self.spec.is_totally_ordered else (snapshot.engine_state,)))
 
-    def _load_snapshot(self, node: int) -> None:
+    def _load_snapshot(self, node: int, snapshot: Snapshot) -> None:
         host = self.hosts[node]
         host.applied, host.applied_counts = [], Counter()
-        for command in host.snapshot.commands:
+        for command in snapshot.commands:
             self._apply(node, command)

@@ -24,7 +24,7 @@ from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES, describe_message, format_slots
 from paxos_twisted.protocol.command import NOOP, split_run
 from tests.consensus.epaxos.helpers import EPaxosCluster
-from tests.consensus.harness import EngineCluster, Observer, Snapshot
+from tests.consensus.harness import EngineCluster, Envelope, Observer, Snapshot
 
 SCRIPTS = sorted(Path(__file__).with_name("scripts").glob("*/*.txt"))
 
@@ -114,6 +114,7 @@ class Interpreter:
 
     def __init__(self) -> None:
         self.transcript = Transcript()
+        self._held: list[Envelope] = []
 
     def execute(self, line: str) -> list[str]:
         """Run one command and return its output."""
@@ -151,6 +152,16 @@ class Interpreter:
         for index in reversed(self._select_messages(kinds, src, dst)):
             del self.cluster.in_flight[index]
 
+    def do_hold(self, kinds: str = "", src: str = "", dst: str = "") -> None:
+        """Delay the matching messages that are in flight now, until `release`. There must be at least one."""
+        self._held += [self.cluster.in_flight[index] for index in self._select_messages(kinds, src, dst)]
+        self.do_drop(kinds, src, dst)
+
+    def do_release(self) -> None:
+        """Put the held messages back in flight."""
+        self.cluster.in_flight += self._held
+        self._held.clear()
+
     def do_sync(self, nodes: str) -> None:
         """Complete the writes that are pending now. Each node must have at least one."""
         for node in self._parse_nodes(nodes):
@@ -179,9 +190,12 @@ class Interpreter:
             self.cluster.crash(node)
 
     def do_corrupt(self, node: str, kind: str) -> None:
-        """Corrupt the oldest record of a kind on a node's disk. The node notices when it starts."""
+        """Corrupt the oldest record of a kind, or the `Snapshot`, on a node's disk. The node notices when it starts."""
         host = self.cluster.hosts[int(node)]
-        host.corrupt([type(record).__name__ for record in host.records].index(kind))
+        if kind == "Snapshot":
+            host.snapshot = Snapshot()
+        else:
+            host.corrupt([type(record).__name__ for record in host.records].index(kind))
 
     def do_start(self, nodes: str) -> None:
         """Start the nodes from their disks."""

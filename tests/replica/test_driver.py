@@ -20,7 +20,7 @@ from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
 from paxos_twisted.consensus.records import Record, SnapshotChunkRecord, SnapshotCompleteRecord, VoteRecord
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.consensus.state_transfer import Throttle
+from paxos_twisted.consensus.state_transfer import SnapshotData, SnapshotOffer, Throttle
 from paxos_twisted.protocol.client import (
     NoLeader,
     OpBatchReply,
@@ -579,14 +579,14 @@ def test_corrupt_snapshot_is_fetched_elsewhere_and_replaced() -> None:
     assert driver.snapshots.latest.slot > snapshot.slot, "the corrupt snapshot was not replaced"
 
 
-def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
-    """With stale engine state, a node that installs the snapshot would execute applied commands again."""
+def start_epaxos_node(limits: Limits = LIMITS) -> tuple[InMemoryCluster, Driver, FakeHost]:
+    """Start an EPaxos cluster with a single member."""
     node, bank = MEMBERS[0], Bank()
     cluster = InMemoryCluster()
     host = cluster.hosts[node]
     engine = EPaxos(node, (node,), EPaxosSettings(), random.Random(0), application=bank)
     driver = build_replica(
-        ReplicaConfig(node=node, addresses={node: "host:1"}, snapshot_interval_slots=10**9),
+        ReplicaConfig(node=node, addresses={node: "host:1"}, snapshot_interval_slots=10**9, limits=limits),
         RecoveredState(engine=engine),
         ReplicatedState(bank, 10**6, is_ordered=False),
         ReplicaIO(disk=host, network=host, clients=host, host=host),
@@ -594,13 +594,49 @@ def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
     cluster.drivers = {node: driver}
     cluster.messages.clear()
     cluster.run(1000)
+    return cluster, driver, host
+
+
+def test_snapshot_is_installed_only_after_executed_commands_are_answered() -> None:
+    """A request that stayed pending would be redirected, as if it were not applied, when the epoch ends."""
+    source_cluster, source, source_host = start_epaxos_node()
+    cluster, driver, host = start_epaxos_node(Limits(apply_cost_per_turn=1))
+    for seq in range(1, 21):
+        source.on_request(*make_command(seq))
+        driver.on_request(*make_command(seq))
+    source_cluster.settle()
+    source.on_request(*make_command(21))
+    source.request_snapshot()
+    source_cluster.settle()
+    source_cluster.run(100)
+    snapshot, sender = source.snapshots.latest, MEMBERS[1]
+    assert snapshot is not None
+    cluster.isolated.add(sender)
+
+    driver.proposal_queue.propose()
+    driver.flush()
+    while driver.engine.adu < 19:
+        driver.on_persisted(host.pending[-1])
+        driver.flush()
+    driver.on_message(sender, SnapshotOffer(sender, snapshot.slot, snapshot.chunk_count, snapshot.digest))
+    for chunk in source_host.records:
+        if isinstance(chunk, SnapshotChunkRecord):
+            driver.on_message(sender, SnapshotData(sender, chunk.slot, chunk.index, chunk.data))
+    cluster.run(100)
+    assert driver.state.applied == 20
+    assert [(type(reply), reply.seq) for reply in host.replies] == [(OpReply, seq) for seq in range(1, 21)]
+
+
+def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
+    """With stale engine state, a node that installs the snapshot would execute applied commands again."""
+    cluster, driver, _ = start_epaxos_node()
     driver.on_request(*make_command(1))
     cluster.run(100)
     assert driver.state.applied == 0
     driver.join_guard.leave("lost durable state")
     engine_states: list[bytes] = []
     driver.begin_snapshot(lambda builder: engine_states.append(builder._engine_state))
-    assert engine_states == [engine.snapshot_state()]
+    assert engine_states == [cast("EPaxos", driver.engine).snapshot_state()]
 
 
 def voted_runs_after(slot: int, host: FakeHost) -> list[tuple[int, int]]:

@@ -57,7 +57,7 @@ class Acceptor:
         self.observer: InstanceObserver | None = None
         self.now_ms = 0
         self.unexecuted_bytes = 0
-        """Total size of the known, unexecuted commands. `ExecutionTracker` decrements it."""
+        """Total size of the known, unexecuted commands. The replica decrements it."""
 
     def decode_access(self, body: bytes, count: int) -> AccessSet | None:
         """Return a batch's access set, or None if the batch is malformed and must not be voted for."""
@@ -208,13 +208,13 @@ class Acceptor:
             if replica == instance.replica:
                 continue  # A command leader always orders its own interfering instances.
             last_dep = deps[replica]
-            if self.index.quorum_floor[replica] <= last_dep < self.index.evicted[replica]:
-                return None
             if last_dep < (floor := max(self.index.floor[replica], self.index.quorum_floor[replica])):
                 # The index has no entries below the floor. This instance is not executed locally, so it cannot have
                 # taken the fast path and may become a no-op. See the `conflicts` module for the argument.
                 conflicts.append(Conflict(replica, floor, True))
                 continue
+            if last_dep < self.index.evicted[replica]:
+                return None
             if executed[replica] > last_dep:
                 # An executed instance cannot depend on `instance`, which is unexecuted.
                 conflicts.append(Conflict(replica, executed[replica], True))

@@ -18,7 +18,6 @@ from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
 from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.epaxos.quorums import next_replicas
 from paxos_twisted.consensus.epaxos.settings import Settings
-from paxos_twisted.protocol.command import BARRIER_PREFIX
 
 
 class CommandLeader:
@@ -61,8 +60,6 @@ class CommandLeader:
         self.observer: InstanceObserver | None = None
         self.proposals: dict[Slot, Proposal] = {}
         """Active proposals by slot."""
-        # Slots are never reused, even across restarts. [rule 59]
-        self.next_slot: Slot = self.acceptor.instances.logs[self.replica_index].highest + 1
         self.in_flight: dict[Slot, tuple[int, bytes, AccessSet]] = {}
         """The `(count, body, access)` of each unexecuted instance started in this incarnation."""
         self._in_flight_commands = 0
@@ -72,9 +69,10 @@ class CommandLeader:
         """The number of commands that are queued or in flight."""
         return self.queue.queued_count + self._in_flight_commands
 
-    def advance_past(self, slot: Slot) -> None:
-        """Ensure that new instances use slots after `slot`, which may already be in use."""
-        self.next_slot = max(self.next_slot, slot + 1)
+    @property
+    def next_slot(self) -> Slot:
+        """The slot of the next instance. It follows any that a peer has mentioned, even without a record [rule 59]."""
+        return self.acceptor.instances.logs[self.replica_index].highest + 1
 
     def propose_queued(self) -> None:
         """Start instances for as many queued commands as the limits allow."""
@@ -82,9 +80,7 @@ class CommandLeader:
             self._start_instance(*entry)
 
     def _start_instance(self, batch: Batch, access: AccessSet) -> None:
-        # Peers may know of slots that this replica started before a crash and has no record of. [rule 59]
-        slot = max(self.next_slot, self.acceptor.instances.logs[self.replica_index].highest + 1)
-        self.next_slot = slot + 1
+        slot = self.next_slot
         instance = self.acceptor.start(self.replica_index, slot, batch.body, batch.count, access)
         self.queue.on_started(batch, access)
         self.in_flight[slot] = (batch.count, batch.body, access)
@@ -238,8 +234,7 @@ class CommandLeader:
 
     def requeue(self, instance: Instance) -> bool:
         """Requeue the commands of a local instance that became a no-op, and return whether there were any [rule 71]."""
-        was_in_flight = self.release(instance.slot)
-        if instance.body and instance.body[:2] != BARRIER_PREFIX and was_in_flight:
+        if self.release(instance.slot):
             self.outbox.counters["reproposals"] += 1
             self.queue.add_first(Batch(instance.body, instance.count))
             return True

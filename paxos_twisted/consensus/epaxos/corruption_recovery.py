@@ -9,7 +9,8 @@ following reasons:
    A peer that is itself abstaining does not report.
 3. Once all replicas have executed everything up to those slots, no vote on them can matter.
 4. All later instances depend on those slots, so no interference is missed.
-5. Any remaining local instances are unknown to the peers. They have only one vote, so they are recovered as no-ops.
+5. No peer has voted for a remaining local instance, but its PreAccept may still arrive. All later instances therefore
+   depend on every local slot that may have been used, too.
 
 All peers must be reachable at some point, because any of them may have requested a lost vote.
 """
@@ -25,9 +26,11 @@ class RecoveringState:
         node: This node's ID.
         peers: The IDs of the other members.
         nonce: An ID for this restart. Replies from an earlier one may predate the lost votes.
+        lost_votes: The number of lost records.
     """
 
-    def __init__(self, node: NodeId, peers: tuple[NodeId, ...], nonce: int) -> None:
+    def __init__(self, node: NodeId, peers: tuple[NodeId, ...], nonce: int, lost_votes: int) -> None:
+        self.lost_votes = lost_votes
         self.query = HighestInstanceQuery(node, nonce)
         """The query that every peer must reply to."""
         self._peers = peers
@@ -37,7 +40,8 @@ class RecoveringState:
         """Record a reply if its nonce matches, and return whether it did."""
         if reply.nonce != self.query.nonce:
             return False
-        self._highest.setdefault(reply.sender, reply.highest)
+        # Every reply is a valid bound. Use the lowest, because a peer can forget a slot that was not durable.
+        self._highest[reply.sender] = tuple(map(min, self._highest.get(reply.sender, reply.highest), reply.highest))
         return True
 
     @property

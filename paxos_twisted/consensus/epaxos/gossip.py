@@ -62,8 +62,12 @@ class Gossip:
         self._local_reports = ReportTracker(instances)
         self.durable_executed: Deps = instances.executed
         """The executed vector that this replica may announce. Its commits are durable, so a restart replays them."""
-        self.durable_promised: Deps = tuple(index.promised)
-        """The latest durable dependency promise."""
+        self.durable_promised: Deps = empty
+        """The dependency promise that this replica may announce.
+
+        It is lower than `index.promised` if that was taken from a snapshot. Such a promise ignores the local votes, and
+        may be lost when another snapshot is installed.
+        """
         self._pending_executed: tuple[int, Deps] | None = None
         self._pending_promised: tuple[int, Deps] | None = None
 
@@ -97,19 +101,16 @@ class Gossip:
             executed = _elementwise_majority(self.executed.values(), self.durable_executed)
         index.settle(executed)
         target = executed if is_index_full else _elementwise_min(self._settled, tuple(index.settled))
-        if self._pending_promised is not None or all(
-            target_slot <= promised for target_slot, promised in zip(target, index.promised, strict=True)
-        ):
+        if self._pending_promised is not None or all(map(le, target, self.durable_promised)):
             return None
         # Peers on version 0.3.0 count a promise at once, so it must not exceed an unsettled instance's initial deps.
         limit = list(target)
         for log, settled in zip(self.instances.logs, executed, strict=True):
-            for slot in range(settled + 1, log.highest + 1):
-                instance = log.entries.get(slot)
-                if instance is not None and instance.init_deps is not None:
+            for instance in log.list_after(settled):
+                if instance.init_deps is not None:
                     limit = list(map(min, limit, instance.init_deps))
-        promise = tuple(map(max, limit, index.promised))
-        return None if promise == tuple(index.promised) else promise
+        promise = tuple(map(max, limit, self.durable_promised))
+        return None if promise == self.durable_promised else promise
 
     def record_promise(self, promise: Deps, write_no: int) -> None:
         """Enforce a dependency promise immediately, and announce it once `write_no` is durable."""
@@ -136,8 +137,8 @@ class Gossip:
 
         If two replicas each compacted an instance that the other lacks, neither could install the other's snapshot.
         This bound prevents that, because their majorities share a member. Of that member's two reports, the later one
-        includes both instances, and the replica that relied on it has executed both. Installing a snapshot is not
-        subject to it.
+        includes both instances, and the replica that relied on it has executed both. A snapshot carries the
+        instances beyond the bound, so the same holds for a replica that installs it.
         """
         executed = (reports.poll_covered().executed for reports in self._reports.values())
         return tuple(map(max, self.all_executed, _elementwise_majority(executed, self.durable_executed)))

@@ -130,6 +130,11 @@ class InstanceLog:
         """Return whether `slot` has been executed and its instance discarded."""
         return self.is_executed(slot) and slot not in self.entries
 
+    def list_after(self, slot: Slot) -> list[Instance]:
+        """Return the retained instances after `slot`. The cost is bounded even if the replica lags far behind."""
+        slots = range(slot + 1, self.highest + 1) if self.highest - slot < len(self.entries) else self.entries
+        return [self.entries[other] for other in slots if other > slot and other in self.entries]
+
 
 INVARIANT_LOOKBACK = 16
 """Number of executed instances per log that `check_invariants` rechecks."""
@@ -197,9 +202,7 @@ class InstanceSpace:
     def retained_executed_count(self) -> int:
         """The number of retained instances that are executed, computed without scanning the executed prefix."""
         return sum(
-            len(log.entries)
-            - sum(map(log.entries.__contains__, range(log.executed + 1, log.highest + 1)))
-            + sum(map(log.entries.__contains__, log.executed_above))
+            len(log.entries) - sum(instance.status < EXECUTED for instance in log.list_after(log.executed))
             for log in self.logs
         )
 

@@ -5,9 +5,9 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import Instance
-from paxos_twisted.consensus.epaxos.messages import COMMITTED, Deps
+from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED, Deps
 from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
-from paxos_twisted.consensus.epaxos.snapshot_state import ExecutedSet, get_executed_set
+from paxos_twisted.consensus.epaxos.snapshot_state import ExecutedSet, encode_snapshot_state, get_executed_set
 from paxos_twisted.consensus.records import CommitBatchRecord, DepsPromiseRecord, InstanceRecord, TruncationRecord
 
 
@@ -93,9 +93,17 @@ class Journal:
 
     # Snapshots
 
-    def begin_snapshot(self) -> None:
-        """Record the executed set for a snapshot that starts at the current position."""
-        self._pending_snapshots[self.position] = get_executed_set(self._acceptor.instances)
+    def begin_snapshot(self) -> bytes:
+        """Return the engine state for a snapshot that starts at the current position, and record its executed set."""
+        acceptor = self._acceptor
+        self._pending_snapshots[self.position] = get_executed_set(acceptor.instances)
+        commits = tuple(
+            acceptor.make_commit(instance)
+            for log, compactable in zip(acceptor.instances.logs, self._gossip.compactable, strict=True)
+            for instance in log.list_after(compactable)
+            if instance.status == EXECUTED
+        )
+        return encode_snapshot_state(acceptor.instances, acceptor.index, commits)
 
     def on_snapshot(self, slot: Slot) -> None:
         """Compact instances and records now that the snapshot at `slot` is durable."""
@@ -109,6 +117,7 @@ class Journal:
 
     def on_installed(self, slot: Slot, snapshot_executed: ExecutedSet) -> None:
         """Compact the log now that a peer's snapshot is durable."""
+        self.position = slot
         self._snapshot_executed = snapshot_executed
         self._pending_snapshots.clear()
         self._truncate(slot)
@@ -151,18 +160,15 @@ class Journal:
     def _truncate(self, slot: Slot) -> None:
         """Delete the records written before position `slot`.
 
-        Instances that the snapshot does not cover, or that are not yet compactable, are rewritten first. An abstaining
-        replica deletes nothing, because the next restart must still detect the corruption.
+        Instances that the snapshot does not cover are rewritten first. An abstaining replica deletes nothing, because
+        the next restart must still detect the corruption.
         """
         if self._outbox.is_abstaining:
             return
-        compactable = self._gossip.compactable
         for instance in self._acceptor.instances:
-            if instance.first_write_position is None or instance.first_write_position >= slot:
-                continue
-            if self._snapshot_executed.contains(*instance.id) and instance.slot <= compactable[instance.replica]:
-                continue
-            instance.first_write_position = None
-            self.write(instance)
+            is_deleted = instance.first_write_position is not None and instance.first_write_position < slot
+            if is_deleted and not self._snapshot_executed.contains(*instance.id):
+                instance.first_write_position = None
+                self.write(instance)
         self._outbox.persist(DepsPromiseRecord(self.position, tuple(self._acceptor.index.promised)))
         self._outbox.persist(TruncationRecord(slot - 1))

@@ -253,7 +253,7 @@ IMMEDIATE_TYPES = frozenset({
     Commit, FetchCommits, Compacted,
     # The executed and promised vectors are already durable. Heartbeats must get through while a disk is stuck.
     Heartbeat, HeartbeatReply,
-    # Reporting a slot that the sender later forgets only makes the receiver abstain for longer.
+    # Reporting a slot that the sender later forgets only makes the receiver abstain until the next reply.
     HighestInstanceQuery, HighestInstanceReply,
 })  # fmt: skip
 """The messages that need not wait for the sender's earlier writes. All others do [rule 49]."""

@@ -106,7 +106,11 @@ class OverdueTracker:
     def scan(
         self, now_ms: int, connected: frozenset[NodeId], is_in_progress: Callable[[InstanceId], bool]
     ) -> RepairPlan:
-        """Plan repairs for uncommitted instances, skipping those that this replica is proposing or recovering."""
+        """Plan repairs for uncommitted instances.
+
+        One that this replica is proposing or recovering is left alone until a peer has executed it. The peers whose
+        replies are still missing may have compacted it by then.
+        """
         plan = RepairPlan([], {}, [])
         for replica, log in enumerate(self.instances.logs):
             scanned = 0
@@ -120,17 +124,19 @@ class OverdueTracker:
                     break
                 if instance is None:
                     instance = self.instances.get_or_create(replica, slot, now_ms)
-                if not is_in_progress(instance.id):
+                if self._is_missed(instance, now_ms, connected):
+                    plan.missed.append(instance.id)
+                elif not is_in_progress(instance.id):
                     self._plan_repair(instance, now_ms, connected, plan)
         return plan
 
+    def _is_missed(self, instance: Instance, now_ms: int, connected: frozenset[NodeId]) -> bool:
+        is_due = self.catch_up.is_active or now_ms - instance.first_seen_ms >= self.settings.catch_up_ms
+        return is_due and self.gossip.select_source(*instance.id, connected) is not None
+
     def _plan_repair(self, instance: Instance, now_ms: int, connected: frozenset[NodeId], plan: RepairPlan) -> None:
-        replica, slot = instance.id
+        replica = instance.replica
         age_ms = now_ms - instance.first_seen_ms
-        source = self.gossip.select_source(replica, slot, connected)
-        if source is not None and (age_ms >= self.settings.catch_up_ms or self.catch_up.is_active):
-            plan.missed.append(instance.id)
-            return
         command_leader = self.members[replica]
         if now_ms < self._not_before.get(instance.id, 0):
             return

@@ -271,6 +271,9 @@ class RecoveryManager:
         if not recovery.is_current:
             self._abort(recovery)
             return
+        if recovery.on_timeout():
+            self._enter_phase(recovery)
+            return
         if recovery.attempt > ATTEMPTS_MAX and recovery.phase is not RecoveryPhase.ACCEPT:
             self._abort(recovery)
             return

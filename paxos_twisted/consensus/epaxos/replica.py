@@ -53,13 +53,12 @@ from paxos_twisted.consensus.epaxos.overdue import OverdueTracker
 from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
 from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.epaxos.recovery_manager import RecoveryManager
-from paxos_twisted.consensus.epaxos.restore import count_lost_votes, restore
+from paxos_twisted.consensus.epaxos.restore import count_lost_votes, restore, retain_commits
 from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.consensus.epaxos.snapshot_state import (
     ExecutedSet,
     decode_snapshot_state,
     empty_executed_set,
-    encode_snapshot_state,
     get_executed_set,
 )
 from paxos_twisted.consensus.events import Restored, Suspected
@@ -118,7 +117,7 @@ class EPaxos(BaseReplica):
         *,
         application: Application,
     ) -> None:
-        lost_votes = count_lost_votes(stored.lost_headers, stored.snapshot, stored.applied, len(members))
+        lost_votes = count_lost_votes(stored, len(members))
         super().__init__(node, members, settings, EPaxosOutbox(is_abstaining=bool(lost_votes)))
         self.counters = self.outbox.counters
         self.n = len(self.members)
@@ -130,10 +129,11 @@ class EPaxos(BaseReplica):
         self.executor = Executor(self.instances)
         decoded = decode_snapshot_state(stored.engine_state, self.n) if stored.applied > NO_SLOT else None
         ready = restore(self.acceptor, stored.records, decoded)
-        self.acceptor.dirty.clear()
+        if stored.snapshot != stored.applied:
+            self.outbox.persist(DepsPromiseRecord(stored.applied, ()))  # A new snapshot will hide the loss.
         self.gossip = Gossip(self.peers, self.instances, self.index)
         self.overdue = OverdueTracker(self.instances, self.gossip, self.members, self.replica_index, settings, self.rtt)
-        self.recovering = RecoveringState(node, self.peers, rng.getrandbits(53)) if lost_votes else None
+        self.recovering = RecoveringState(node, self.peers, rng.getrandbits(53), lost_votes) if lost_votes else None
         """The corruption recovery state while the replica abstains because of lost votes, and None otherwise."""
 
         self.observer: InstanceObserver | None = None
@@ -169,14 +169,13 @@ class EPaxos(BaseReplica):
             settings=settings,
             on_decided=self._on_decided,
         )
-        # Each lost record may have used a slot. [rule 59]
-        self.command_leader.advance_past(self.instances.logs[self.replica_index].highest + lost_votes)
 
         self.awaiting_snapshot: dict[InstanceId, None] = {}
         """Missing instances that the peers have compacted.
 
         Execution pauses while there are any, because the snapshot must cover everything executed locally.
         """
+        self._is_installing = False
         self._next_scan_ms = 0
         self._next_snapshot_request_ms = 0
         self.component_sizes: list[int] = []
@@ -348,24 +347,28 @@ class EPaxos(BaseReplica):
         """Compact the log now that the local snapshot at `slot` is durable."""
         self.journal.on_snapshot(slot)
 
+    def begin_install(self) -> None:
+        """Pause execution until `on_installed`, so that the snapshot still covers everything executed locally."""
+        self._is_installing = True
+
     def on_installed(self, slot: Slot, engine_state: bytes = b"") -> None:
         """Resume from a peer's durable snapshot, which covers everything executed locally."""
         decoded = decode_snapshot_state(engine_state, self.n)
-        if slot > self.journal.position:
-            self.journal.position = slot
-            self._install_executed(decoded.executed)
-            self.index.merge(decoded.index)
+        self._is_installing = False
+        self._install_executed(decoded.executed)
+        retain_commits(self.instances, decoded.commits)
+        self.index.merge(decoded.index)
         for log, highest in zip(self.instances.logs, decoded.highest, strict=True):
             log.highest = max(log.highest, highest)
-        self.command_leader.advance_past(self.instances.logs[self.replica_index].highest)  # [rule 77]
         self.journal.on_installed(slot, decoded.executed)
+        if self.observer is not None:
+            self.observer.on_reset()
 
     # Snapshots
 
     def snapshot_state(self) -> bytes:
-        """Serialize the executed set and conflict index as of the last `take_output`."""
-        self.journal.begin_snapshot()
-        return encode_snapshot_state(self.instances, self.index)
+        """Serialize the executed set, conflict index and recent commits as of the last `take_output`."""
+        return self.journal.begin_snapshot()
 
     def accepts_snapshot(self, engine_state: bytes) -> bool:
         """Return whether a peer's snapshot is valid and covers everything executed locally."""
@@ -600,7 +603,7 @@ class EPaxos(BaseReplica):
 
     def _execute(self) -> None:
         """Append the commands of all executable instances to the output."""
-        if self.awaiting_snapshot:
+        if self.awaiting_snapshot or self._is_installing:
             return  # Pause until the snapshot arrives, because it must cover everything executed locally.
         executor, journal = self.executor, self.journal
         executed = executor.run(self.now_ms)
@@ -628,20 +631,13 @@ class EPaxos(BaseReplica):
         """Mark the instances covered by an installed snapshot as executed."""
         self._cached_hash = ""
         for replica_index, log in enumerate(self.instances.logs):
-            log.executed = max(log.executed, executed.prefix[replica_index])
-            log.executed_above.update(executed.above[replica_index])
-            log.executed_above = {slot for slot in log.executed_above if slot > log.executed}
-            while log.executed + 1 in log.executed_above:
-                log.executed += 1
-                log.executed_above.discard(log.executed)
+            log.executed, log.executed_above = executed.prefix[replica_index], set(executed.above[replica_index])
             for slot in [slot for slot in log.entries if log.is_executed(slot)]:
                 self._discard_instance(log.entries.pop(slot))
         # The snapshot's sender can supply any remaining gaps, or will report them as compacted.
         self.awaiting_snapshot.clear()
         self.journal.drop_executed_commits()
         self.executor.reset()
-        if self.observer is not None:
-            self.observer.on_reset()
 
     def _discard_instance(self, instance: Instance) -> None:
         """Stop tracking an instance that a snapshot covers. Its clients get their replies when they retry."""
@@ -708,7 +704,8 @@ class EPaxos(BaseReplica):
     def _should_drop(self, message: PreAccept | Commit) -> bool:
         """Return whether to drop a message with new commands because the execution backlog is too large.
 
-        Requested commits and instances that block execution are exempt, unless the replica is waiting for a snapshot.
+        Requested commits and instances that block execution are exempt. While the replica is waiting for a snapshot,
+        only the instances that it is waiting for are, since the peer that has compacted them may fail.
         """
         if self.acceptor.unexecuted_bytes <= (self.n + 1) * self.limits.window_bytes or not message.body:
             return False
@@ -717,7 +714,7 @@ class EPaxos(BaseReplica):
         if instance is not None and instance.body:
             return False
         if self.awaiting_snapshot:
-            return True
+            return instance_id not in self.awaiting_snapshot
         is_awaited = isinstance(message, Commit) and self.overdue.catch_up.is_awaited(message)
         return not is_awaited and instance_id not in self.executor.blocking_since_ms
 
@@ -729,8 +726,6 @@ class EPaxos(BaseReplica):
             return
         source = self.gossip.select_source(*instance_id, self.failure_detector.connected() - {self.node})
         if not self.awaiting_snapshot and source is not None and self.gossip.can_serve(source, *instance_id):
-            if message.replica == self.replica_index:  # Stop requesting votes from peers that have compacted it.
-                self.command_leader.proposals.pop(message.slot, None)
             self.overdue.catch_up.on_compacted(message.sender)
             self._schedule_scan()
             return
@@ -795,7 +790,6 @@ class EPaxos(BaseReplica):
         self.gossip.on_heartbeat(heartbeat)
         if heartbeat.sender not in self.failure_detector.suspected:
             self._reporting_peers.add(heartbeat.sender)
-        self.command_leader.advance_past(heartbeat.highest[self.replica_index])
         self.peer_lag_ms[heartbeat.sender] = heartbeat.lag_ms
         self.outbox.send((heartbeat.sender,), HeartbeatReply(self.node, heartbeat.stamp))
 
@@ -831,11 +825,13 @@ class EPaxos(BaseReplica):
             return
         self.recovering = None
         self.outbox.is_abstaining = False
-        self._persist_promise(target)
+        # Each lost record may have used a local slot, whose keys are now unknown. [rule 59]
+        index, log = self.replica_index, self.instances.logs[self.replica_index]
+        log.highest += recovering.lost_votes
+        self._persist_promise((*target[:index], log.highest, *target[index + 1 :]))
         self.outbox.output.is_snapshot_stale = True  # A new snapshot allows the corrupt records to be deleted.
 
     def _on_highest_instance_reply(self, reply: HighestInstanceReply) -> None:
         """Record the highest slots known to a peer."""
         if self.recovering is not None and len(reply.highest) == self.n and self.recovering.on_reply(reply):
-            self.command_leader.advance_past(reply.highest[self.replica_index])
             self.on_peer_alive(reply.sender)

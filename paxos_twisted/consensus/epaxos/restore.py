@@ -6,28 +6,27 @@ Lost commits are harmless, because peers can resend them.
 
 from collections.abc import Sequence
 
-from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.consensus.engine import LogCorruptError
+from paxos_twisted.common.types import NO_SLOT
+from paxos_twisted.consensus.engine import LogCorruptError, StoredState
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
-from paxos_twisted.consensus.epaxos.instance import Instance
-from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED, NONE
+from paxos_twisted.consensus.epaxos.instance import Instance, InstanceSpace
+from paxos_twisted.consensus.epaxos.messages import COMMITTED, EXECUTED, NONE, Commit
 from paxos_twisted.consensus.epaxos.snapshot_state import SnapshotState
-from paxos_twisted.consensus.records import (
-    CommitBatchRecord,
-    DepsPromiseRecord,
-    InstanceRecord,
-    LogRecord,
-    RecordHeader,
-)
+from paxos_twisted.consensus.records import CommitBatchRecord, DepsPromiseRecord, InstanceRecord, LogRecord
+from paxos_twisted.protocol.command import NOOP
 
 
-def count_lost_votes(lost: Sequence[RecordHeader], snapshot: Slot, applied: Slot, n: int) -> int:
-    """Count the lost records that held votes or promises. An unreadable snapshot counts as one.
+def count_lost_votes(stored: StoredState, n: int) -> int:
+    """Count the lost records that held votes or promises.
+
+    An unreadable snapshot counts as one, even if it has been replaced while the replica was abstaining.
 
     Raises:
         LogCorruptError: Votes are lost and the cluster has no other replica.
     """
-    votes = sum(header.count > 0 for header in lost) + (snapshot != applied)
+    promise = next((record for record in reversed(stored.records) if isinstance(record, DepsPromiseRecord)), None)
+    is_snapshot_lost = stored.snapshot != stored.applied or (promise is not None and not promise.deps)
+    votes = sum(header.count > 0 for header in stored.lost_headers) + is_snapshot_lost
     if votes and n == 1:
         raise LogCorruptError(f"{votes} records are corrupt, and there is no other replica to repair them from")
     return votes
@@ -77,7 +76,19 @@ def restore(acceptor: Acceptor, entries: Sequence[LogRecord], engine_state: Snap
         for replica, slot in enumerate(instance.deps):
             log = instances.logs[replica]
             log.highest = max(log.highest, slot)
+    for log, promised in zip(instances.logs, index.promised, strict=True):
+        log.highest = max(log.highest, promised)
+    if engine_state is not None:
+        retain_commits(instances, engine_state.commits)
     return ready
+
+
+def retain_commits(instances: InstanceSpace, commits: Sequence[Commit]) -> None:
+    """Store a snapshot's commits as executed instances, so that peers can fetch them."""
+    for commit in commits:
+        instance = instances.logs[commit.replica].entries[commit.slot] = Instance(commit.replica, commit.slot)
+        instance.status, instance.deps, instance.seq = EXECUTED, commit.deps, commit.seq
+        instance.body, instance.count, instance.is_noop = commit.body or NOOP, commit.count, commit.body == NOOP
 
 
 def force_commit_record(entries: Sequence[LogRecord]) -> CommitBatchRecord:

@@ -1,4 +1,4 @@
-"""The EPaxos state stored in a snapshot: the executed set and the conflict index."""
+"""The EPaxos state stored in a snapshot: the executed set, the conflict index and the recent commits."""
 
 from collections.abc import Iterable
 
@@ -7,7 +7,7 @@ import msgspec
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex, IndexSnapshot
 from paxos_twisted.consensus.epaxos.instance import InstanceSpace
-from paxos_twisted.consensus.epaxos.messages import Deps
+from paxos_twisted.consensus.epaxos.messages import Commit, Deps
 
 
 class ExecutedSet(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -42,6 +42,11 @@ class SnapshotState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     highest: tuple[Slot, ...]
     """The highest slot seen in each log. Its command leader resumes after that slot."""
     index: IndexSnapshot
+    commits: tuple[Commit, ...] = ()
+    """The executed instances that are not yet compactable. A replica that starts from the snapshot retains them.
+
+    Version 0.3.0 omits and ignores this field.
+    """
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -58,9 +63,9 @@ def empty_executed_set(n: int) -> ExecutedSet:
     return ExecutedSet((-1,) * n, ((),) * n)
 
 
-def encode_snapshot_state(instances: InstanceSpace, index: ConflictIndex) -> bytes:
+def encode_snapshot_state(instances: InstanceSpace, index: ConflictIndex, commits: tuple[Commit, ...]) -> bytes:
     """Serialize the current engine state."""
-    return _encoder.encode(SnapshotState(get_executed_set(instances), instances.highest, index.snapshot()))
+    return _encoder.encode(SnapshotState(get_executed_set(instances), instances.highest, index.snapshot(), commits))
 
 
 def inherited_snapshot_state(n: int) -> SnapshotState:
@@ -89,7 +94,7 @@ def decode_snapshot_state(data: bytes, n: int) -> SnapshotState:
         raise ValueError(f"cannot decode the snapshot's engine state: {error}") from error
     vectors: Iterable[tuple[object, ...]] = (
         state.executed.prefix, state.executed.above, state.highest, state.index.floor, state.index.promised,
-        state.index.evicted,
+        state.index.evicted, *(commit.deps for commit in state.commits),
     )  # fmt: skip
     if any(len(vector) != n for vector in vectors):
         raise ValueError(f"the snapshot's engine state is not for a cluster of {n} replicas")

@@ -19,7 +19,7 @@ from paxos_twisted.consensus.epaxos.messages import (
 )
 from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.protocol.command import NOOP
+from paxos_twisted.protocol.command import NOOP, Barrier
 from tests.consensus.epaxos.helpers import SETTINGS, EPaxosCluster
 
 NON_THRIFTY = msgspec.structs.replace(SETTINGS, thrifty=False)
@@ -265,10 +265,11 @@ def test_partially_pre_accepted_instance_is_recovered() -> None:
     assert {(0, 0), (2, 0)} <= cluster.decided.keys()
 
 
-def test_commands_recovered_as_noop_are_reproposed() -> None:
+@pytest.mark.parametrize("prefix", [[], [msgspec.msgpack.encode(Barrier())]], ids=["alone", "after a barrier"])
+def test_commands_recovered_as_noop_are_reproposed(prefix: list[bytes]) -> None:
     cluster = start_cluster(3)
-    command = cluster.make_command(1)
-    cluster.propose(1, command)
+    commands = [*prefix, cluster.make_command(1)]
+    cluster.propose(1, *commands)
     cluster.sync(1)
     lost = [envelope for envelope in cluster.in_flight if isinstance(envelope[2], PreAccept)]
     cluster.in_flight = [envelope for envelope in cluster.in_flight if envelope not in lost]
@@ -278,7 +279,7 @@ def test_commands_recovered_as_noop_are_reproposed() -> None:
     cluster.drain(3)
     cluster.settle()
     assert cluster.decided[0, 0][0] == NOOP
-    assert cluster.decided[0, 1][0] == command
+    assert cluster.decided[0, 1][0] == b"".join(commands)
     assert sum_counter(cluster, "reproposals") == 1
 
 

@@ -9,6 +9,7 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.consensus.engine import LinkState, LogCorruptError, StoredState
 from paxos_twisted.consensus.epaxos import EPaxos
 from paxos_twisted.consensus.epaxos.messages import (
+    Commit,
     FetchCommits,
     Heartbeat,
     HighestInstanceQuery,
@@ -16,6 +17,7 @@ from paxos_twisted.consensus.epaxos.messages import (
     PreAcceptReply,
     Prepare,
 )
+from paxos_twisted.consensus.epaxos.snapshot_state import decode_snapshot_state
 from paxos_twisted.consensus.records import (
     CommitBatchRecord,
     DepsPromiseRecord,
@@ -190,3 +192,95 @@ def test_installed_snapshot_replaces_missing_instances() -> None:
     assert lagging.executed_set_hash() == donor.executed_set_hash()
     assert lagging.command_leader.next_slot == donor.instances.logs[0].highest + 1
     lagging.check_invariants()
+
+
+def list_snapshot_commits(engine: EPaxos) -> list[tuple[int, int]]:
+    return [(commit.replica, commit.slot) for commit in decode_snapshot_state(engine.snapshot_state(), 3).commits]
+
+
+def test_snapshot_carries_only_commits_that_are_not_compactable() -> None:
+    cluster = make_settled_cluster(3)
+    cluster.run(400)
+    cluster.propose(1, cluster.make_command(1))
+    cluster.deliver_all()
+    cluster.propose(1, cluster.make_command(2))
+    assert list_snapshot_commits(cluster[1]) == [(0, 1)]
+    cluster.run(400)
+    assert list_snapshot_commits(cluster[1]) == []
+
+
+def test_replica_passes_on_the_commits_of_an_installed_snapshot() -> None:
+    donor, receiver = make_settled_cluster(1)[1], make_engine()
+    receiver.on_installed(donor.adu, donor.snapshot_state())
+    assert list_snapshot_commits(receiver) == [(0, 0)]
+
+
+def test_snapshot_without_the_fields_added_after_0_3_0_is_installed() -> None:
+    donor, receiver = make_settled_cluster(1)[1], make_engine()
+    executed, highest, index, _ = msgspec.msgpack.decode(donor.snapshot_state(), type=tuple[msgspec.Raw, ...])
+    old_index = msgspec.msgpack.decode(index, type=tuple[msgspec.Raw, ...])[:5]
+    receiver.on_installed(donor.adu, msgspec.msgpack.encode((executed, highest, old_index)))
+    assert receiver.instances.logs[0].is_compacted(0)
+
+
+def store_modified_snapshot(cluster: EPaxosCluster, node: int, **index_fields: object) -> None:
+    """Restart a node from a new snapshot, in which some fields of the conflict index are replaced."""
+    cluster.take_snapshot(node)
+    cluster.sync(node)
+    cluster.crash(node)
+    host = cluster.hosts[node]
+    state = decode_snapshot_state(host.snapshot.engine_state, len(cluster.ids))
+    state = msgspec.structs.replace(state, index=msgspec.structs.replace(state.index, **index_fields))
+    host.snapshot = msgspec.structs.replace(host.snapshot, engine_state=msgspec.msgpack.encode(state))
+    cluster.start(node)
+
+
+def start_unfinished_instance(cluster: EPaxosCluster, voters: tuple[int, ...]) -> bytes:
+    """Let the last node commit a command with `voters` and fail unnoticed, while node 1 commits an independent one."""
+    cluster.warm_up()
+    last, command = cluster.ids[-1], cluster.make_command(1)
+    cluster.should_drop = lambda dst, message: message.sender == last and (dst not in voters or type(message) is Commit)
+    cluster.propose(last, command)
+    cluster.deliver_all()
+    assert cluster.hosts[last].applied == [command]
+    cluster.cut_power(last)
+    cluster.propose(1, cluster.make_command(2))
+    cluster.deliver_all()
+    return command
+
+
+def test_promise_from_a_snapshot_is_enforced_but_not_announced() -> None:
+    """It ignores the vote of node 1. Version 0.3.0 would conclude from it that the instance took no fast path."""
+    cluster = EPaxosCluster(3)
+    start_unfinished_instance(cluster, voters=(1,))
+    cluster.should_drop = lambda _, message: type(message) is Prepare
+    store_modified_snapshot(cluster, 1, promised=(0, -1, -1))
+    cluster.run(400)
+    assert cluster[1].index.promised == [0, -1, -1]
+    assert cluster[1].make_heartbeat().promised == (-1, -1, -1)
+
+
+@pytest.mark.parametrize(("n", "voters"), [(3, (1,)), (5, (1, 2))])
+def test_recovery_needs_no_keys_evicted_by_0_3_0_if_a_majority_voted(n: int, voters: tuple[int, ...]) -> None:
+    cluster = EPaxosCluster(n)
+    command = start_unfinished_instance(cluster, voters)
+    for node in cluster.ids[n // 2 + 1 : -1]:
+        cluster.cut_power(node)
+    for node in cluster.running:
+        store_modified_snapshot(cluster, node, keys={}, evicted=cluster[node].instances.executed)
+    cluster.settle()
+    assert all(command in cluster.hosts[node].applied for node in cluster.running)
+
+
+def test_recovery_does_not_guess_the_keys_evicted_by_0_3_0() -> None:
+    """Node 1 has the only vote in the quorum, and cannot tell whether its own command interferes."""
+    cluster = EPaxosCluster(5, settings=msgspec.structs.replace(SETTINGS, thrifty=False))
+    command = start_unfinished_instance(cluster, voters=(1, 4))
+    cluster.cut_power(4)
+    store_modified_snapshot(cluster, 1, keys={}, evicted=cluster[1].instances.executed)
+    cluster.run(2000)
+    assert command not in cluster.hosts[1].applied
+    cluster.start(5)
+    cluster.should_drop = None
+    cluster.settle()
+    assert command in cluster.hosts[1].applied

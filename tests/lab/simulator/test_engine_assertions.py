@@ -66,9 +66,7 @@ TABLES: dict[str, dict[str, Damage]] = {
     "epaxos": {
         "acceptor.dirty": assign({"acceptor.dirty": {COMMITTED_WORK.instance.id: None}}),
         "next_slot >": assign({"command_leader.proposals": {FUTURE_SLOT: COMMITTED_WORK}}),
-        "proposal.instance.status": assign(
-            {"command_leader.next_slot": FUTURE_SLOT, "command_leader.proposals": {0: COMMITTED_WORK}}
-        ),
+        "proposal.instance.status": assign({"command_leader.proposals": {-1: COMMITTED_WORK}}),
         "_in_flight_commands": assign({"command_leader._in_flight_commands": 1}),
         "not in executed_above": lambda engine: (log := engine.instances.logs[0]).executed_above.add(log.executed + 1),
         "instance.replica ==": add_instance(replica=1),

@@ -434,7 +434,7 @@ def _restart_loses_votes(patch: Any) -> None:
     caught_by={"dependency-visibility", "instance-agreement", "promise-integrity", "uniqueness"},
 )
 def _corrupt_vote_ignored(patch: Any) -> None:
-    patch(replica, "count_lost_votes", lambda lost, snapshot, applied, n: 0)
+    patch(replica, "count_lost_votes", lambda stored, n: 0)
 
 
 @epaxos(
