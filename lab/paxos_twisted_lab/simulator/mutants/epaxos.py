@@ -7,13 +7,15 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.consensus.epaxos import execution, interference, proposal, proposal_queue, replica
+from paxos_twisted.consensus.epaxos import execution, gossip, interference, journal, proposal, proposal_queue, replica
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.command_leader import CommandLeader
 from paxos_twisted.consensus.epaxos.corruption_recovery import RecoveringState
 from paxos_twisted.consensus.epaxos.execution import Executor
+from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import Instance
 from paxos_twisted.consensus.epaxos.interference import AccessSet
+from paxos_twisted.consensus.epaxos.journal import Journal
 from paxos_twisted.consensus.epaxos.messages import (
     ACCEPTED,
     PREACCEPTED,
@@ -25,12 +27,14 @@ from paxos_twisted.consensus.epaxos.messages import (
     PrepareReply,
 )
 from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
+from paxos_twisted.consensus.epaxos.overdue import OverdueTracker
 from paxos_twisted.consensus.epaxos.proposal import Proposal, ProposalStep
 from paxos_twisted.consensus.epaxos.quorums import thrifty_peers
 from paxos_twisted.consensus.epaxos.recovery import Recovery, RecoveryPhase
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.records import InstanceRecord
 from paxos_twisted.protocol.command import split_run
+from paxos_twisted.replica.snapshots import SnapshotReceiver
 from paxos_twisted_lab.simulator.mutation import mutant
 
 epaxos = partial(mutant, engine="epaxos")
@@ -445,6 +449,194 @@ def _corrupt_vote_ignored(patch: Any) -> None:
 )
 def _abstention_ends_early(patch: Any) -> None:
     patch(RecoveringState, "target", property(lambda self: (-1,) * (len(self._peers) + 1)))
+
+
+@epaxos(
+    "epaxos-new-snapshot-ends-abstention",
+    "A replica that has lost its snapshot still abstains after it has stored another one and restarted.",
+    2,
+    scenario="epaxos-replaced-corrupt-snapshot",
+    caught_by={"instance-agreement", "promise-integrity"},
+)
+def _new_snapshot_ends_abstention(patch: Any) -> None:
+    count = replica.count_lost_votes  # type: ignore[attr-defined]
+    patch(replica, "count_lost_votes", lambda stored, n: count(msgspec.structs.replace(stored, records=()), n))
+
+
+@epaxos(
+    "epaxos-lost-instances-unordered",
+    "After an abstention, new instances depend on all slots that the replica's lost records may have used.",
+    2,
+    scenario="epaxos-lost-proposal",
+    caught_by={"dependency-visibility"},
+)
+def _lost_instances_unordered(patch: Any) -> None:
+    persist = EPaxos._persist_promise
+
+    def mutated(self: EPaxos, promise: Any) -> None:
+        persist(self, tuple(map(min, promise, self.instances.executed)))
+
+    patch(EPaxos, "_persist_promise", mutated)
+
+
+@epaxos(
+    "epaxos-forgotten-slot-awaited",
+    "An abstaining replica stops waiting for a slot that a peer no longer reports.",
+    2,
+    scenario="epaxos-forgotten-slot",
+    caught_by={"liveness"},
+)
+def _forgotten_slot_awaited(patch: Any) -> None:
+    on_reply = RecoveringState.on_reply
+
+    def mutated(self: RecoveringState, reply: Any) -> bool:
+        return on_reply(self, msgspec.structs.replace(reply, highest=self._highest.get(reply.sender, reply.highest)))
+
+    patch(RecoveringState, "on_reply", mutated)
+
+
+# Snapshots and compaction
+
+
+@epaxos(
+    "epaxos-compaction-drops-pending-commit",
+    "Compaction rewrites an instance as committed if its fast-path commit is being written.",
+    10,
+    scenario="epaxos-install-during-commit",
+    caught_by={"instance-agreement", "promise-integrity"},
+)
+def _compaction_drops_pending_commit(patch: Any) -> None:
+    truncate = Journal._truncate
+
+    def mutated(self: Journal, slot: int) -> None:
+        pending = [instance for instance in self._acceptor.instances if instance.is_commit_pending]
+        for instance in pending:
+            instance.is_commit_pending = False
+        truncate(self, slot)
+        for instance in pending:
+            instance.is_commit_pending = True
+
+    patch(Journal, "_truncate", mutated)
+
+
+@epaxos(
+    "epaxos-executes-during-install",
+    "A replica executes nothing while it stores a peer's snapshot.",
+    2,
+    scenario="epaxos-execute-during-install",
+    caught_by={"instance-agreement", "promise-integrity"},
+)
+def _executes_during_install(patch: Any) -> None:
+    install = SnapshotReceiver.install
+
+    def mutated(self: Any) -> bool:
+        if self._engine.accepts_snapshot(self._loader.engine_state):
+            return install(self)
+        self._store.on_durable(self._committed[0])
+        self._committed, self.is_ready_to_install = None, False
+        return False
+
+    patch(EPaxos, "begin_install", lambda self: None)
+    patch(SnapshotReceiver, "install", mutated)
+
+
+@epaxos(
+    "epaxos-compacts-before-catching-up",
+    "A peer counts toward compaction only once this replica has executed everything that the peer knew of.",
+    2,
+    scenario="epaxos-disjoint-compaction",
+    caught_by={"liveness"},
+)
+def _compacts_before_catching_up(patch: Any) -> None:
+    def mutated(self: Gossip) -> Any:
+        return gossip._elementwise_majority(self.executed.values(), self.durable_executed)
+
+    patch(Gossip, "compactable", property(mutated))
+
+
+@epaxos(
+    "epaxos-snapshot-without-commits",
+    "A snapshot carries the executed instances that are not yet compactable.",
+    2,
+    scenario="epaxos-disjoint-installs",
+    caught_by={"liveness"},
+)
+def _snapshot_without_commits(patch: Any) -> None:
+    encode = journal.encode_snapshot_state  # type: ignore[attr-defined]
+    patch(journal, "encode_snapshot_state", lambda instances, index, commits: encode(instances, index, ()))
+
+
+@epaxos(
+    "epaxos-executed-keys-evicted",
+    "A full conflict index keeps the keys that the validation of an unfinished instance needs.",
+    2,
+    scenario="epaxos-full-index",
+    caught_by={"liveness"},
+)
+def _executed_keys_evicted(patch: Any) -> None:
+    advance_floor = Gossip.advance_floor
+
+    def mutated(self: Gossip, *, is_index_full: bool) -> None:
+        advance_floor(self, is_index_full=False)
+        if is_index_full:
+            self.index.evicted = list(self.instances.executed)
+            self.index.promise(self.index.evicted)
+
+    patch(Gossip, "advance_floor", mutated)
+
+
+@epaxos(
+    "epaxos-snapshot-promise-announced",
+    "A replica announces only dependency promises that it has checked against its votes and logged.",
+    2,
+    scenario="epaxos-installed-promise",
+    caught_by={"scenario"},
+)
+def _snapshot_promise_announced(patch: Any) -> None:
+    init = Gossip.__init__
+
+    def mutated(self: Gossip, *args: Any) -> None:
+        init(self, *args)
+        self.durable_promised = tuple(self.index.promised)
+
+    patch(Gossip, "__init__", mutated)
+
+
+@epaxos(
+    "epaxos-recovery-blocks-fetch",
+    "A replica fetches an instance that a peer has executed, even while it is recovering it.",
+    2,
+    scenario="epaxos-compacted-recovery",
+    caught_by={"liveness"},
+)
+def _recovery_blocks_fetch(patch: Any) -> None:
+    scan = OverdueTracker.scan
+
+    def mutated(self: OverdueTracker, now_ms: int, connected: Any, is_in_progress: Any) -> Any:
+        plan = scan(self, now_ms, connected, is_in_progress)
+        return plan._replace(missed=[instance for instance in plan.missed if not is_in_progress(instance)])
+
+    patch(OverdueTracker, "scan", mutated)
+
+
+@epaxos(
+    "epaxos-awaited-commit-dropped",
+    "A replica that is waiting for a snapshot accepts the missing commits instead, whatever its backlog.",
+    2,
+    scenario="epaxos-snapshot-source-fails",
+    caught_by={"liveness"},
+)
+def _awaited_commit_dropped(patch: Any) -> None:
+    should_drop = EPaxos._should_drop
+
+    def mutated(self: EPaxos, message: Any) -> bool:
+        awaited = self.awaiting_snapshot
+        self.awaiting_snapshot = {(-1, -1): None} if awaited else {}  # It waits, but for no real instance.
+        is_dropped = should_drop(self, message)
+        self.awaiting_snapshot = awaited
+        return is_dropped
+
+    patch(EPaxos, "_should_drop", mutated)
 
 
 # Interference and execution
