@@ -10,13 +10,14 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from paxos_twisted.observability.recording import RecordedVote
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import OpBatch
 from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import PROBE_PROFILE, SimCluster
-from paxos_twisted_lab.simulator.counterexample import find_counterexample
+from paxos_twisted_lab.simulator.counterexample import _describe_conflict, find_counterexample
 from paxos_twisted_lab.simulator.gallery import build_entries
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
 from paxos_twisted_lab.simulator.invariants import InvariantError, LogInvariants
@@ -256,12 +257,23 @@ def test_gallery_counterexamples_include_root_cause(monkeypatch: pytest.MonkeyPa
         "disk-copy-unverified": "gets an older copy of its disk.",
         "read-below-phase-1": "serves a read from its state at slot",
         "learner-mixes-rounds": "delayed by",
-        "phase1-binds-nothing": "ignored its own vote.",
+        "phase1-binds-nothing": "violates agreement by proposing",
     }
     for entry in list(build_entries(causes, 1)):
         assert entry.recording is not None
         assert 3 < entry.sentences <= 30
         assert any(causes[entry.name] in event.text for event in entry.recording["events"])
+
+
+@pytest.mark.parametrize(("proposer", "has_voted"), [(1, False), (2, True)])
+def test_conflict_description_blames_a_proposer_that_ignored_its_own_vote(proposer: int, has_voted: bool) -> None:
+    rounds = 1003, 2000 + proposer
+    prepare = TraceLine(5_000_000, proposer, "Prepare", "", rnd=rounds[1])
+    votes = [RecordedVote(time_ms=1, node=node, slot=0, count=1, rnd=rounds[0]) for node in (2, 3)]
+    counterexample = Mock(lines=[prepare], violation=Mock(rounds=rounds))
+    text = _describe_conflict(counterexample, [(0, rounds[0], "a"), (0, rounds[1], "b")], votes)
+    assert text.startswith('A quorum (nodes 2 and 3) voted for "a" in slot 0, round 1003')
+    assert text.endswith(f"node {proposer}, ignored its own vote.") is has_voted
 
 
 def test_run_description_is_narrowed_to_failing_slot() -> None:
