@@ -243,7 +243,9 @@ def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingSt
             f"Its last command changes the membership to nodes {next_members}. If one of them has data, recover from "
             "that node instead."
         )
-    if surviving.metadata.fence_reason:
+    if surviving.metadata.is_diverged:
+        summary.append(f"Its state is wrong, so use another node if possible: {surviving.metadata.fence_reason}.")
+    elif surviving.metadata.fence_reason:
         summary.append(f"Its data directory is stale: {surviving.metadata.fence_reason}.")
     return [*summary, *(f"Corruption: {finding}." for finding in surviving.findings)]
 

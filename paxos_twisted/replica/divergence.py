@@ -3,8 +3,13 @@
 Digests are comparable only if they cover the same commands. Idle replicas reach such a point by themselves. Under
 continuous load, a replica proposes a `HashCheckpoint`, at which all of them take a copy-on-write view of their state.
 Either way, they hash one chunk per tick and publish the digest in their `ProgressReport`.
+
+A replica is fenced if a majority of all members agree on a digest other than its own. A mere mismatch does not show who
+is wrong, and stopping both sides would let one replica take down a correct majority. While no majority agrees, neither
+side sends its state to others, because a copy would break the tie arbitrarily.
 """
 
+from collections import Counter
 from collections.abc import Callable
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
@@ -58,7 +63,8 @@ class DivergenceDetector:
         self._checkpoint = ""  # Nonce of the checkpoint that is being hashed, if any.
         self._chunk_count = 0
         self._checkpoint_due_ms: int | None = None
-        self._compared_peers: set[NodeId] = set()
+        self._peer_digests: dict[NodeId, str] = {}  # For the same commands as `digest`.
+        self._has_matched: dict[NodeId, bool] = {}  # The outcome of the latest comparison with each peer.
         self._idle_slot = self._hashed_idle_slot = NO_SLOT
         self._idle_since_ms = 0
 
@@ -86,11 +92,25 @@ class DivergenceDetector:
     def detect_mismatch(self, peer: ProgressReport) -> bool:
         """Return whether a peer reports a different digest for the same commands. Each pair is compared once."""
         is_comparable = self.digest and (peer.slot, peer.executed_set_hash) == (self.slot, self.executed_set_hash)
-        if not is_comparable or peer.sender in self._compared_peers:
+        if not is_comparable or peer.sender in self._peer_digests:
             return False
-        self._compared_peers.add(peer.sender)
+        self._peer_digests[peer.sender] = peer.digest
         self.comparisons += 1
-        return peer.digest != self.digest
+        self._has_matched[peer.sender] = peer.digest == self.digest
+        return not self._has_matched[peer.sender]
+
+    @property
+    def disputing_peers(self) -> list[NodeId]:
+        """The peers whose state last differed from this node's, unless a majority agrees with this node."""
+        if 1 + sum(self._has_matched.values()) > len(self._config.addresses) // 2:
+            return []
+        return [peer for peer, has_matched in self._has_matched.items() if not has_matched]
+
+    @property
+    def is_outvoted(self) -> bool:
+        """Whether a majority of the members have reported one digest that differs from this node's."""
+        votes = Counter(digest for digest in self._peer_digests.values() if digest != self.digest)
+        return max(votes.values(), default=0) > len(self._config.addresses) // 2
 
     def _poll_checkpoint_timer(self, now_ms: int) -> bool:
         """Return whether the timer has expired. It starts at the first change after a digest or an expiry."""
@@ -116,4 +136,4 @@ class DivergenceDetector:
         else:
             self.executed_set_hash, self._hashed_idle_slot = self._get_executed_set_hash(), builder.slot
         self._builder, self._checkpoint, self._checkpoint_due_ms = None, "", None
-        self._compared_peers.clear()
+        self._peer_digests.clear()

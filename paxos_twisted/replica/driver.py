@@ -16,10 +16,16 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output
 from paxos_twisted.consensus.events import StateDiverged
-from paxos_twisted.consensus.node_metadata import JoinHandshake
+from paxos_twisted.consensus.node_metadata import DIVERGED_REASON, JoinHandshake
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotMessage, Throttle, TransferMessage
+from paxos_twisted.consensus.state_transfer import (
+    ProgressReport,
+    SnapshotMessage,
+    SnapshotRequest,
+    Throttle,
+    TransferMessage,
+)
 from paxos_twisted.protocol.command import (
     ApplicationVersion,
     Command,
@@ -143,6 +149,7 @@ class Driver:
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
             **dict.fromkeys(get_args(SnapshotMessage), self.snapshots.on_message),
             **dict.fromkeys(get_args(ReadIndexMessage), self.reads.on_message),
+            SnapshotRequest: self._on_snapshot_request,
             ProgressReport: self._on_progress,
             Throttle: self._on_throttle,
             ForwardedRun: self._forward_receiver.on_run,
@@ -292,6 +299,15 @@ class Driver:
         return self._status_reader.not_ready_reason
 
     @property
+    def export_blocker(self) -> str:
+        """The reason the state must not be copied to another node or a backup, or "" if it may."""
+        if self.join_guard.metadata.is_diverged:
+            return self.join_guard.describe_problem()
+        for peer in filter(self.join_guard.is_established, self.divergence.disputing_peers):
+            return f"the states of nodes {self.node} and {peer} differ and no majority agrees; stop the wrong node"
+        return ""
+
+    @property
     def admission_budget(self) -> int:
         """The remaining cost budget for new requests."""
         return self._flow_control.compute_budget(self._sample_load())
@@ -409,8 +425,14 @@ class Driver:
         if self.divergence.detect_mismatch(report):
             slot = self.state.applied if report.slot == NO_SLOT else report.slot
             self.host.on_event(StateDiverged(report.sender, slot))
+            if self.divergence.is_outvoted:
+                self.join_guard.leave(f"{DIVERGED_REASON} at slot {slot} (see PaxosStateDiverged in docs/runbooks.md)")
         self.join_guard.on_progress(report.sender, report.last_record_no)
         self._progress.on_progress(report)
+
+    def _on_snapshot_request(self, request: SnapshotRequest) -> None:
+        if not self.export_blocker:
+            self.snapshots.on_message(request)
 
     def _on_throttle(self, _: Throttle) -> None:
         if self._progress.quorum_has_space:
@@ -482,7 +504,8 @@ class Driver:
         for event in output.events:
             self.host.on_event(event)
         for peer in output.snapshot_requesters:
-            self.snapshots.sender.offer(peer)
+            if not self.export_blocker:
+                self.snapshots.sender.offer(peer)
         if output.is_snapshot_stale:
             self.snapshots.request_snapshot()
 

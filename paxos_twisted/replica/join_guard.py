@@ -288,7 +288,7 @@ class JoinGuard:
             self._advance()
 
     def leave(self, reason: str) -> None:
-        """Fence this node because it is not in the current membership."""
+        """Fence this node because it is not in the current membership, or because its state is wrong."""
         if self.state is not JoinState.FENCED:
             self._fence(reason)
 
@@ -351,7 +351,7 @@ class JoinGuard:
         node, metadata = handshake.sender, self.metadata
         lost_state = detect_state_loss(self.peer_records.get(node), handshake)
         if handshake.is_fenced:
-            peer.problem = f"node {node} has lost durable state and is fenced"
+            peer.problem = f"node {node} is fenced; its status gives the reason"
         elif not handshake.is_member and handshake.storage_id != dict(metadata.initial_members).get(
             node, handshake.storage_id
         ):

@@ -65,6 +65,8 @@ class PeerReport(NamedTuple):
     is_leader: bool = False
     settings_mismatch: str = ""
     """A description of the settings that would make the peer reject this node, or an empty string."""
+    is_diverged: bool = False
+    """Whether the peer's state is wrong, so that it refuses to send it."""
 
 
 class SnapshotDownload(NamedTuple):

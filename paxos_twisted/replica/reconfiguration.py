@@ -353,6 +353,7 @@ class Reconfigurator:
             report
             for report in reports
             if report.epoch.number > after_epoch
+            and not report.is_diverged
             and (
                 not self._has_joined
                 or report.epoch.forced_recovery_id == join_guard.metadata.forced_recovery_id

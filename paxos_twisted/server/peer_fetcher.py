@@ -10,6 +10,7 @@ from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import ClusterSettings, Config, describe_mismatch
 from paxos_twisted.consensus.exported_state import LogSegment
+from paxos_twisted.consensus.node_metadata import DIVERGED_REASON
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.replica.peer_requests import (
     Compute,
@@ -89,6 +90,7 @@ class PeerFetcher:
                 is_ready=status.ready,
                 is_leader=status.role == "leader",
                 settings_mismatch=self._describe_mismatch(status),
+                is_diverged=DIVERGED_REASON in status.not_ready,
             )
             for peer in peers
             if isinstance(status := statuses[peer.node], NodeStatus)

@@ -5,24 +5,30 @@ from msgspec.structs import replace
 
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import Limits
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.state_transfer import ProgressReport
 from paxos_twisted.protocol.command import HashCheckpoint
 from paxos_twisted.replica import divergence, peer_progress
 from paxos_twisted.replica.divergence import DivergenceDetector
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator import reduced_limits
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
 from tests.replica.fakes import TWO, make_config, make_deposit
 
 
 class Replica:
-    def __init__(self, accounts: int = 0) -> None:
+    def __init__(self, accounts: int = 0, members: int = 3) -> None:
         bank = Bank()
         bank.accounts.update(dict.fromkeys(range(accounts), 0))
         limits = Limits(hash_checkpoint_interval_ms=2000, chunk_bytes=100)
         self.state = ReplicatedState(bank, 10_000, limits=limits)
-        self.detector = DivergenceDetector(make_config(limits=limits), self.state, lambda: "")
+        config = replace(make_config(limits=limits), addresses=dict.fromkeys(range(1, members + 1), ""))
+        self.detector = DivergenceDetector(config, self.state, lambda: "")
         self.state.on_hash_checkpoint = self.detector.on_checkpoint
 
     def run(self, *, busy_ms: int) -> list[int]:
@@ -64,6 +70,108 @@ def test_digest_excludes_commands_after_the_checkpoint() -> None:
         behind.detector.on_tick(now_ms)
     assert not ahead.detector.detect_mismatch(behind.report())
     assert ahead.detector.comparisons == 1
+
+
+@pytest.mark.parametrize(
+    ("peer_digests", "is_outvoted", "is_disputed"),
+    [
+        ("x.", False, True),
+        ("xx", True, True),
+        ("xy", False, True),
+        ("x=", False, False),
+        ("x", False, True),
+        ("xx..", False, True),
+        ("xx==", False, False),
+        ("xxy=", False, True),
+        ("xxx=", True, True),
+    ],
+)
+def test_only_an_agreeing_majority_outvotes_a_node(peer_digests: str, is_outvoted: bool, is_disputed: bool) -> None:
+    """Each character stands for a peer: "=" agrees with this node, "." is down, and a letter is another digest."""
+    local = Replica(members=len(peer_digests) + 1)
+    local.run(busy_ms=100)
+    for peer, digest in enumerate(peer_digests, 2):
+        if digest != ".":
+            report = replace(local.report(), sender=peer)
+            local.detector.detect_mismatch(report if digest == "=" else replace(report, digest=digest))
+    assert (local.detector.is_outvoted, bool(local.detector.disputing_peers)) == (is_outvoted, is_disputed)
+
+
+def start_under_load(engine: str, nodes: int, monkeypatch: pytest.MonkeyPatch) -> SimCluster:
+    """Start a cluster that is never idle for long enough to be compared without checkpoints."""
+    monkeypatch.setattr(divergence, "COOLDOWN_PER_CHUNK_MS", 0)
+    monkeypatch.setattr(divergence, "IDLE_THRESHOLD_MS", 10**9)
+    monkeypatch.setattr(peer_progress, "PROGRESS_INTERVAL_MS", 100)
+    limits = reduced_limits.make_reduced_limits(
+        hash_checkpoint_interval_ms=300, log_retention_slots=0, chunk_bytes=9999
+    )
+    cluster = SimCluster(1, ClusterSpec(engine=engine, nodes=nodes, limits=limits))
+    cluster.start()
+    cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
+    cluster.add_clients(2, WorkloadProfile(requests=10_000, think_ms=60, restart_share=0))
+    wait_for_replies(cluster)
+    return cluster
+
+
+def wait_for_replies(cluster: SimCluster) -> None:
+    target = cluster.count_replies() + 10
+    cluster.run_until(lambda: cluster.count_replies() >= target, 5000, "clients are served")
+
+
+def get_driver(cluster: SimCluster, node: NodeId) -> Driver:
+    driver = cluster.nodes[node].driver
+    assert driver is not None
+    return driver
+
+
+def corrupt_state(cluster: SimCluster, node: NodeId) -> None:
+    """Add an account that no client uses."""
+    cluster.stops.allowed.add(node)
+    state = get_driver(cluster, node).state
+    state.application.accounts[10**9] = 1
+    state.application.accounts.undo_log.clear()
+
+
+@pytest.mark.parametrize(("nodes", "is_leader"), [(3, True), pytest.param(5, False, marks=pytest.mark.long)])
+@pytest.mark.parametrize("engine", ENGINES)
+def test_outvoted_node_is_fenced_until_it_is_readmitted(
+    engine: str, nodes: int, is_leader: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = start_under_load(engine, nodes, monkeypatch)
+    wrong = (is_leader and cluster.leader()) or cluster.followers()[0]
+    corrupt_state(cluster, wrong)
+    cluster.run_until(lambda: not cluster.nodes[wrong].is_running, 3000, "the node stops")
+    assert "its state differs from that of a majority" in cluster.nodes[wrong].stop_reason
+    cluster.restart(wrong)
+    wait_for_replies(cluster)
+    assert "differs" in get_driver(cluster, wrong).not_ready_reason
+    assert "differs" in get_driver(cluster, wrong).export_blocker
+    assert not any(get_driver(cluster, node).export_blocker for node in cluster.ids if node != wrong)
+
+    cluster.operator.set_members(cluster.ids)
+    host = cluster.nodes[wrong]
+    cluster.run_until(lambda: host.driver is not None and not host.driver.not_ready_reason, 5000, "it is readmitted")
+    cluster.finish()
+
+
+def test_copy_of_a_disputed_state_does_not_break_the_tie(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = start_under_load("multipaxos", 3, monkeypatch)
+    wrong, lagging = cluster.followers()
+    cluster.kill(lagging)
+    wait_for_replies(cluster)
+    drivers = [get_driver(cluster, node) for node in cluster.get_live_nodes()]
+    for driver in drivers:
+        driver.request_snapshot()
+    cluster.run_until(lambda: all(driver.snapshots.latest for driver in drivers), 3000, "the logs are compacted")
+    corrupt_state(cluster, wrong)
+    cluster.run_until(lambda: all(driver.export_blocker for driver in drivers), 3000, "both nodes notice")
+    cluster.restart(lagging)
+    cluster.run(1000)
+    wait_for_replies(cluster)
+    assert get_driver(cluster, lagging).snapshots.latest is None
+
+    cluster.kill(wrong)
+    cluster.run_until(lambda: not get_driver(cluster, lagging).not_ready_reason, 5000, "the node catches up")
 
 
 @pytest.mark.long

@@ -21,6 +21,7 @@ import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.events import Event
+from paxos_twisted.consensus.node_metadata import DIVERGED_REASON
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
 from paxos_twisted.protocol.client import OpBatchReply, OpReply, Reply, RequestBatch
 from paxos_twisted.protocol.command import HASH_CHECKPOINT_PREFIX, NOOP, Command, OpBatch, Reconfiguration
@@ -119,7 +120,8 @@ class StopChecker:
 
     def _check(self, node: NodeId, description: str) -> None:
         if node not in self.allowed:
-            raise InvariantError("unexpected-stop", f"node {node} {description}")
+            invariant = "state-equality" if DIVERGED_REASON in description else "unexpected-stop"
+            raise InvariantError(invariant, f"node {node} {description}")
 
 
 class NodeView:

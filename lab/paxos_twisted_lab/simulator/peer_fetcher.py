@@ -57,6 +57,8 @@ class SimPeerFetcher:
             else:
                 log_id, slot = request.position
                 respond(LogSegment(log_id, slot, source.now_ms, *page))
+        elif source.export_blocker:
+            respond(RequestError(source.export_blocker))
         elif request.learner == NO_NODE:
             source.begin_snapshot(partial(self._download, request, respond, source))
         else:
@@ -73,6 +75,7 @@ class SimPeerFetcher:
             driver.state.applied,
             is_ready=not driver.not_ready_reason,
             is_leader=driver.leader == peer.node,
+            is_diverged=metadata.is_diverged,
         )
 
     def _download(

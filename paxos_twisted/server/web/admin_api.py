@@ -122,7 +122,7 @@ class AdminApi:
                 subsequent log.
 
         Raises:
-            AdminRequestError: The node has no state, or cannot confirm that its state is current.
+            AdminRequestError: The node has no state, or cannot confirm that its state is correct and current.
         """
         allow_stale, include_engine_state = (
             params.pop("stale", False) is True,
@@ -140,6 +140,8 @@ class AdminApi:
 
         if not driver.status.metadata.initial_members and driver.state.applied == NO_SLOT:
             raise AdminRequestError(f"node {driver.node} is not a member yet and has no state to back up")
+        if driver.export_blocker:
+            raise AdminRequestError(driver.export_blocker)
         if not (allow_stale or driver.is_ordered) and driver.not_ready_reason:
             raise AdminRequestError(f"{driver.not_ready_reason}; cannot confirm that this node's state is current")
         if allow_stale or not driver.is_ordered:  # A leaderless engine can only confirm that it is not far behind.
