@@ -1,13 +1,12 @@
-"""Construction and wiring of a node's components from its recovered log."""
+"""Construction of the engine, peer links and clocks that the server provides for each epoch."""
 
 import os
 import random
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
-
-import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
@@ -21,22 +20,23 @@ from paxos_twisted.observability.events import DurationRecorder, EventReporter
 from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.protocol.forwarding import ForwardingMessage
-from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
-from paxos_twisted.replica.interfaces import DriverHost, ReplicaIO, ReplicaObservers
+from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.proposer_time import ProposerTimeSource
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.clients.reply_delay import ReplyDelay
 from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.epoch_host import EpochResources
 from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.peer_fetcher import list_peers
 from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
 from paxos_twisted.server.peers.manager import PeerManager
-from paxos_twisted.server.restore import make_recovered_state, make_stored_state
+from paxos_twisted.server.restore import make_stored_state
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
 from paxos_twisted.server.state_hash import StateHasher
 from paxos_twisted.statemachine.application import Application
@@ -87,37 +87,30 @@ class ComponentFactory:
     events: EventReporter
     runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
 
+    def make_empty_state(self) -> ReplicatedState:
+        """Create the state into which the first log is recovered."""
+        shared = self.file_config.shared
+        return ReplicatedState(
+            self.application,
+            shared.session_ttl_slots,
+            is_ordered=ENGINES[shared.engine].is_totally_ordered,
+            state_quota_mib=shared.state_quota_mib,
+        )
+
     def build(
         self,
         members: tuple[MemberInfo, ...],
         recovered: RecoveryResult,
+        state: ReplicatedState,
         store: SqliteStore,
-        host: DriverHost,
-        previous: NodeComponents | None = None,
-        learner_state: ReplicatedState | None = None,
-    ) -> NodeComponents:
-        """Build and connect an epoch's components without starting any network activity.
-
-        On an epoch transition, `previous` contains the components of the old epoch, whose replicated state and client
-        port are reused. A promoted learner also passes `learner_state`. It gets a new client port, as does a node
-        whose application version has changed.
-
-        Raises:
-            SnapshotError: The snapshot has a valid digest but cannot be decoded by this version.
-        """
+        *,
+        on_link: Callable[[NodeId, LinkState], None],
+        on_built: Callable[[NodeComponents], None],
+    ) -> EpochResources:
+        """Build an epoch's resources. `on_built` receives its components once the host has added the driver."""
         config = self.file_config.with_members(self.node, members)
-        shared = config.shared
+        shared, connections = config.shared, self.network.connections
         engine_spec = ENGINES[shared.engine]
-        if previous is None:
-            state = ReplicatedState(
-                self.application,
-                shared.session_ttl_slots,
-                is_ordered=engine_spec.is_totally_ordered,
-                state_quota_mib=shared.state_quota_mib,
-            )
-        else:
-            state = learner_state or previous.driver.state
-        recovered.restore_state(state)
         application = state.application
         stored = make_stored_state(recovered, state)
         engine: Engine = engine_spec.factory(
@@ -136,84 +129,57 @@ class ComponentFactory:
             leader_timeout_ms=shared.settings.delay_ms if engine_spec.is_totally_ordered else 0,
             identity=self.network.identity,
         )
-        metadata = recovered.metadata
-        if self.runtime_options.trust_copy:
-            metadata = msgspec.structs.replace(metadata, file_id=store.file_id)
-            recovered = msgspec.structs.replace(recovered, metadata=metadata)
-        clients = (
-            previous.clients
-            if previous and previous.clients.application is application
-            else ClientPort(
-                local_node=local_node,
-                state=state,
-                addresses=config.addresses,
-                connections=self.network.connections,
-                request_sink=self.inputs,
-                pending=PendingRequests(
-                    application,
-                    self.metrics,
-                    self.network.connections.turn,
-                    _make_reply_delay(self.runtime_options, application, self.network.connections),
-                ),
-                supports_read_index=not shared.reads_use_log,
-            )
-        )
-        clients.availability.addresses, clients.availability.is_draining = config.addresses, False
-        clients.announce_members(metadata.members)
-        state.is_awaited = clients.pending.is_connected
         links = PeerManager(
             local_node=local_node,
             addresses={peer.id: peer.address for peer in config.nodes if peer.id != self.node},
             message_type=peer_message_type(config),
             sockets=self.network.sockets,
-            connections=self.network.connections,
+            connections=connections,
             receive=self.inputs.on_message,
-            on_link=partial(self._on_link, clients),
+            on_link=on_link,
             rng=random.Random(os.urandom(16)),
         )
         _apply_test_settings(self.runtime_options, engine, links, recovered)
         cluster_clock = ClusterClock(
             lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000, len(config.members)
         )
-        self.inputs.driver = driver = build_replica(
-            ReplicaConfig(
+
+        def assemble(driver: Driver, clients: ClientPort) -> None:
+            hasher = StateHasher(connections.clock, state, driver.executed_set_hash)
+            on_built(NodeComponents(config, driver, links, clients, hasher, cluster_clock))
+
+        return EpochResources(
+            config=ReplicaConfig(
                 node=self.node, addresses=config.addresses, snapshot_interval_slots=shared.snapshot_interval_slots
             ),
-            make_recovered_state(recovered, state, engine, store.file_id, is_epoch_transition=previous is not None),
-            state,
-            ReplicaIO(
+            local_node=local_node,
+            peers=list_peers(config),
+            engine=engine,
+            file_id=store.file_id,
+            supports_read_index=not shared.reads_use_log,
+            make_pending=lambda: PendingRequests(
+                application,
+                self.metrics,
+                connections.turn,
+                _make_reply_delay(self.runtime_options, application, connections),
+            ),
+            make_io=partial(
+                ReplicaIO,
                 disk=store,
                 network=links,
-                clients=clients.pending,
-                host=host,
                 clock=time.perf_counter,
                 time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
                 bootstrap_blocker=links.bootstrap_blocker,
-                enqueue_forwarded=clients.admission.enqueue_forwarded,
             ),
-            ReplicaObservers(
+            observers=ReplicaObservers(
                 metrics=DurationRecorder(self.metrics, self.events),
-                subscriptions=clients.subscriptions,
                 forwarded_requests=self.metrics.forwarded_requests,
                 on_applied=None
                 if self.runtime_options.applied_log is None
                 else AppliedLog(self.runtime_options.applied_log).on_applied,
             ),
+            on_built=assemble,
         )
-        clients.availability.is_removed = lambda: bool(driver.status.metadata.fence_reason)
-        return NodeComponents(
-            config,
-            driver,
-            links,
-            clients,
-            StateHasher(self.network.connections.clock, state, driver.executed_set_hash),
-            cluster_clock,
-        )
-
-    def _on_link(self, clients: ClientPort, peer: NodeId, state: LinkState) -> None:
-        self.events.on_link(peer, state)
-        clients.admission.on_link(peer, state)
-        self.inputs.on_link(peer, state)
 
 
 def _make_reply_delay(

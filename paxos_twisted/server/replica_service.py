@@ -1,8 +1,4 @@
-"""The service that hosts the driver, and replaces it at each membership change.
-
-`paxos_twisted.replica.reconfiguration` decides when and how the epoch changes. Clients stay connected meanwhile. Their
-requests are paused until the new members can serve them. If that takes too long, the clients are asked to retry.
-"""
+"""The service that runs an `EpochHost` on the reactor, with the real store and network."""
 # mypy: disallow-untyped-calls=False
 # twisted.application and Failure are unannotated.
 
@@ -12,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
+import msgspec
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall, deferLater
@@ -19,12 +16,11 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.process import tune_garbage_collection
-from paxos_twisted.common.types import NO_NODE
-from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.engine import DiskState, LinkState
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.command import Reconfiguration
-from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.learner import ReconfigurationConfig
 from paxos_twisted.replica.peer_requests import LogMessage, RequestError
 from paxos_twisted.replica.reconfiguration import (
@@ -41,6 +37,7 @@ from paxos_twisted.replica.reconfiguration import (
     WriteTransition,
 )
 from paxos_twisted.server.assemble import ComponentFactory, NodeComponents
+from paxos_twisted.server.epoch_host import EpochHost, EpochResources
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.server.peer_fetcher import PeerFetcher, list_peers, make_peer_client
 from paxos_twisted.server.storage_service import StorageService, run_in_thread
@@ -68,7 +65,7 @@ class EpochObserver(Protocol):
 
 
 class ReplicaService(Service):
-    """Service that ticks and flushes the driver, implements `DriverHost`, and executes reconfiguration outputs.
+    """Service that ticks the driver and implements `EpochRuntime`.
 
     Args:
         factory: Builds the components of each epoch.
@@ -103,6 +100,7 @@ class ReplicaService(Service):
         self._observers = observers
         self._tune_gc = tune_gc
         self._events = factory.events
+        self._host = EpochHost(self, factory.inputs, factory.network.connections)
         self._turn = factory.network.connections.turn
         self.flush_soon: Callable[[], None] = self._turn.schedule_flush
         self._fetcher = PeerFetcher(
@@ -116,35 +114,15 @@ class ReplicaService(Service):
         storage, file_config = self._storage, self._factory.file_config
         if self._tune_gc:
             tune_garbage_collection()
-        components = self._factory.build(storage.members_at_startup, recovered, storage.store, self)
-        self.reconfigurator = Reconfigurator(
-            ReconfigurationConfig(self.node, file_config.shared.cluster, list_peers(file_config)),
-            components.driver,
-            list_peers(components.config),
-            storage.last_known_at_startup,
-            _now_ms(),
-        )
-        self._activate(components)
-        if members := self.reconfigurator.last_known_members:
-            components.clients.announce_members(members)
+        if self._factory.runtime_options.trust_copy:
+            metadata = msgspec.structs.replace(recovered.metadata, file_id=storage.store.file_id)
+            recovered = msgspec.structs.replace(recovered, metadata=metadata)
+        config = ReconfigurationConfig(self.node, file_config.shared.cluster, list_peers(file_config))
+        self._host.load(recovered, self._factory.make_empty_state(), config, storage.last_known_at_startup)
+        self.reconfigurator = self._host.reconfigurator
         self.inputs.flush()  # Apply the log entries after the snapshot.
         if self._tune_gc:
             gc.collect()
-
-    def _activate(self, components: NodeComponents) -> None:
-        self.components = components
-        turn = self._turn
-        turn.before_flush, turn.flush, turn.after_flush = (
-            components.clients.admit_pending,
-            self.inputs.flush,
-            self._after_turn,
-        )
-        self.inputs.is_stopped = False
-        self._lifecycle.advance(NodeState.SERVING)
-        for observer in self._observers:
-            observer.on_epoch_started(components)
-        if self._storage.store.is_full:
-            self.inputs.on_disk(DiskState.FULL)
 
     def startService(self) -> None:
         """Start ticking."""
@@ -175,24 +153,17 @@ class ReplicaService(Service):
     def stopService(self) -> None:
         """Stop the driver immediately, discarding any unsent output."""
         super().stopService()
-        self.inputs.is_stopped = True
-        self._turn.stop()
+        self._host.stop()
         self._fetcher.stop()
         if self._tick_loop.running:
             self._tick_loop.stop()
         if self.components is not None:
             self.components.hasher.stop()
 
-    def _after_turn(self) -> None:
-        """Submit pending disk writes and admit queued requests after the turn's output has been sent."""
-        assert self.components is not None
-        self._storage.store.flush()
-        self.components.clients.admit_pending()
-
     def _on_tick(self) -> None:
         assert self.components is not None
         assert self.reconfigurator is not None
-        now_ms = _now_ms()
+        now_ms = self.monotonic_ms()
         self.inputs.on_tick(now_ms)
         self.flush_soon()  # Keep turns running between epochs, so that the request pause can time out.
         if not self._lifecycle.is_terminating:
@@ -203,7 +174,37 @@ class ReplicaService(Service):
         for observer in self._observers:
             observer.on_tick(self.components)
 
-    # DriverHost interface
+    # EpochRuntime interface
+
+    @property
+    def durable_seq(self) -> int:
+        return self._storage.store.durable_seq
+
+    def monotonic_ms(self) -> int:
+        return int(time.monotonic() * 1000)
+
+    def open_epoch(self, recovered: RecoveryResult, state: ReplicatedState) -> EpochResources:
+        members = self._storage.members_at_startup if self.components is None else recovered.metadata.members
+        return self._factory.build(
+            members, recovered, state, self._storage.store, on_link=self._on_link, on_built=self._activate
+        )
+
+    def _on_link(self, peer: NodeId, state: LinkState) -> None:
+        self._events.on_link(peer, state)
+        self._host.on_link(peer, state)
+
+    def _activate(self, components: NodeComponents) -> None:
+        previous, self.components = self.components, components
+        if previous is not None:
+            old, new = ({*epoch.driver.status.metadata.initial_members} for epoch in (previous, components))
+            self._events.await_members(node for node, _ in new - old)
+            if self._tune_gc:
+                self._reactor.callLater(GC_DELAY_S, gc.collect)
+        self._lifecycle.advance(NodeState.SERVING)
+        for observer in self._observers:
+            observer.on_epoch_started(components)
+        if self._storage.store.is_full:
+            self.inputs.on_disk(DiskState.FULL)
 
     def flush_io(self, *, is_write_awaited: bool) -> None:
         """Send buffered output now. Also submit disk writes if a peer is waiting for them."""
@@ -225,11 +226,8 @@ class ReplicaService(Service):
     # Execution of the reconfiguration state machine's outputs
 
     def _run_reconfigurator(self) -> None:
-        assert self.components is not None
-        assert self.reconfigurator is not None
         try:
-            while not self._lifecycle.failure and (output := self.reconfigurator.next_output()) is not None:
-                self._execute(output, self.components, self.reconfigurator)
+            self._host.run_reconfigurator()
         except Exception:
             self._on_transition_failed(Failure())
 
@@ -242,12 +240,12 @@ class ReplicaService(Service):
             deliver(result)
             self._run_reconfigurator()
 
-    def _execute(self, output: Output, components: NodeComponents, machine: Reconfigurator) -> None:
+    def execute(self, output: Output) -> None:
+        components, machine = self.components, self._host.reconfigurator
+        assert components is not None
         match output:
             case SuspendDriver():
                 self._lifecycle.advance(NodeState.RECONFIGURING)
-                pause_clients(components, self.inputs)
-                self.inputs.is_stopped = components.clients.availability.is_draining = True
             case FinishTurn():
                 self.flush_soon()
                 self._reactor.callLater(0, self._resume, None, partial(machine.on_response, output))
@@ -256,12 +254,11 @@ class ReplicaService(Service):
             case WriteTransition():
                 self._storage.flush_through(output.write_no).addCallback(self._resume, machine.on_persisted)
             case StartEpoch():
-                recovered = self._storage.continue_log(components.driver.status.storage_id, output.metadata)
-                self._start_epoch(components, recovered, output.learner_state)
+                self._storage.findings = []
             case ReplaceLog():
                 Deferred.fromCoroutine(self._replace_log(components, output)).addErrback(self._on_transition_failed)
             case AnnounceMembers():
-                components.clients.announce_members(output.members)
+                pass
             case SaveLastKnown():
                 self._storage.save_last_known(output.last_known)
             case StopForUpgrade():
@@ -279,12 +276,6 @@ class ReplicaService(Service):
         self._events.event_log.record("reconfigured")
         components.links.stop()
         components.hasher.stop()
-        components.clients.announce_members(epoch.members)
-        components.clients.pending.abort_all(
-            f"membership changed at node {self.node}; retry the request with the same seq", output.successor
-        )
-        components.driver.reads.abort_pending()
-        components.clients.availability.is_removed = lambda: output.is_removed
 
     async def _replace_log(self, previous: NodeComponents, output: ReplaceLog) -> None:
         initial_state = await run_in_thread(self._reactor, output.build_state)
@@ -294,49 +285,9 @@ class ReplicaService(Service):
         if recovered.lost_snapshot_slot is not None:
             self._lifecycle.fail("cannot open storage: cannot read back the snapshot written for the new epoch")
             return
-        previous.driver.state.application.format = initial_state.format
-        self._start_epoch(previous, recovered, None)
-
-    def _start_epoch(
-        self, previous: NodeComponents, recovered: RecoveryResult, learner_state: ReplicatedState | None
-    ) -> None:
-        assert self.reconfigurator is not None
-        old_metadata, metadata = previous.driver.status.metadata, recovered.metadata
-        components = self._factory.build(
-            metadata.members, recovered, self._storage.store, self, previous, learner_state
-        )
-        self._events.await_members(node for node, _ in {*metadata.initial_members} - {*old_metadata.initial_members})
-        self._activate(components)
-        if components.clients is not previous.clients:
-            for stream in list(previous.clients.streams):  # The clients reconnect and retry.
-                stream.connection.finish()
-            pause_clients(previous._replace(clients=components.clients), self.inputs)
-        if recovered.snapshot is not None and components.clients.subscriptions is not None:
-            components.clients.subscriptions.on_installed()
-        self.inputs.call(
-            self.reconfigurator.on_driver_started, components.driver, list_peers(components.config), _now_ms()
-        )
-        if self._tune_gc:
-            self._reactor.callLater(GC_DELAY_S, gc.collect)
-
-
-def _now_ms() -> int:
-    return int(time.monotonic() * 1000)
+        self._host.on_log_replaced(recovered, initial_state.format)
 
 
 def _to_request_error(failure: Failure) -> RequestError:
     log.failure("membership poll failed", failure)
     return RequestError(failure.getErrorMessage())
-
-
-def pause_clients(components: NodeComponents, inputs: FailStopDriver) -> None:
-    """Pause client requests until the next epoch can accept or redirect them."""
-    old_driver = components.driver
-
-    def can_resume() -> bool:
-        new_driver = inputs.driver
-        if new_driver is old_driver:
-            return components.clients.availability.is_removed()
-        return new_driver.accepts_commands or new_driver.leader != NO_NODE or not new_driver.status.is_participating
-
-    components.clients.admission.pause(can_resume)

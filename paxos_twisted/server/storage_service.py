@@ -28,7 +28,7 @@ from paxos_twisted.storage.member_cache import (
     save_initial_members,
     save_last_known_members,
 )
-from paxos_twisted.storage.recovery import RecoveryResult, make_post_transition_result
+from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.sqlite_store import SqliteStore, StoreCallbacks
 from paxos_twisted.transport.interfaces import IReactor
 
@@ -115,11 +115,6 @@ class StorageService(Service):
                     log.warn("disk is full; the epoch transition needs space for two copies of the state")
                 await deferLater(self._reactor, DISK_FULL_RETRY_S)
         return None
-
-    def continue_log(self, storage_id: str, metadata: NodeMetadata) -> RecoveryResult:
-        """Return the contents of the empty log that follows a durable epoch transition record."""
-        self.findings = []
-        return make_post_transition_result(storage_id, self.store.durable_seq, metadata)
 
     def flush_through(self, write_no: int) -> "Deferred[int]":
         """Start the queued writes, and fire with the durable write number once it has reached `write_no`."""

@@ -244,6 +244,7 @@ class ServerHarness:
             pending=PendingRequests(state.application, self.metrics, self.turn),
             supports_read_index=True,
         )
+        self.clients.attach()
         self.turn.before_flush = self.turn.after_flush = self.clients.admit_pending
         self.turn.flush = self._flush
         self.on_flush: Callable[[], None] = lambda: None

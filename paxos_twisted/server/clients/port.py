@@ -118,9 +118,12 @@ class ClientPort:
         self._members = MembershipUpdate((), self._revoked_nodes())
         self._last_keepalive_at = 0.0
         self._last_progress_count = self._last_durable_write_no = 0  # As of the last keepalive check.
-        state.on_incarnation_change = self._close_streams
+
+    def attach(self) -> None:
+        """Make this the port that follows changes of the state and reports its memory usage to the limiter."""
+        self._state.on_incarnation_change = self._close_streams
         self.users.on_change = self._reauthorize_streams
-        connections.limiter.external_memory_usage = self._memory_usage
+        self.connections.limiter.external_memory_usage = self._memory_usage
 
     def accept_client(self, connection: FrameConnection, hello: ClientHello) -> ClientProtocol | None:
         """Complete a client's handshake and return its stream, or reject the connection and return None."""

@@ -44,8 +44,8 @@ from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.reconfiguration import Reconfigurator, may_be_outdated
 from paxos_twisted.security.identity import USER_NAME_PATTERN as USER_NAMES
 from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.epoch_host import pause_clients
 from paxos_twisted.server.peers.faults import FaultLayer, format_rule, parse_fault_request
-from paxos_twisted.server.replica_service import pause_clients
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS, Authorizer
 from paxos_twisted.server.web.http import AdminAction, AdminRequestError, HttpResponse, ProposalTimeoutError
@@ -256,7 +256,7 @@ class AdminApi:
             if driver.state.users.get_user_id(f"node-{member.node}") and member.node not in driver.addresses:
                 raise ValueError(f"node {member.node} was revoked; use another ID so that its old key stays invalid")
         # Commands ordered after the reconfiguration would be discarded.
-        pause = partial(pause_clients, components, self._inputs)
+        pause = partial(pause_clients, components.clients, driver, self._inputs)
         self._inputs.call(driver.propose_reconfiguration, new_members, format_version, pause, version)
         return {"epoch": epoch + 1}
 
