@@ -38,9 +38,7 @@ class Operator:
         description = "finalize the upgrade" if format_version else f"change the membership to {format_nodes(members)}"
         format_version = format_version or env.model.application.format
         newest = get_installed_versions(env.spec.workload.make_application(format_version)).newest
-        upgrade: dict[str, Any] = (
-            {"application_version": newest} if newest.number > env.model.application.version else {}
-        )
+        upgrade = newest if newest.number > env.model.application.version else None
         epoch = membership.epoch
         member_infos = tuple(
             MemberInfo(node, env.spec.addresses[node], "", self._nodes[node].disk.storage_id) for node in members
@@ -56,9 +54,7 @@ class Operator:
                 )
                 if is_available and can_propose:
                     env.tracer.on_change(host.node, f"is asked to {description}", Transition.MEMBERSHIP_CHANGE)
-                    host.run_admin_request(
-                        lambda driver: driver.propose_reconfiguration(member_infos, format_version, **upgrade)
-                    )
+                    host.propose_reconfiguration(member_infos, format_version, upgrade)
                     break
             env.scheduler.after(200, submit)
 

@@ -138,6 +138,13 @@ class SimDisk:
         return LATEST_FORMAT if self.image is None else self.image.format
 
     @property
+    def durable_seq(self) -> int:
+        """The sequence number of the last durable record."""
+        assert self.image is not None
+        codec = ChecksumCodec(CLUSTER, self.node, self.image.storage_id)
+        return codec.decode_end_marker(self.image.end_marker or b"").seq
+
+    @property
     def is_busy(self) -> bool:
         """Whether a commit is in flight."""
         return self._in_flight is not None
@@ -160,11 +167,7 @@ class SimDisk:
         """Rewrite the closed disk for a new epoch, like `paxos_twisted.storage.directory.enter_epoch`."""
         assert self.image is not None
         codec = ChecksumCodec(CLUSTER, self.node, self.image.storage_id)
-        chunks, snapshot_record, end_marker = (
-            {},
-            None,
-            LogEndMarker(codec.decode_end_marker(self.image.end_marker or b"").seq),
-        )
+        chunks, snapshot_record, end_marker = {}, None, LogEndMarker(self.durable_seq)
         if initial_state is not None:
             slot = initial_state.snapshot.slot
             chunks = {

@@ -3,10 +3,12 @@
 import random
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxos_twisted.common.limits import Limits
-from paxos_twisted.common.types import NodeId, Slot
+from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.exported_state import make_initial_state
+from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.protocol.command import Command, Reconfiguration
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.proposer_time import Proposal, ProposerTimeSource
@@ -27,27 +29,45 @@ def check_application_failure(failure: ApplicationFailed) -> None:
         )
 
 
+class _SkippedRead(NamedTuple):
+    """The result that a logged read would have had on a node where no client awaits it."""
+
+    result: Any
+
+
 class InstrumentedState(ReplicatedState):
-    """A replicated state that reports applied commands and snapshots to the invariant checker."""
+    """A replicated state that reports applied commands and snapshots to the invariant checker.
+
+    It reports only while it belongs to a driver, and not during recovery, between epochs or as a learner's state.
+    """
+
+    invariants: Invariants
+    """The checker of the epoch in which the state last reported."""
 
     def __init__(
-        self,
-        node: NodeId,
-        invariants: Invariants,
-        application: Application,
-        session_expiry_slots: int,
-        *,
-        is_ordered: bool,
-        limits: Limits,
+        self, node: NodeId, application: Application, session_expiry_slots: int, *, is_ordered: bool, limits: Limits
     ) -> None:
         super().__init__(application, session_expiry_slots, is_ordered=is_ordered, limits=limits)
         self._node = node
-        self._invariants = invariants
         self._ended_epoch: int | None = None
-        self.is_serving = False
-        """Whether startup has finished, after which any installed snapshot comes from a peer."""
+        self._is_reporting = False
+
+    def start_reporting(self, invariants: Invariants, snapshot: SnapshotCompleteRecord | None) -> None:
+        """Present the state to an epoch's checker as `snapshot`, or as a new one if it came from an earlier epoch."""
+        if self.applied != NO_SLOT:
+            snapshot = snapshot or make_initial_state(self).snapshot
+            invariants.on_installed(self._node, self.applied, snapshot.digest, False)
+        self.invariants, self._is_reporting = invariants, True
+
+    def stop_reporting(self) -> None:
+        """Leave the epoch, and report the next one's initial state if this state has applied the reconfiguration."""
+        if self.reconfiguration is not None:
+            self.report_export(self.applied, make_initial_state(self).snapshot.digest)
+        self._is_reporting = False
 
     def apply(self, slot: Slot, commands: list[AnyCommand]) -> list[Any]:  # type: ignore[override]
+        if not self._is_reporting:
+            return super().apply(slot, commands)
         if slot != self.applied + 1:  # The production code asserts this, which would end the run as a crash.
             raise InvariantError(
                 "apply-order", f"node {self._node} applies slot {slot} after {self.applied}", slots=[slot]
@@ -62,8 +82,22 @@ class InstrumentedState(ReplicatedState):
             )
         applied = commands[: len(results)]
         self._check_end_of_log(slot, applied)
-        self._invariants.on_applied(self._node, slot, applied, results)
-        return results
+        observed = [result.result if type(result) is _SkippedRead else result for result in results]
+        self.invariants.on_applied(self._node, slot, applied, observed)
+        return [None if type(result) is _SkippedRead else result for result in results]
+
+    def _apply_slow_path(self, position: Slot, command: Command[Any]) -> Any:
+        """Repeat a read that was skipped, because the checker needs its result. The driver does not receive it."""
+        result = super()._apply_slow_path(position, command)
+        if result is not None or not self._is_reporting or self.is_awaited(command.client):
+            return result
+        if type(command.op) not in self.application.read_types:
+            return result
+        is_awaited, self.is_awaited = self.is_awaited, lambda client: True
+        result = super()._apply_slow_path(position, command)
+        self.is_awaited = is_awaited
+        self.commands_applied -= 1
+        return _SkippedRead(result)
 
     def _check_end_of_log(self, first: Slot, commands: Sequence[object]) -> None:
         for slot, command in enumerate(commands, first):
@@ -75,16 +109,18 @@ class InstrumentedState(ReplicatedState):
                 self._ended_epoch = self.epoch
 
     def begin_snapshot(self) -> SnapshotBuilder:
-        self._invariants.on_snapshot_started(self._node, list(self.tables().values()))
+        if self._is_reporting:
+            self.invariants.on_snapshot_started(self._node, list(self.tables().values()))
         return super().begin_snapshot()
 
     def report_export(self, slot: Slot, digest: str) -> None:
         """Report a snapshot from which a node may start a new log."""
-        self._invariants.on_snapshot_exported(self._node, slot, digest)
+        self.invariants.on_snapshot_exported(self._node, slot, digest)
 
     def install_from(self, loader: SnapshotLoader) -> None:
         super().install_from(loader)
-        self._invariants.on_installed(self._node, loader.slot, loader.digest, self.is_serving)
+        if self._is_reporting:
+            self.invariants.on_installed(self._node, loader.slot, loader.digest, True)
 
 
 TIMESTAMP_ERROR_MS_MAX = 30_000

@@ -1,4 +1,4 @@
-"""A simulated host that runs the production driver in place of the Twisted server."""
+"""A simulated host that runs the production `EpochHost` in place of the Twisted server."""
 
 import random
 from collections.abc import Callable, Iterator, Sequence
@@ -13,15 +13,13 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, Engine, LinkState, LogCorruptError
 from paxos_twisted.consensus.events import Event, NodeFenced, PeerRejected
-from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata
 from paxos_twisted.consensus.records import EpochTransitionRecord, Record, RecordHeader
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.trace_types import Transition
-from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
-from paxos_twisted.replica.build import build_replica
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.driver import Driver
@@ -44,10 +42,11 @@ from paxos_twisted.replica.reconfiguration import (
 )
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.epoch_host import EpochHost, EpochResources, pause_clients
 from paxos_twisted.server.handshake import LocalNode
-from paxos_twisted.server.restore import make_recovered_state, make_stored_state
+from paxos_twisted.server.listener import Listener
+from paxos_twisted.server.restore import make_stored_state
 from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
@@ -74,8 +73,26 @@ FETCH_TIMEOUT_MS = 300
 """Time after which a snapshot download fails if the source has not responded."""
 
 
+class _EpochLinks:
+    """The peer links of one epoch. Once they are closed, they drop whatever its driver still sends."""
+
+    def __init__(self, send: Callable[[tuple[NodeId, ...], Any], None]) -> None:
+        self.send = send
+
+    def close(self) -> None:
+        self.send = lambda receivers, message: None
+
+
 class SimNode:
-    """A simulated host and its node process. `driver` is None while the process is down or switching epochs."""
+    """A simulated host and its node process, which implements `EpochRuntime`.
+
+    `driver` is None while the process is down or switching epochs.
+    """
+
+    _connections: ConnectionRegistry
+    _host: EpochHost
+    _links: _EpochLinks
+    _listener: Listener
 
     def __init__(self, node: NodeId, env: SimEnvironment) -> None:
         spec, rng = env.spec, env.make_rng(f"node {node}")
@@ -94,6 +111,7 @@ class SimNode:
         self.is_powered = True
         self.is_paused = False
         self.incarnation = 0
+        """A counter that increases with each process start and each epoch transition."""
         self.started_ms = 0
         self.driver: Driver | None = None
         self.engine: Engine | None = None
@@ -126,12 +144,14 @@ class SimNode:
         """Whether a handshake has revealed a peer in a different epoch."""
         self.state_fetches = 0
         """The number of snapshots that this host has requested as a learner or lagging member."""
-        self._fetcher = SimPeerFetcher(spec.name, self._reach, lambda: spec.make_empty_state(self.version))
+        self._fetcher = SimPeerFetcher(spec.name, self._reach, lambda: self._make_state(self.version))
         self._env = env
         self._scheduler = env.scheduler
         self.local_node = self._make_local_node(spec.ids, LATEST_FORMAT)
         """The properties that the process announces in handshakes."""
         self._rng = rng
+        self._tuning = env.get_tuning(node, 0)  # Replaced at each start.
+        self._is_draining = False
         self._deferred_actions: list[Callable[[], object]] = []
         self._sockets: list[SimSocket] = []
         self._process_clock = ProcessClock(self._scheduler, self.dispatch)  # Replaced at each start.
@@ -141,94 +161,131 @@ class SimNode:
 
     # Process lifecycle
 
-    def start(self, description: str = "starts", *, is_epoch_transition: bool = False) -> bool:
+    def start(self) -> bool:
         """Recover from disk and start the process. Return False if recovery fails."""
         assert not self.is_running
         self.is_powered = True
-        self.is_paused = False
+        self.is_paused = self._is_draining = self._is_turn_end_scheduled = False
         self.stop_reason = ""
         env = self._env
         self.version = max(self.version, self.disk.format_version)  # An older release would refuse to start.
+        self._tuning = env.get_tuning(self.node, self.incarnation + 1)
+        self._process_clock = ProcessClock(self._scheduler, self.dispatch)
+        clock = cast("IReactorTime", self._process_clock)
+        self._connections = ConnectionRegistry(clock, TurnScheduler(clock), {})
+        self._host = host = EpochHost(self, FailStopDriver(_reraise), self._connections)
+        config = ReconfigurationConfig(
+            self.node,
+            env.spec.name,
+            newest_format=self.version,
+            limits=env.spec.limits,
+            poll_interval_ms=POLL_INTERVAL_MS,
+            fast_poll_interval_ms=POLL_INTERVAL_MS,
+            refetch_interval_ms=POLL_INTERVAL_MS,
+        )
         try:
-            metadata = self.disk.read_metadata()
-            self.epoch, self.members, self.has_epoch_mismatch = metadata.epoch, metadata.members, False
-            self.invariants = [
-                checker for checker in env.membership.epochs[: self.epoch + 1] if self.node in checker.nodes
-            ][-1]
-            members = env.spec.ids
-            if any(member.node == self.node for member in self.members):
-                members = tuple(sorted(member.node for member in self.members))
+            self.epoch = self.disk.read_metadata().epoch
             recovered = self.disk.open(self)
-            state, engine = self._restore(recovered, members)
+            host.load(recovered, self._make_state(self.disk.format_version), config, NodeMetadata())
         except (StoreError, LogCorruptError) as error:
             self.start_error = str(error)
             env.tracer.log(lambda: f"node {self.node} fails to start: {self.start_error}")
             return False
         self.start_error = ""
         self.lost_headers, self.torn_record_count = list(recovered.lost_headers), recovered.torn_record_count
-        self.incarnation += 1
         self.started_ms = self._scheduler.now_ms
-        self.is_running = True
-        env.tracer.log(lambda: f"node {self.node} starts: {len(recovered.records)} records, {recovered.findings!r}")
-        if env.tracer.messages is not None:
-            env.tracer.messages.on_fault(
-                self.node, description, Transition.NEW_EPOCH if is_epoch_transition else Transition.STARTED
-            )
+        self.is_running, self.reconfigurator = True, host.reconfigurator
+        self._listener = Listener(self._connections, cast(Any, None), host.clients)  # Peers use SimNetwork instead.
+        self._call_later(int(self._rng.random() * TICK_MS), self._tick)
+        env.network.on_started(self.node)
+        return True
+
+    def _make_state(self, format_version: int) -> InstrumentedState:
+        spec = self._env.spec
+        application = spec.workload.make_application(self.version)
+        application.format = format_version
+        is_ordered = ENGINES[spec.adapter.name].is_totally_ordered
+        return InstrumentedState(
+            self.node, application, spec.session_ttl_slots, is_ordered=is_ordered, limits=spec.limits
+        )
+
+    def open_epoch(self, recovered: RecoveryResult, state: ReplicatedState) -> EpochResources:
+        """Switch to the invariant checker of the recovered epoch, and provide its engine and virtual I/O."""
+        assert isinstance(state, InstrumentedState)
+        env, spec, application = self._env, self._env.spec, state.application
+        self.epoch, self.members, self.has_epoch_mismatch = state.epoch, recovered.metadata.members, False
+        self.invariants = [
+            checker for checker in env.membership.epochs[: self.epoch + 1] if self.node in checker.nodes
+        ][-1]
+        self.invariants.on_started(self.node, self.incarnation + 1)
+        state.start_reporting(self.invariants, recovered.current_snapshot)
+        members = spec.ids
+        if any(member.node == self.node for member in self.members):
+            members = tuple(sorted(member.node for member in self.members))
+        rng, stored = random.Random(self._rng.getrandbits(64)), make_stored_state(recovered, state)
+        engine = ENGINES[spec.adapter.name].factory(self.node, members, self._tuning.settings, rng, stored, application)
+        self.incarnation += 1
         self.state, self.engine = state, engine
+        self._trace_start(recovered)
         if env.recorder is not None:
             env.recorder.on_started(engine, state, self.epoch)
-        self.local_node = LocalNode(
-            node=self.node,
-            members=members,
-            cluster=env.spec.name,
-            application=state.application.name,
-            settings={},
-            epoch=self.epoch,
-        )
-        self.state.is_serving = True
-        application = self.state.application
         time = None
         self.cluster_time = lambda: 0
         if application.uses_timestamps or application.has_deadlines:
             rng = env.make_rng(f"time {self.node} {self.incarnation}")
-            self.cluster_time = cluster_time = ClusterClock(
-                self.clock.wall_ms, lambda: int(self.clock.local_ms()), len(members)
-            )
+            self.cluster_time = cluster_time = ClusterClock(self.clock.wall_ms, self.monotonic_ms, len(members))
             time = InstrumentedProposerTime(application, cluster_time, rng, self.invariants, self.clock.true_ms)
         self.local_node = self._make_local_node(members, application.format)
-        inputs = FailStopDriver(_reraise)
-        self.port = port = self._open_port(state, inputs)
-        self.driver = inputs.driver = build_replica(
-            ReplicaConfig(
+        self._links = _EpochLinks(self.send)
+        trace = None if env.recorder is None else env.tracer.messages
+        return EpochResources(
+            config=ReplicaConfig(
                 node=self.node,
-                addresses={member: env.spec.addresses[member] for member in members},
-                snapshot_interval_slots=env.get_tuning(self.node, self.incarnation).snapshot_interval_slots,
-                limits=env.spec.limits,
+                addresses={member: spec.addresses[member] for member in members},
+                snapshot_interval_slots=self._tuning.snapshot_interval_slots,
+                limits=spec.limits,
             ),
-            make_recovered_state(recovered, state, engine, self.disk.file_id, is_epoch_transition=is_epoch_transition),
-            self.state,
-            ReplicaIO(
+            local_node=self.local_node,
+            peers=[Peer(node) for node in spec.ids],
+            engine=engine,
+            file_id=self.disk.file_id,
+            supports_read_index=self._tuning.uses_read_index,
+            make_pending=lambda: InstrumentedRequests(
+                self.node,
+                state,
+                self._connections.turn,
+                lambda: self.cluster_time(),  # noqa: PLW0108 - each epoch replaces the clock
+                trace.on_read if trace else None,
+            ),
+            make_io=partial(
+                ReplicaIO,
                 disk=self.disk,
-                network=self,
-                clients=port.pending,
-                host=self,
+                network=self._links,
                 clock=lambda: self.clock.local_ms() / 1000,
                 time=time,
                 make_nonce=lambda: f"{self._rng.getrandbits(32):08x}",
-                enqueue_forwarded=port.admission.enqueue_forwarded,
             ),
-            ReplicaObservers(
-                subscriptions=port.subscriptions,
-                on_applied=None if env.tracer.messages is None else partial(env.tracer.messages.on_applied, self.node),
+            observers=ReplicaObservers(
+                on_applied=None if env.tracer.messages is None else partial(env.tracer.messages.on_applied, self.node)
             ),
+            on_built=self._activate,
         )
-        assert state.incarnation or not self.driver.join_guard.is_participating, "a member must know its incarnation"
-        self._decode_message = msgspec.msgpack.Decoder(self.driver.message_type).decode
-        self._scheduler.after(int(self._rng.random() * TICK_MS), partial(self._tick, self.incarnation))
-        if not is_epoch_transition:
-            self.reconfigurator = self._make_reconfigurator(self.driver)
-        env.network.on_started(self.node)
-        return True
+
+    def _trace_start(self, recovered: RecoveryResult) -> None:
+        tracer = self._env.tracer
+        tracer.log(lambda: f"node {self.node} starts: {len(recovered.records)} records, {recovered.findings!r}")
+        if tracer.messages is not None and self.is_running:
+            tracer.messages.on_fault(self.node, "enters the new epoch", Transition.NEW_EPOCH)
+        elif tracer.messages is not None:
+            tracer.messages.on_fault(self.node, "starts", Transition.STARTED)
+
+    def _activate(self, driver: Driver, port: ClientPort) -> None:
+        assert driver.state.incarnation or not driver.join_guard.is_participating, "a member must know its incarnation"
+        self.driver, self.port = driver, port
+        self._decode_message = msgspec.msgpack.Decoder(driver.message_type).decode
+        if self.is_running:
+            self._listener.router.start_epoch(cast(Any, None), port)
+            self._env.network.on_started(self.node)
 
     def _make_local_node(self, members: tuple[NodeId, ...], format_version: int) -> LocalNode:
         spec = self._env.spec
@@ -242,76 +299,6 @@ class SimNode:
             format_version=format_version,
             leader_timeout_ms=spec.engine_settings.delay_ms if spec.adapter.has_leader else 0,
         )
-
-    def _open_port(self, state: ReplicatedState, inputs: FailStopDriver) -> ClientPort:
-        """Build the client port of a new process."""
-        env = self._env
-        self._process_clock = ProcessClock(self._scheduler, self.dispatch)
-        clock = cast("IReactorTime", self._process_clock)
-        turn = TurnScheduler(clock)
-        trace = None if env.recorder is None else env.tracer.messages
-        port = ClientPort(
-            local_node=self.local_node,
-            state=state,
-            addresses=env.spec.addresses,
-            connections=ConnectionRegistry(clock, turn, {}),
-            request_sink=inputs,
-            pending=InstrumentedRequests(
-                self.node, state, self.invariants, turn, self.cluster_time, trace.on_read if trace else None
-            ),
-            supports_read_index=env.get_tuning(self.node, self.incarnation).uses_read_index,
-            limits=env.spec.limits,
-        )
-        turn.before_flush = turn.after_flush = port.admit_pending
-        turn.flush = self._flush
-        port.announce_members(self.members)
-        return port
-
-    def _restore(self, recovered: RecoveryResult, members: tuple[NodeId, ...]) -> tuple[InstrumentedState, Engine]:
-        """Rebuild the replicated state and the engine from the recovered records."""
-        env = self._env
-        self.invariants.on_started(self.node, self.incarnation + 1)
-        application = self._make_application()
-        engine_spec = ENGINES[env.spec.adapter.name]
-        state = InstrumentedState(
-            self.node,
-            self.invariants,
-            application,
-            env.spec.session_ttl_slots,
-            is_ordered=engine_spec.is_totally_ordered,
-            limits=env.spec.limits,
-        )
-        if recovered.transition is None:
-            recovered.restore_state(state)
-        # This epoch's checker has no earlier history, so present the state after the transition as a snapshot.
-        else:
-            plain_application = self._make_application()
-            plain_state = ReplicatedState(
-                plain_application,
-                env.spec.session_ttl_slots,
-                is_ordered=engine_spec.is_totally_ordered,
-                limits=env.spec.limits,
-            )
-            recovered.restore_state(plain_state)
-            initial_state = make_initial_state(plain_state)
-            state.activate_version(plain_state.application_version)
-            state.install(plain_state.applied, initial_state.chunks, initial_state.snapshot.digest)
-            state.start_epoch(self.epoch)
-        stored = make_stored_state(recovered, state)
-        engine = engine_spec.factory(
-            self.node,
-            members,
-            env.get_tuning(self.node, self.incarnation + 1).settings,
-            random.Random(self._rng.getrandbits(64)),
-            stored,
-            state.application,
-        )
-        return state, engine
-
-    def _make_application(self) -> Application:
-        application = self._env.spec.workload.make_application(self.version)
-        application.format = self.disk.format_version
-        return application
 
     def ensure_running(self) -> bool:
         """Start the process if it is down, and return whether it is running."""
@@ -336,13 +323,14 @@ class SimNode:
 
     def terminate(self) -> None:
         """Discard the process's in-memory state and close its connections."""
+        if self.is_running:
+            self._host.stop()
         self.is_running = False
         self.is_paused = False
         self.driver = self.engine = self.state = self.port = None
         self.reconfigurator = None
         self._deferred_actions.clear()
         self._process_clock.stop()
-        self._is_turn_end_scheduled = False
         for socket in self._sockets:
             socket.abandon(notify_peer=self.is_powered)
         self._sockets.clear()
@@ -377,38 +365,61 @@ class SimNode:
 
         self.dispatch(execute)
 
+    def propose_reconfiguration(
+        self, members: tuple[MemberInfo, ...], format_version: int, version: ApplicationVersion | None = None
+    ) -> None:
+        """Propose a reconfiguration and pause the clients, as the admin API does."""
+
+        def propose(driver: Driver) -> None:
+            pause = partial(pause_clients, self._host.clients, driver, self._host.inputs)
+            driver.propose_reconfiguration(members, format_version, pause, version)
+
+        self.run_admin_request(propose)
+
     def drain(self) -> None:
         """Begin a graceful shutdown: stop accepting requests and transfer leadership."""
         if self.port is not None:
-            self.port.availability.is_draining = True
+            self._is_draining = self.port.availability.is_draining = True
         self.run_admin_request(lambda driver: driver.stop())
 
     # Timers
 
-    def _tick(self, incarnation: int) -> None:
-        if incarnation != self.incarnation or not self.is_running:
-            return
+    def monotonic_ms(self) -> int:
+        """Return the time on this host's monotonic clock."""
+        return int(self.clock.local_ms())
+
+    def _call_later(self, delay_ms: int, action: Action) -> None:
+        """Schedule `action`, but run it only if the current process is still running."""
+        host = self._host
+        self._scheduler.after(delay_ms, lambda: action() if self.is_running and self._host is host else None)
+
+    def _tick(self) -> None:
         if not self.is_paused:
             self._tick_now()
-        self._scheduler.after(max(1, int(TICK_MS / self.clock.rate)), partial(self._tick, incarnation))
+        self._call_later(max(1, int(TICK_MS / self.clock.rate)), self._tick)
 
     def _tick_now(self) -> None:
-        if self.driver is not None:
-            now_ms = int(self.clock.local_ms())
-            self.driver.on_tick(now_ms)
-            if self.reconfigurator is not None:
-                self.reconfigurator.on_tick(now_ms, has_epoch_mismatch=self.has_epoch_mismatch)
-                self._run_reconfigurator()
-            if self.port is not None:
-                self.port.send_busy_keepalives()
-            self._after_input()
+        host, now_ms = self._host, self.monotonic_ms()
+        host.inputs.on_tick(now_ms)
+        if host.clients.admission.queued_frames:
+            self.flush_soon()  # Keep turns running between epochs, so that the request pause can time out.
+        if not self._is_draining:
+            host.reconfigurator.on_tick(now_ms, has_epoch_mismatch=self.has_epoch_mismatch)
+            host.run_reconfigurator()
+        host.clients.send_busy_keepalives()
+        self._after_input()
+
+    def _in_this_epoch(self, action: Action) -> Action:
+        """Wrap an event of a peer link, so that it is dropped if the process is paused until the link has closed."""
+        driver = self.driver
+        return lambda: action() if driver is not None and self.driver is driver else None
 
     # network.Host interface
 
     def receive(self, src: NodeId, payload: bytes) -> None:
         """Decode a peer message and pass it to the driver, or queue it if the process is paused."""
         if self.is_paused:
-            self._deferred_actions.append(lambda: self.receive(src, payload))
+            self._deferred_actions.append(self._in_this_epoch(partial(self.receive, src, payload)))
             return
         assert self._decode_message is not None
         message = self._decode_message(payload)
@@ -427,11 +438,9 @@ class SimNode:
             if self.driver is not None and peer in self.driver.addresses:
                 if self.events is not None:
                     self.events.on_link(peer, state)
-                assert self.port is not None
-                self.port.admission.on_link(peer, state)
-                self.driver.on_link(peer, state)
+                self._host.on_link(peer, state)
 
-        self.dispatch(notify)
+        self.dispatch(self._in_this_epoch(notify))
 
     def can_reach(self, other: "SimNode") -> bool:
         """Return whether this node can reach the admin API of `other`."""
@@ -455,9 +464,8 @@ class SimNode:
     def on_persisted(self, write_no: int) -> None:
         if self.driver is not None:
             self.driver.on_persisted(write_no)
-        elif self.reconfigurator is not None:
-            self.reconfigurator.on_persisted(write_no)
-            self._run_reconfigurator()
+        else:
+            self._resume(partial(self._host.reconfigurator.on_persisted, write_no))
 
     def on_disk_state(self, state: DiskState) -> None:
         if self.driver is not None:
@@ -497,8 +505,8 @@ class SimNode:
 
     def flush_soon(self) -> None:
         """Schedule a flush for the end of the current reactor turn."""
-        if self.port is not None:  # The process may have stopped itself during this turn.
-            self.port.connections.turn.schedule_flush()
+        if not (turn := self._connections.turn).is_stopped:  # The process may have stopped itself during this turn.
+            turn.schedule_flush()
 
     def _after_input(self) -> None:
         """Choose randomly whether the reactor turn ends after this input or includes further inputs."""
@@ -508,15 +516,13 @@ class SimNode:
                 self._end_turn()
             else:
                 self._is_turn_end_scheduled = True
-                self._scheduler.after(int(roll * 1.2), partial(self._end_scheduled_turn, self.incarnation))
+                self._call_later(int(roll * 1.2), self._end_scheduled_turn)
         if self._env.recorder is not None:
             self._env.recorder.sample_protocol(self.node)
 
-    def _end_scheduled_turn(self, incarnation: int) -> None:
-        if incarnation != self.incarnation or self.driver is None:
-            return
+    def _end_scheduled_turn(self) -> None:
         if self.is_paused:
-            self._deferred_actions.append(lambda: self._end_scheduled_turn(incarnation))
+            self._deferred_actions.append(self._end_scheduled_turn)
             return
         self._is_turn_end_scheduled = False
         self._end_turn()
@@ -526,11 +532,6 @@ class SimNode:
         callback, self._process_clock.at_end_of_turn = self._process_clock.at_end_of_turn, None
         if callback is not None:
             callback()
-
-    def _flush(self) -> None:
-        if self.driver is None:
-            return
-        self.driver.flush()
         self._flushes += 1
         if self.engine is not None and not self._flushes % self._env.spec.self_check_interval:
             self.engine.check_invariants()
@@ -554,10 +555,9 @@ class SimNode:
         self.invariants.on_event(self.node, event)
 
     def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
-        assert self.reconfigurator is not None
         self._env.membership.on_reconfiguration(reconfiguration)
-        self.reconfigurator.on_reconfiguration(reconfiguration)
-        self._run_reconfigurator()
+        self._host.reconfigurator.on_reconfiguration(reconfiguration)
+        self._host.run_reconfigurator()
 
     def stop(self, reason: str) -> None:
         """Stop the process after a fatal driver or disk error."""
@@ -571,22 +571,12 @@ class SimNode:
         self._env.tracer.log(lambda: f"node {node} is rejected: {reason}")
         self._env.stops.on_rejected(node, reason)
 
-    # Reconfiguration. `Reconfigurator` makes the decisions, and these methods execute its outputs.
+    # Reconfiguration. `Reconfigurator` makes the decisions, and these methods perform the I/O of its outputs.
 
-    def _make_reconfigurator(self, driver: Driver) -> Reconfigurator:
-        config = ReconfigurationConfig(
-            self.node,
-            self._env.spec.name,
-            newest_format=self.version,
-            limits=self._env.spec.limits,
-            poll_interval_ms=POLL_INTERVAL_MS,
-            fast_poll_interval_ms=POLL_INTERVAL_MS,
-            refetch_interval_ms=POLL_INTERVAL_MS,
-        )
-        return Reconfigurator(config, driver, self._list_peers(), NodeMetadata(), int(self.clock.local_ms()))
-
-    def _list_peers(self) -> list[Peer]:
-        return [Peer(node) for node in self._env.spec.ids]
+    @property
+    def durable_seq(self) -> int:
+        """The sequence number of the last durable log record."""
+        return self.disk.durable_seq
 
     def _reach(self, node: NodeId) -> Driver | None:
         peer = self._env.hosts[node]
@@ -598,31 +588,38 @@ class SimNode:
             self.reconfigurator.on_peer_epoch(peer_epoch)
         self.has_epoch_mismatch = True
 
-    def _run_reconfigurator(self) -> None:
-        while self.reconfigurator is not None and (output := self.reconfigurator.next_output()) is not None:
-            self._execute(output)
+    def _resume(self, deliver: Action) -> None:
+        """Deliver the result of an output. During shutdown it is dropped, and the next start repeats the work."""
+        if not self._is_draining:
+            deliver()
+            self._host.run_reconfigurator()
 
-    def _execute(self, output: Output) -> None:
+    def execute(self, output: Output) -> None:
+        """Perform the I/O of a reconfiguration output."""
         match output:
             case SuspendDriver():
                 self.driver = None
             case FinishTurn():
                 self._make_responder(output, int(self._rng.random() * 20))(None)
             case LeaveEpoch():
-                if (state := self.state) is not None and state.reconfiguration is not None:
-                    state.report_export(state.applied, make_initial_state(state).snapshot.digest)
+                assert self.state is not None
+                self.state.stop_reporting()
+                self._links.close()
+                self._env.network.on_stopped(self.node)
             case StartEpoch():
-                self._call_later(0, self.incarnation, partial(self._enter_epoch, output))
+                if self.disk.read_metadata().epoch != (epoch := output.metadata.epoch):
+                    raise InvariantError("durability", f"node {self.node} starts epoch {epoch} before persisting it")
             case ReplaceLog():
-                self._call_later(int(self._rng.random() * 20), self.incarnation, partial(self._enter_epoch, output))
+                self.disk.kill()
+                self._replace_log_soon(output)
             case StopForUpgrade():
                 self.driver = None
-                upgrade = partial(self.change_version, output.format)
-                self._call_later(100, self.incarnation, upgrade)
+                self._host.stop()
+                self._call_later(100, partial(self.change_version, output.format))
             case LogMessage():
                 self._env.tracer.on_change(self.node, f"reports: {output.text}")
             case WriteTransition() | AnnounceMembers() | SaveLastKnown():
-                pass  # Writes are not buffered, and all nodes and clients know all addresses.
+                pass  # Writes are not buffered, and all nodes know all addresses.
             case _:
                 self._send_request(output)
 
@@ -639,41 +636,29 @@ class SimNode:
 
     def _make_responder(self, request: Request | FinishTurn, delay_ms: int) -> Callable[[object], None]:
         """Return a function that delivers the response to `request` after a delay."""
-        incarnation = self.incarnation
+        host = self._host
 
-        def deliver(response: object) -> None:
-            assert self.reconfigurator is not None
-            self.reconfigurator.on_response(request, response)
-            self._run_reconfigurator()
+        def respond(response: object) -> None:
+            deliver = partial(self._resume, partial(host.reconfigurator.on_response, request, response))
+            if self._host is host:
+                self._call_later(delay_ms, partial(self.dispatch, deliver))
 
-        return lambda response: self._call_later(
-            delay_ms, incarnation, partial(self.dispatch, partial(deliver, response))
+        return respond
+
+    def _replace_log_soon(self, output: ReplaceLog) -> None:
+        replace = partial(self._resume, partial(self._replace_log, output))
+        self._call_later(1 + int(self._rng.random() * 20), partial(self.dispatch, replace))
+
+    def _replace_log(self, output: ReplaceLog) -> None:
+        if self.disk.is_full:
+            self._replace_log_soon(output)
+            return
+        initial_state = output.build_state()
+        self.disk.enter_epoch(output.metadata, initial_state)
+        self._env.membership.on_epoch_entered(
+            self.node, self.disk.storage_id, output.metadata, initial_state.snapshot.slot
         )
-
-    def _call_later(self, delay_ms: int, incarnation: int, action: Action) -> None:
-        """Schedule `action`, but run it only if the process `incarnation` is still running."""
-        self._scheduler.after(
-            delay_ms, lambda: action() if self.is_running and self.incarnation == incarnation else None
-        )
-
-    def _enter_epoch(self, output: StartEpoch | ReplaceLog) -> None:
-        """Restart in the new epoch. Unlike a real node, the simulated node always rereads its disk."""
-        reconfigurator, metadata = self.reconfigurator, output.metadata
-        assert reconfigurator is not None
-        if isinstance(output, StartEpoch) and self.disk.read_metadata().epoch != metadata.epoch:
-            raise InvariantError("durability", f"node {self.node} starts epoch {metadata.epoch} before persisting it")
-        self.kill()
-        if isinstance(output, ReplaceLog):
-            initial_state = output.build_state()
-            self.disk.enter_epoch(metadata, initial_state)
-            self._env.membership.on_epoch_entered(
-                self.node, self.disk.storage_id, metadata, initial_state.snapshot.slot
-            )
-        if self.start("enters the new epoch", is_epoch_transition=True) and self.driver is not None:
-            self.reconfigurator = reconfigurator
-            self.dispatch(
-                partial(reconfigurator.on_driver_started, self.driver, self._list_peers(), int(self.clock.local_ms()))
-            )
+        self._host.on_log_replaced(self.disk.open(self), initial_state.format)
 
     # Clients
 
@@ -691,9 +676,8 @@ class SimNode:
 
     def accept(self, socket: SimSocket) -> None:
         """Accept a client connection."""
-        assert self.port is not None
         self._sockets = [*(existing for existing in self._sockets if existing.is_open), socket]
-        self.dispatch(partial(accept_socket, self.port, socket))
+        self.dispatch(partial(accept_socket, self._listener, socket))
 
 
 def _reraise(activity: str) -> None:

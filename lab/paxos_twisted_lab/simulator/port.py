@@ -4,18 +4,16 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil
-from typing import Any, cast
+from typing import Any
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.protocol.client import ReadRequest, Reply, make_reply
 from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.server.clients.metrics import operation_labels
 from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
-from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted_lab.simulator.invariants import Invariants
+from paxos_twisted_lab.simulator.instrumented import InstrumentedState
 from paxos_twisted_lab.simulator.scheduler import Action, Scheduler, Timer, VirtualClock
 from paxos_twisted_lab.simulator.sockets import SimSocket
 
@@ -67,9 +65,8 @@ class _StubMetrics:
         self.client_request_duration = dict.fromkeys(operations, _NullHistogram())
 
 
-def accept_socket(port: ClientPort, socket: SimSocket) -> None:
+def accept_socket(listener: Listener, socket: SimSocket) -> None:
     """Attach a protocol to a new client connection."""
-    listener = Listener(port.connections, cast(Any, None), port)  # Peers use SimNetwork instead.
     socket.protocol = listener.buildProtocol(None)
     socket.protocol.makeConnection(socket)
 
@@ -79,8 +76,7 @@ class InstrumentedRequests(PendingRequests):
 
     Args:
         node: The process's node ID.
-        state: The state from which reads are served.
-        invariants: The checker of the process's epoch.
+        state: The state from which reads are served, which provides the checker of the current epoch.
         turn: The process's turn scheduler.
         cluster_time: Returns the time in milliseconds with which reads are stamped.
         trace_read: Called with the node, slot, call ID and arrival time of each read.
@@ -89,8 +85,7 @@ class InstrumentedRequests(PendingRequests):
     def __init__(
         self,
         node: NodeId,
-        state: ReplicatedState,
-        invariants: Invariants,
+        state: InstrumentedState,
         turn: TurnScheduler,
         cluster_time: Callable[[], int],
         trace_read: Callable[[NodeId, Slot, str, str], None] | None,
@@ -98,10 +93,11 @@ class InstrumentedRequests(PendingRequests):
         super().__init__(state.application, _StubMetrics(operation_labels(state.application)), turn)
         self._node = node
         self._state = state
-        self._invariants = invariants
         self._cluster_time = cluster_time
         self._trace_read = trace_read
-        self._on_reply = partial(invariants.on_reply, node)
+
+    def _on_reply(self, reply: Reply) -> None:
+        self._state.invariants.on_reply(self._node, reply)
 
     def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
         for command, result in zip(commands, results, strict=True):
@@ -116,12 +112,12 @@ class InstrumentedRequests(PendingRequests):
 
     def _on_read(self, read: ReadRequest[Any], arrival_ms: int, max_staleness_ms: int, result: Any) -> None:
         """Check and record a read that was just served from the current state."""
-        model, slot = self._invariants.model, self._state.applied
+        model, slot = self._state.invariants.model, self._state.applied
         # Use the same timestamp as `ReplicatedState.read`.
         stamped_op = self._state.application.stamp(read.op, self._cluster_time())
         if self._trace_read is not None:
             self._trace_read(self._node, slot, f"{read.client}/{read.seq}", f"@{arrival_ms}")
-        self._invariants.on_read(self._node, slot, stamped_op, read.client, result)
+        self._state.invariants.on_read(self._node, slot, stamped_op, read.client, result)
         if max_staleness_ms > 0:
             model.stale_reads.append((arrival_ms, max_staleness_ms, slot))
         elif not max_staleness_ms:

@@ -305,7 +305,7 @@ CLUSTER: Triggers = {
         lambda cluster: cluster.membership.on_epoch_entered(2, "", NodeMetadata(is_member=True, epoch=1), 0),
     ],
     "durability: .* starts epoch 1": [
-        lambda cluster: cluster.nodes[1]._enter_epoch(StartEpoch(NodeMetadata(epoch=1), None))
+        lambda cluster: cluster.nodes[1].execute(StartEpoch(NodeMetadata(epoch=1), None))
     ],
     "bounded-memory": [
         lambda cluster: cluster.network.send(1, (2,), Accept(1, 0, 1001, bytes(cluster.spec.limits.frame_bytes)))

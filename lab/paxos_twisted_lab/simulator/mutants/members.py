@@ -118,9 +118,9 @@ def _reconfiguration_uses_new_quorum(patch: Any) -> None:
     """Decide a change from three members to one with the new quorum of a single vote."""
     propose = Driver.propose_reconfiguration
 
-    def mutated(self: Any, members: tuple[MemberInfo, ...], format_no: int) -> None:
+    def mutated(self: Any, members: tuple[MemberInfo, ...], *args: Any) -> None:
         self.engine.learner.quorum_size = len(members) // 2 + 1
-        propose(self, members, format_no)
+        propose(self, members, *args)
 
     patch(Driver, "propose_reconfiguration", mutated)
 
