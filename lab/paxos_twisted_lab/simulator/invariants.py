@@ -9,7 +9,7 @@ that its disk reports as durable, and the commands that it applies with their re
 | apply-order | a replica skips, repeats or reorders slots |
 | validity | a command other than a no-op is applied although no client sent it |
 | exactly-once, state-equality | a replica differs from `paxos_twisted_lab.simulator.model` |
-| reply-integrity | a node replies to a request that it has not applied, or with the wrong result |
+| reply-integrity | a node replies to a request that it has not applied, or with the wrong result or a false redirect |
 | durability | an acknowledged request is missing from the final state |
 """
 
@@ -23,7 +23,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.node_metadata import DIVERGED_REASON
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
-from paxos_twisted.protocol.client import OpBatchReply, OpReply, Reply, RequestBatch
+from paxos_twisted.protocol.client import OpBatchReply, OpReply, Redirect, Reply, RequestBatch
 from paxos_twisted.protocol.command import HASH_CHECKPOINT_PREFIX, NOOP, Command, OpBatch, Reconfiguration
 from paxos_twisted.statemachine.table import ShardedTable
 from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
@@ -148,6 +148,8 @@ class Invariants:
         self.model = model
         self.requests: set[bytes] = {NOOP}
         """The encoded form of every command that a client has sent."""
+        self.attempts: Counter[tuple[int, int]] = Counter()
+        """The number of admitted attempts of each (client, seq) that were not redirected."""
         self.strip_timestamp: Callable[[bytes], bytes] | None = None
         """Removes the proposer's timestamp from a command, or None if the application uses no timestamps."""
         self._muted: dict[NodeId, list[Record]] = {}
@@ -164,6 +166,7 @@ class Invariants:
     def inherit_from(self, previous: "Invariants") -> None:
         """Carry the observed client requests over from the checker of the previous epoch."""
         self.requests, self.strip_timestamp = previous.requests, previous.strip_timestamp
+        self.attempts = previous.attempts
 
     def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:
         """Observe that `node` exported its state at `slot` as a snapshot with this digest."""
@@ -228,6 +231,8 @@ class Invariants:
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
         """Check that a reply carries the result of its request, and that `node` has applied that request."""
+        if type(reply) is Redirect:
+            self.attempts[reply.client, reply.seq] -= 1
         if not isinstance(reply, OpReply | OpBatchReply):
             return
         actual = extract_result(reply)
@@ -248,6 +253,17 @@ class Invariants:
                 f"node {node} replies to {reply.client}/{reply.seq} from slot {slot}, but has "
                 f"applied only up to {self.view(node).applied}",
                 slots=[slot],
+            )
+
+    def on_abandoned(self, node: NodeId, client: int, seq: int) -> None:
+        """Check that a request that `node` redirects at the end of an epoch had no effect, unless it was retried."""
+        self.attempts[client, seq] -= 1
+        if not self.attempts[client, seq] and (effect := self.model.first_executions.get((client, seq))):
+            raise InvariantError(
+                "reply-integrity",
+                f"node {node} redirects a request that took effect in slot {effect[0]} [{client}/{seq}]",
+                slots=[effect[0]],
+                request=f"{client}/{seq}",
             )
 
     def on_read(self, node: NodeId, slot: Slot, op: Any, client: int, result: Any) -> None:

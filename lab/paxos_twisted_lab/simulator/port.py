@@ -8,7 +8,8 @@ from typing import Any
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.protocol.client import ReadRequest, Reply, make_reply
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command, MemberInfo, OpBatch
+from paxos_twisted.server.clients.interfaces import ReplyChannel
 from paxos_twisted.server.clients.metrics import operation_labels
 from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
 from paxos_twisted.server.listener import Listener
@@ -98,6 +99,17 @@ class InstrumentedRequests(PendingRequests):
 
     def _on_reply(self, reply: Reply) -> None:
         self._state.invariants.on_reply(self._node, reply)
+
+    def add_commands(self, channel: ReplyChannel, commands: Sequence[Command[Any]], received_at: float) -> bool:
+        self._state.invariants.attempts.update((command.client, command.seq) for command in commands)
+        return super().add_commands(channel, commands, received_at)
+
+    def abort_all(self, detail: str, redirect_target: MemberInfo | None = None) -> None:
+        if redirect_target is not None:
+            for key, session in self.sessions.items():
+                for seq in session.pending:
+                    self._state.invariants.on_abandoned(self._node, key ^ self.hash_mask, seq)
+        super().abort_all(detail, redirect_target)
 
     def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
         for command, result in zip(commands, results, strict=True):

@@ -304,6 +304,11 @@ CLUSTER: Triggers = {
         reconfigure_to(1),
         lambda cluster: cluster.membership.on_epoch_entered(2, "", NodeMetadata(is_member=True, epoch=1), 0),
     ],
+    "reply-integrity: .* redirects": [
+        lambda cluster: cluster.invariants.attempts.update([(7, 1)]),
+        lambda cluster: cluster.model.first_executions.update({(7, 1): (0, None)}),
+        lambda cluster: cluster.invariants.on_abandoned(1, 7, 1),
+    ],
     "durability: .* starts epoch 1": [
         lambda cluster: cluster.nodes[1].execute(StartEpoch(NodeMetadata(epoch=1), None))
     ],

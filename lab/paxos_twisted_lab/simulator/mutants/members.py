@@ -21,12 +21,14 @@ from paxos_twisted.replica.learner import ReconfigurationConfig
 from paxos_twisted.replica.peer_requests import EpochInfo
 from paxos_twisted.replica.reconfiguration import (
     FinishTurn,
+    LeaveEpoch,
     Output,
     Procedure,
     Reconfigurator,
     ReplaceLog,
     StartEpoch,
 )
+from paxos_twisted.server.epoch_host import EpochHost
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.truncation import TruncationIndex
@@ -539,3 +541,21 @@ def _unknown_format_ignored(patch: Any) -> None:
 )
 def _removed_node_fenced_early(patch: Any) -> None:
     patch(Reconfigurator, "_is_vote_needed", lambda self, epoch: iter(()))
+
+
+@mutant(
+    "applied-request-redirected",
+    "A node that missed the end of its epoch reports that the outcome of its pending requests is unknown.",
+    scenario="request-pending-in-missed-epoch",
+    engine="epaxos",
+    consequence="A client is told that its request was not applied, although it took effect.",
+    caught_by={"reply-integrity"},
+)
+def _applied_request_redirected(patch: Any) -> None:
+    """Redirect the waiting clients to the next epoch, as a node does that has applied the whole log."""
+    leave_epoch = EpochHost._leave_epoch
+
+    def mutated(self: EpochHost, output: LeaveEpoch) -> None:
+        leave_epoch(self, output._replace(successor=output.next_epoch.members[0]))
+
+    patch(EpochHost, "_leave_epoch", mutated)

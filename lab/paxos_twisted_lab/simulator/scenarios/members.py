@@ -3,6 +3,8 @@
 from functools import partial
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.epaxos.messages import Commit, Heartbeat, HeartbeatReply
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, VersionedStoreWorkload, WorkloadProfile
@@ -245,6 +247,27 @@ def reconfiguration_rejected(harness: Harness) -> None:
     for reads in True, False:
         cluster.add_clients(1, WorkloadProfile(requests=5, reads=reads, restart_share=0))
         harness.wait_for_replies(cluster, 5)
+    cluster.finish()
+
+
+@scenario(35, "request-pending-in-missed-epoch", "reply-integrity", engine="epaxos")
+def request_pending_in_missed_epoch(harness: Harness) -> None:
+    """Execute a request and a membership change without the knowledge of the node at which the client waits."""
+    cluster = harness.start_cluster(3, overrides={"thrifty": False})
+    proposer, voter, unaware = cluster.ids
+
+    def hide_decisions(src: NodeId, dst: NodeId, message: object) -> int | None:
+        is_hidden = dst == unaware or (dst == voter and isinstance(message, Commit))
+        return None if is_hidden and not isinstance(message, Heartbeat | HeartbeatReply) else 0
+
+    cluster.network.filter = hide_decisions
+    profile = WorkloadProfile(requests=1, reads=False, timeout_ms=5000, restart_share=0)
+    cluster.add_clients(1, profile)[0].prefer_node(unaware)
+    cluster.run(100)
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: cluster.nodes[proposer].epoch == 1, 5000, "the change is decided")
+    harness.check(bool(cluster.model.first_executions) and not cluster.count_replies(), "the client awaits its result")
+    wait_for_epoch(cluster, 1)
     cluster.finish()
 
 
