@@ -143,9 +143,10 @@ class Gossip:
         executed = (reports.poll_covered().executed for reports in self._reports.values())
         return tuple(map(max, self.all_executed, _elementwise_majority(executed, self.durable_executed)))
 
-    def has_executed_all(self, target: Deps) -> bool:
-        """Return whether all replicas have durably executed everything up to `target`."""
-        return all(map(le, target, self.all_executed))
+    def has_executed(self, target: Deps, peers: Iterable[NodeId]) -> bool:
+        """Return whether this replica and `peers` have durably executed everything up to `target`."""
+        vectors = (self.durable_executed, *(self.executed[node] for node in peers))
+        return all(all(map(le, target, executed)) for executed in vectors)
 
     def lag(self, connected: frozenset[NodeId]) -> int:
         """Return the number of instances by which this replica trails its connected peers."""

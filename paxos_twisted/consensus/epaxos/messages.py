@@ -24,6 +24,9 @@ Seq = Annotated[int, Meta(ge=0, le=2**60)]
 Ballot = Annotated[int, Meta(ge=0, le=2**60)]
 Count = Annotated[int, Meta(ge=1)]
 
+UNKNOWN_SLOTS: Deps = (-1,)
+"""A vector that fits no cluster with peers. Version 0.3.0 ignores a message that contains it."""
+
 NONE, PREACCEPTED, ACCEPTED, COMMITTED, EXECUTED = range(5)
 """Instance statuses, in the order in which they are reached."""
 
@@ -223,7 +226,7 @@ class HighestInstanceReply(msgspec.Struct, array_like=True, tag=56, frozen=True,
     sender: NodeId
     nonce: int
     highest: Deps
-    """The highest slot that the sender has seen in each log."""
+    """The highest slot that the sender has seen in each log, or `UNKNOWN_SLOTS` if it has lost votes too."""
 
 
 Message = (

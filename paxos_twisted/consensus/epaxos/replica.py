@@ -27,6 +27,7 @@ from paxos_twisted.consensus.epaxos.journal import Journal
 from paxos_twisted.consensus.epaxos.messages import (
     COMMITTED,
     EXECUTED,
+    UNKNOWN_SLOTS,
     Accept,
     AcceptReply,
     Commit,
@@ -249,7 +250,8 @@ class EPaxos(BaseReplica):
         elif isinstance(message, FetchCommits):
             self._on_fetch_commits(message)
         elif isinstance(message, HighestInstanceQuery):
-            self.outbox.send((message.sender,), HighestInstanceReply(self.node, message.nonce, self.instances.highest))
+            highest = self.instances.highest if self.recovering is None else UNKNOWN_SLOTS
+            self.outbox.send((message.sender,), HighestInstanceReply(self.node, message.nonce, highest))
         elif isinstance(message, HighestInstanceReply):
             self._on_highest_instance_reply(message)
         elif self._is_valid(message):
@@ -818,9 +820,9 @@ class EPaxos(BaseReplica):
     # Corruption recovery
 
     def _try_to_resume(self, recovering: RecoveringState) -> None:
-        """Stop abstaining once all replicas have executed every instance that a lost vote could apply to."""
+        """Stop abstaining once every instance that a lost vote could apply to is executed, here and by the peers."""
         target = recovering.target
-        if target is None or not self.gossip.has_executed_all(target) or self.disk is DiskState.FULL:
+        if target is None or not self.gossip.has_executed(target, recovering.highest) or self.disk is DiskState.FULL:
             self.outbox.send(self.peers, recovering.query)
             return
         self.recovering = None
@@ -833,5 +835,6 @@ class EPaxos(BaseReplica):
 
     def _on_highest_instance_reply(self, reply: HighestInstanceReply) -> None:
         """Record the highest slots known to a peer."""
-        if self.recovering is not None and len(reply.highest) == self.n and self.recovering.on_reply(reply):
+        is_valid = len(reply.highest) == self.n or reply.highest == UNKNOWN_SLOTS
+        if self.recovering is not None and is_valid and self.recovering.on_reply(reply):
             self.on_peer_alive(reply.sender)

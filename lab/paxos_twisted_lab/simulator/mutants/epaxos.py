@@ -19,6 +19,7 @@ from paxos_twisted.consensus.epaxos.journal import Journal
 from paxos_twisted.consensus.epaxos.messages import (
     ACCEPTED,
     PREACCEPTED,
+    UNKNOWN_SLOTS,
     Accept,
     AcceptReply,
     PreAccept,
@@ -490,9 +491,21 @@ def _forgotten_slot_awaited(patch: Any) -> None:
     on_reply = RecoveringState.on_reply
 
     def mutated(self: RecoveringState, reply: Any) -> bool:
-        return on_reply(self, msgspec.structs.replace(reply, highest=self._highest.get(reply.sender, reply.highest)))
+        return on_reply(self, msgspec.structs.replace(reply, highest=self.highest.get(reply.sender, reply.highest)))
 
     patch(RecoveringState, "on_reply", mutated)
+
+
+@epaxos(
+    "epaxos-abstainers-wait-for-each-other",
+    "An abstaining replica does not wait for a report from a peer that is abstaining too.",
+    2,
+    scenario="epaxos-two-abstain",
+    caught_by={"liveness"},
+)
+def _abstainers_wait_for_each_other(patch: Any) -> None:
+    on_reply = RecoveringState.on_reply
+    patch(RecoveringState, "on_reply", lambda self, reply: reply.highest != UNKNOWN_SLOTS and on_reply(self, reply))
 
 
 # Snapshots and compaction

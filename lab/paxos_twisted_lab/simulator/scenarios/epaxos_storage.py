@@ -388,6 +388,21 @@ def lost_proposal(harness: Harness) -> None:
     schedule.cluster.finish()
 
 
+@scenario(45, "epaxos-two-abstain", "liveness with a bare majority", engine=EPAXOS)
+def two_abstain(harness: Harness) -> None:
+    """Corrupt a vote on two of five replicas, and kill two others once they have resumed."""
+    schedule = _Schedule(harness, 5)
+    schedule.execute(THREE)
+    schedule.cluster.run(GOSSIP_MS)
+    for node in (ONE, TWO):
+        schedule.restart_with_corrupt_vote(node)
+    schedule.wait(schedule.cluster.is_serving, "both replicas resume")
+    for node in (FOUR, FIVE):
+        schedule.cluster.kill(node)
+    schedule.execute(ONE)
+    schedule.cluster.finish()
+
+
 @scenario(45, "epaxos-forgotten-slot", "an abstention ends", engine=EPAXOS)
 def forgotten_slot(harness: Harness) -> None:
     """Kill a replica after it has reported a slot that is not durable to a peer that has lost votes."""
