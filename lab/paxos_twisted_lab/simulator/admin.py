@@ -1,6 +1,7 @@
 """Administrative actions on a simulated cluster: membership changes, upgrades and user management."""
 
 from collections.abc import Mapping, Sequence
+from math import inf
 from typing import Any
 
 import msgspec
@@ -26,26 +27,27 @@ class Operator:
         for host in self._nodes.values():
             host.run_admin_request(lambda driver: driver.prepare_transition())
 
-    def set_members(self, members: Sequence[NodeId], format_version: int = 0) -> None:
-        """Propose a reconfiguration, and retry until the epoch ends.
+    def set_members(self, members: Sequence[NodeId], format_version: int = 0, patience_ms: float = inf) -> None:
+        """Propose a reconfiguration, and retry until the epoch ends or the operator gives up.
 
         Args:
             members: The new members, each identified by its current data directory.
             format_version: The cluster format version to switch to, or 0 to keep the current one. The application
                 switches to the version in the same release.
+            patience_ms: The time after which the operator stops retrying.
         """
         env, membership = self._env, self._env.membership
         description = "finalize the upgrade" if format_version else f"change the membership to {format_nodes(members)}"
         format_version = format_version or env.model.application.format
         newest = get_installed_versions(env.spec.workload.make_application(format_version)).newest
         upgrade = newest if newest.number > env.model.application.version else None
-        epoch = membership.epoch
+        epoch, deadline_ms = membership.epoch, env.scheduler.now_ms + patience_ms
         member_infos = tuple(
             MemberInfo(node, env.spec.addresses[node], "", self._nodes[node].disk.storage_id) for node in members
         )
 
         def submit() -> None:
-            if membership.epoch > epoch:
+            if membership.epoch > epoch or env.scheduler.now_ms > deadline_ms:
                 return
             for host in self._nodes.values():
                 is_available = host.driver is not None and host.epoch == epoch and not host.is_paused
@@ -59,7 +61,7 @@ class Operator:
             env.scheduler.after(200, submit)
 
         env.tracer.log(lambda: f"membership change requested: {member_infos!r}")
-        membership.requested.append(members)
+        membership.requested.append(member_infos)
         submit()
 
     def change_settings(self, change: SettingsChange, node: NodeId) -> None:

@@ -64,6 +64,11 @@ class SimClient:
         """Stop sending new requests, and let those in flight finish."""
         self._remaining = 0
 
+    def close(self) -> None:
+        """Stop, and abandon the requests in flight."""
+        self.stop()
+        self._pool.close()
+
     def prefer_node(self, node: NodeId) -> None:
         """Direct future requests to `node`."""
         self._pool.switch_to(parse_address(self._env.spec.addresses[node]))

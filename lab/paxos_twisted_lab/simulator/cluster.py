@@ -57,6 +57,7 @@ class SimCluster:
         self.slowest_rate = 1.0
         """The lowest clock rate that any node has had."""
         self.is_healed = False
+        self._kept_down: set[NodeId] = set()
         self._rules: list[FaultRule] = []
         # Shortcuts for scenarios.
         self.ids, self.adapter, self.workload = spec.ids, spec.adapter, spec.workload
@@ -218,8 +219,8 @@ class SimCluster:
             host.terminate()
 
     def restart(self, node: NodeId) -> bool:
-        """Start the node if it is down, and return whether it is running."""
-        return self.nodes[node].ensure_running()
+        """Start the node if it is down, unless `heal_only` has excluded it, and return whether it is running."""
+        return node not in self._kept_down and self.nodes[node].ensure_running()
 
     def pause(self, node: NodeId) -> None:
         """Pause the node's process, as SIGSTOP does."""
@@ -347,7 +348,14 @@ class SimCluster:
 
     def heal_all(self) -> None:
         """Heal all faults and restart every node that is down."""
-        self.tracer.log(lambda: "all faults healed")
+        self.heal_only(self.ids)
+
+    def heal_only(self, nodes: Sequence[NodeId]) -> None:
+        """Heal all faults, but kill or power off the nodes that are not in `nodes`, and keep them down."""
+        self._kept_down, rng = set(self.ids) - set(nodes), self.make_rng("kept down")
+        for node in sorted(self._kept_down):
+            rng.choice((self.kill, self.cut_power))(node)
+        self.tracer.log(lambda: f"all faults healed on nodes {list(nodes)}")
         self.is_healed = True
         self.network.filter = None
         self.network.tamper = None

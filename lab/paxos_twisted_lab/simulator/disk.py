@@ -24,7 +24,7 @@ from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import LogRecord, Record
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, decode_store_header
-from paxos_twisted.storage.errors import ChecksumError, StoreMissingError
+from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError, StoreMissingError
 from paxos_twisted.storage.recovery import RecoveryResult, StoredChunk, StoredRows, recover
 from paxos_twisted.storage.transaction import Transaction, TransactionPlanner, Write
 from paxos_twisted_lab.simulator.scheduler import Scheduler
@@ -85,7 +85,11 @@ class PendingCommit(NamedTuple):
 
 
 class SimDisk:
-    """A node's simulated disk and writer thread."""
+    """A node's simulated disk and writer thread.
+
+    `on_durable` observes the records of each commit. `on_read` observes all that a restart would recover: at each
+    start, and whenever a snapshot is replaced or a compaction finishes.
+    """
 
     def __init__(
         self,
@@ -96,6 +100,7 @@ class SimDisk:
         latency_ms: tuple[int, int] = (1, 3),
         limits: Limits = LIMITS,
         on_trace: Callable[[str], None] | None = None,
+        on_read: Callable[[NodeId, RecoveryResult], None] = lambda node, disk: None,
     ) -> None:
         self.node = node
         self.image: DiskImage | None = None
@@ -105,6 +110,8 @@ class SimDisk:
         self.latency_factor = 1
         """The multiplier for commit latency."""
         self.is_full = False
+        self.has_been_full = False
+        """Whether a commit has had to wait for free space since the process started."""
         self.free_bytes = DEFAULT_FREE_BYTES
         """The free space that is reported to the node."""
         self.fails_next = False
@@ -116,6 +123,8 @@ class SimDisk:
         self._scheduler = scheduler
         self._rng = rng
         self._on_durable = on_durable
+        self._on_read = on_read
+        self._is_compacting = False
         self._latency_ms = latency_ms
         self._limits = limits
         self._observer: DiskObserver | None = None
@@ -138,13 +147,6 @@ class SimDisk:
         return LATEST_FORMAT if self.image is None else self.image.format
 
     @property
-    def durable_seq(self) -> int:
-        """The sequence number of the last durable record."""
-        assert self.image is not None
-        codec = ChecksumCodec(CLUSTER, self.node, self.image.storage_id)
-        return codec.decode_end_marker(self.image.end_marker or b"").seq
-
-    @property
     def is_busy(self) -> bool:
         """Whether a commit is in flight."""
         return self._in_flight is not None
@@ -153,21 +155,16 @@ class SimDisk:
 
     def format(self, storage_id: str) -> None:
         """Initialize an empty log with the given storage ID."""
-        self.restore(
-            DiskImage(
-                storage_id,
-                {},
-                ChecksumCodec(CLUSTER, self.node, storage_id).encode_end_marker(LogEndMarker()),
-                None,
-                {},
-            )
-        )
+        codec = ChecksumCodec(CLUSTER, self.node, storage_id)
+        self.restore(DiskImage(storage_id, {}, codec.encode_end_marker(LogEndMarker()), None, {}))
+        assert self.image is not None
+        self.image.metadata = codec.encode_metadata(NodeMetadata(file_id=self.file_id))
 
     def enter_epoch(self, metadata: NodeMetadata, initial_state: InitialState | None) -> None:
         """Rewrite the closed disk for a new epoch, like `paxos_twisted.storage.directory.enter_epoch`."""
         assert self.image is not None
         codec = ChecksumCodec(CLUSTER, self.node, self.image.storage_id)
-        chunks, snapshot_record, end_marker = {}, None, LogEndMarker(self.durable_seq)
+        chunks, snapshot_record, end_marker = {}, None, LogEndMarker(self.read_end_marker().seq)
         if initial_state is not None:
             slot = initial_state.snapshot.slot
             chunks = {
@@ -190,6 +187,23 @@ class SimDisk:
             `StoreMissingError`: The disk is blank.
             `StorageCorruptError`: The node's promises and votes cannot be reconstructed.
         """
+        recovered, image = self.read(), self.image
+        assert image is not None
+        self._on_read(self.node, recovered)
+        codec = ChecksumCodec(CLUSTER, self.node, image.storage_id)
+        end_marker = recovered.end_marker
+        for seq in image.rows.keys() - end_marker.stored_seqs:
+            del image.rows[seq]
+        for key in [key for key in image.chunks if key[0] != end_marker.snapshot]:
+            del image.chunks[key]
+        self._planner = TransactionPlanner(codec, recovered, sorted(image.chunks))
+        self._first_seq = end_marker.stored_seqs.start
+        self._observer = observer
+        self._reported_full = self.has_been_full = self.has_failed = False
+        return recovered
+
+    def read(self) -> RecoveryResult:
+        """Return what crash recovery would find, without changing the disk. It raises the same errors as `open`."""
         image = self.image
         if image is None:
             raise StoreMissingError("the data directory contains no log")
@@ -204,18 +218,7 @@ class SimDisk:
             image.metadata,
             image.transition,
         )
-        recovered = recover(stored, codec, self._limits)
-        end_marker = recovered.end_marker
-        for seq in image.rows.keys() - end_marker.stored_seqs:
-            del image.rows[seq]
-        for key in [key for key in image.chunks if key[0] != end_marker.snapshot]:
-            del image.chunks[key]
-        self._planner = TransactionPlanner(codec, recovered, sorted(image.chunks))
-        self._first_seq = end_marker.stored_seqs.start
-        self._observer = observer
-        self._reported_full = False
-        self.has_failed = False
-        return recovered
+        return recover(stored, codec, self._limits)
 
     # Driver interface
 
@@ -268,7 +271,7 @@ class SimDisk:
             return
         if self.is_full:
             if not self._reported_full:
-                self._reported_full = True
+                self._reported_full = self.has_been_full = True
                 observer.dispatch(lambda: observer.on_disk_state(DiskState.FULL))
             self._scheduler.after(FULL_RETRY_MS, lambda: self._finish_commit(commit))
             return
@@ -312,6 +315,12 @@ class SimDisk:
         if self.on_trace is not None:
             self.on_trace(f"node {self.node} wrote {commit.records!r}")
         self._on_durable(self.node, commit.records)
+        assert self._planner is not None
+        self._is_compacting |= bool(transaction.delete_through_seq)
+        if transaction.snapshot is not None or (self._is_compacting and not self._planner.has_pending_deletes):
+            self._is_compacting &= self._planner.has_pending_deletes
+            with suppress(StorageCorruptError):  # Injected corruption, which the next start reports.
+                self._on_read(self.node, self.read())
 
     # Crashes
 
@@ -431,6 +440,11 @@ class SimDisk:
             return NodeMetadata()
         return ChecksumCodec(CLUSTER, self.node, image.storage_id).decode_metadata(image.metadata)
 
+    def read_end_marker(self) -> LogEndMarker:
+        """Return the extent of the durable log and the slot of its snapshot."""
+        assert self.image is not None
+        return ChecksumCodec(CLUSTER, self.node, self.storage_id).decode_end_marker(self.image.end_marker or b"")
+
     def read_log(self) -> list[tuple[int, LogRecord]]:
         """Return (sequence number, record) for each row with a valid checksum."""
         image = self.image
@@ -442,6 +456,11 @@ class SimDisk:
             with suppress(ChecksumError):
                 records.append((seq, codec.decode_record(row, seq)[1]))
         return records
+
+
+def make_initial_storage_id(node: NodeId) -> str:
+    """Return the storage ID with which a node bootstraps the cluster."""
+    return f"identity-{node}"
 
 
 def flip_bit(data: bytes, rng: random.Random) -> bytes:

@@ -11,21 +11,25 @@ that its disk reports as durable, and the commands that it applies with their re
 | exactly-once, state-equality | a replica differs from `paxos_twisted_lab.simulator.model` |
 | reply-integrity | a node replies to a request that it has not applied, or with the wrong result or a false redirect |
 | durability | an acknowledged request is missing from the final state |
+| promise-integrity | compaction or a crash weakens a durable promise or vote, or a node confirms an outdated leader |
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, cast
+from operator import gt
+from typing import Any, ClassVar, Final, cast
 
 import msgspec
 
-from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.node_metadata import DIVERGED_REASON
+from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, ReadIndex
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
 from paxos_twisted.protocol.client import OpBatchReply, OpReply, Redirect, Reply, RequestBatch
 from paxos_twisted.protocol.command import HASH_CHECKPOINT_PREFIX, NOOP, Command, OpBatch, Reconfiguration
 from paxos_twisted.statemachine.table import ShardedTable
+from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 
 RECONFIGURATION_PREFIX = msgspec.msgpack.encode(Reconfiguration(0, (), NO_SLOT))[:2]
@@ -34,6 +38,14 @@ RECONFIGURATION_PREFIX = msgspec.msgpack.encode(Reconfiguration(0, (), NO_SLOT))
 AnyCommand = Command[Any] | OpBatch[Any] | None
 """The content of a slot. A batch takes one slot per operation and is stored in the first."""
 
+Subject = tuple[str, Any]
+"""The kind of a promise or vote, and the slot or instance that it applies to, or None if it applies to all."""
+
+Strength = tuple[int, ...]
+"""Numbers that describe a promise or vote, such as its round. None of them may decrease once it is durable."""
+
+ROUND: Final[Subject] = ("round", None)
+"""The promise to reject leaders of lower rounds or views."""
 
 _REQUEST_BATCH_TAG: Final = RequestBatch.__struct_config__.tag
 
@@ -139,8 +151,12 @@ class NodeView:
 class Invariants:
     """Base class for invariant checkers, which accumulate observations and validate each new one.
 
-    Any `on_*` method may raise `InvariantError`.
+    Any `on_*` method may raise `InvariantError`. Each type of peer message must be in `message_checks`, in
+    `exempt_messages`, or in their counterparts in `paxos_twisted_lab.simulator.driver_invariants`.
     """
+
+    exempt_messages: ClassVar[frozenset[type]] = frozenset()
+    """The types of the messages that promise nothing, so that it is harmless if the sender forgets them."""
 
     def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel) -> None:
         self.nodes = tuple(nodes)
@@ -152,6 +168,11 @@ class Invariants:
         """The number of admitted attempts of each (client, seq) that were not redirected."""
         self.strip_timestamp: Callable[[bytes], bytes] | None = None
         """Removes the proposer's timestamp from a command, or None if the application uses no timestamps."""
+        self.message_checks: dict[type, Callable[[NodeId, Any], None]] = {}
+        """The check for each type of message, which takes the sender and the message."""
+        self.promises: dict[NodeId, dict[Subject, Strength]] = defaultdict(dict)
+        """The strongest promises and votes that have ever been durable on each node."""
+        self._damaged: set[NodeId] = set()
         self._muted: dict[NodeId, list[Record]] = {}
         self.is_lenient = False
         """Whether to tolerate breaches of protocol rules, so that the run continues to their visible consequences."""
@@ -182,8 +203,13 @@ class Invariants:
         """The number of elections won after the first, or 0 for a leaderless engine."""
         return 0
 
-    def on_send(self, node: NodeId, message: Any) -> None:
-        """Observe a message that `node` sends."""
+    def list_promises(self, record: Record) -> Iterable[tuple[Subject, Strength]]:
+        """Return the promises and votes that a record contains."""
+        return ()
+
+    def load_snapshot(self, node: NodeId, disk: RecoveryResult) -> Callable[[Subject], bool]:
+        """Observe the snapshot on a node's disk, and return a test for the promises and votes that it supersedes."""
+        return lambda subject: False
 
     def on_record(self, node: NodeId, record: Record) -> None:
         """Observe a record that has become durable on `node`."""
@@ -275,6 +301,11 @@ class Invariants:
 
     # Durability
 
+    def on_send(self, node: NodeId, message: Any) -> None:
+        """Check an outgoing message against the sender's durable state and all earlier messages."""
+        if (check := self.message_checks.get(type(message))) is not None:
+            check(node, message)
+
     def mute(self, node: NodeId) -> None:
         """Defer the checks on a node whose disk was replaced, since it is harmless while no peer accepts it."""
         self._muted[node] = []
@@ -294,6 +325,35 @@ class Invariants:
             return
         for record in records:
             self.on_record(node, record)
+        self._merge_promises(self.promises[node], records)
+
+    def on_disk_read(self, node: NodeId, disk: RecoveryResult) -> None:
+        """Check that a restart from `disk` would find every promise and vote that has been durable and still matters.
+
+        A node with corrupt records is exempt. It must abstain instead, which the checks of its messages verify.
+        """
+        is_superseded = self.load_snapshot(node, disk)
+        if disk.lost_headers or disk.lost_snapshot_slot is not None:
+            self._damaged.add(node)
+        if node in self._damaged:
+            return
+        stored: dict[Subject, Strength] = {}
+        self._merge_promises(stored, disk.records)
+        for subject, strength in self.promises[node].items():
+            remaining = stored.get(subject)
+            if (remaining is None or any(map(gt, strength, remaining))) and not is_superseded(subject):
+                kind, slot = subject
+                self.report_rule_breach(
+                    "promise-integrity",
+                    f"the disk of node {node} no longer holds its {kind}{'' if slot is None else f' {slot}'} "
+                    f"[{strength} is now {remaining}]",
+                )
+
+    def _merge_promises(self, promises: dict[Subject, Strength], records: Iterable[Record]) -> None:
+        for record in records:
+            for subject, strength in self.list_promises(record):
+                known = promises.get(subject)
+                promises[subject] = strength if known is None else tuple(map(max, known, strength))
 
     # Process lifecycle
 
@@ -324,6 +384,12 @@ class LogInvariants(Invariants):
         self.digests: dict[Slot, str] = {}
         self.commands: list[AnyCommand] = []
         """The applied commands, indexed by slot."""
+        self._claimed_rounds: dict[int, Round] = {}  # By the ID of the leader's request.
+        self.message_checks |= {
+            ConfirmLeader: self._on_confirm_leader,
+            ConfirmLeaderReply: self._on_confirm_leader_reply,
+            ReadIndex: lambda node, request: self._check_confirmation(node, request.rnd),
+        }
 
     def inherit_from(self, previous: Invariants) -> None:
         """Carry the requests, log and state hashes over from the previous epoch."""
@@ -345,6 +411,26 @@ class LogInvariants(Invariants):
     def check_decided(self, node: NodeId, slot: Slot, command: AnyCommand) -> None:
         """Check that `command` is decided in `slot`, which `node` is the first to apply."""
         raise NotImplementedError
+
+    def _on_confirm_leader(self, node: NodeId, request: ConfirmLeader) -> None:
+        self._claimed_rounds[request.request_id] = request.rnd
+
+    def _on_confirm_leader_reply(self, node: NodeId, reply: ConfirmLeaderReply) -> None:
+        self._check_confirmation(node, self._claimed_rounds[reply.request_id])
+
+    def _check_confirmation(self, node: NodeId, rnd: Round) -> None:
+        (promised,) = self.promises[node].get(ROUND, (NO_ROUND,))
+        if promised > rnd:
+            self.report_rule_breach(
+                "promise-integrity",
+                f"node {node} confirms the leader of round {rnd} after promising round {promised}",
+                rounds=[promised, rnd],
+            )
+
+    def load_snapshot(self, node: NodeId, disk: RecoveryResult) -> Callable[[Subject], bool]:
+        view, floor = self.view(node), disk.floor
+        view.snapshot = max(view.snapshot, floor)
+        return lambda subject: subject[1] is not None and subject[1] <= floor
 
     def on_record(self, node: NodeId, record: Record) -> None:
         """Track durable snapshots and check their state hashes."""

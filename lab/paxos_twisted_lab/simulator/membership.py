@@ -5,8 +5,10 @@ from collections.abc import Sequence
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus import node_metadata
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.protocol.command import Reconfiguration
+from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
 from paxos_twisted.statemachine.versions import get_installed_versions
+from paxos_twisted.storage.recovery import RecoveryResult
+from paxos_twisted_lab.simulator.disk import make_initial_storage_id
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, StopChecker
 from paxos_twisted_lab.simulator.message_trace import Tracer
 from paxos_twisted_lab.simulator.model import ReferenceModel
@@ -35,7 +37,7 @@ class MembershipTracker:
         """The invariant checker of each epoch. They share the set of client requests and the reference model."""
         self.reconfigurations: list[Reconfiguration] = []
         """The reconfiguration that ended each past epoch."""
-        self.requested: list[Sequence[NodeId]] = []
+        self.requested: list[Sequence[MemberInfo]] = []
         """The memberships requested in the current epoch, any of which may still be decided."""
         self._entered_storage_ids: set[str] = set()  # Storage IDs that have entered the current epoch.
 
@@ -49,6 +51,12 @@ class MembershipTracker:
     def epoch(self) -> int:
         """The current epoch number."""
         return len(self.reconfigurations)
+
+    def get_members(self, epoch: int) -> Sequence[MemberInfo]:
+        """Return the members of an epoch with their storage IDs."""
+        if epoch:
+            return self.reconfigurations[epoch - 1].members
+        return [MemberInfo(node, "", "", make_initial_storage_id(node)) for node in self._spec.ids]
 
     def on_reconfiguration(self, reconfiguration: Reconfiguration) -> None:
         """Start the next epoch, or check that a replica applied the same reconfiguration as the others."""
@@ -94,6 +102,12 @@ class MembershipTracker:
                 )
             self.epochs[metadata.epoch].view(node).snapshot = slot
             self.banned.discard(node)
+
+    def on_disk_read(self, node: NodeId, disk: RecoveryResult) -> None:
+        """Pass the contents of a member's disk to the checker of the epoch that they belong to."""
+        checker = self.epochs[disk.metadata.epoch]
+        if (node, disk.storage_id) in disk.metadata.initial_members and not checker.is_muted(node):
+            checker.on_disk_read(node, disk)
 
     @property
     def completed(self) -> list[Reconfiguration]:

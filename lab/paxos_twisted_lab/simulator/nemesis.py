@@ -1,10 +1,11 @@
 """Randomized fault injection. The seed determines the type, time and duration of each fault."""
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from io import BytesIO
 from itertools import combinations, islice, product
+from math import inf
 
 import msgspec
 
@@ -135,6 +136,11 @@ class Nemesis:
                 action()
                 break
         self._scheduler.after(self._choose_interval(), self._inject_next)
+
+    def rank_nodes(self) -> list[NodeId]:
+        """Return all nodes in random order, with a bias toward starting with the leader."""
+        first, ids = self._choose_node(), self.cluster.ids
+        return [first, *self._rng.sample([node for node in ids if node != first], len(ids) - 1)]
 
     def _choose_node(self) -> NodeId:
         """Choose a random node, with a bias toward the leader."""
@@ -378,8 +384,9 @@ class Nemesis:
         cluster = self.cluster
         if cluster.membership.is_changing():  # A removed member may have the only copy of the state. [rule 38]
             return False
-        for members in cluster.membership.requested:
-            intact = set(members) - cluster.banned - {self._corrupted_node, node}
+        for requested in cluster.membership.requested:
+            members = {member.node for member in requested}
+            intact = members - cluster.banned - {self._corrupted_node, node}
             if node in members and len(intact) <= len(members) // 2:
                 return False
         if node in cluster.banned:
@@ -395,6 +402,7 @@ class Nemesis:
     def _inject_lost_disk(self) -> None:
         def lose(node: NodeId) -> None:
             self.cluster.lose_disk(node)
+            self._copies.setdefault(node, []).append(self.cluster.disk(node).backup())
             self._schedule_heal(lambda: self.cluster.restart(node))
 
         self._lose_state(lose)
@@ -444,8 +452,12 @@ class Nemesis:
         if len(healthy) <= len(members) // 2:
             return False
         cluster.operator.prepare_reconfiguration()
-        self._scheduler.after(int(self._rng.random() * 500), lambda: cluster.operator.set_members(members))
+        self._scheduler.after(int(self._rng.random() * 500), partial(self._request_members, members))
         return True
+
+    def _request_members(self, members: Sequence[NodeId], format_version: int = 0) -> None:
+        if self._scheduler.now_ms < self.until_ms:
+            self.cluster.operator.set_members(members, format_version, self._rng.choice((0, 500, inf)))
 
     def schedule_membership_change(self, delay_ms: int) -> None:
         """Request a membership change in `delay_ms`, or as soon afterward as enough nodes are running."""
@@ -467,7 +479,7 @@ class Nemesis:
             and len(cluster.get_live_nodes()) == len(cluster.members)
             and cluster.model.application.format < NEXT_FORMAT
         ):
-            cluster.operator.set_members(cluster.members, NEXT_FORMAT)
+            self._request_members(cluster.members, NEXT_FORMAT)
         if self._rng.random() < 0.2:  # Downgrade, possibly while the upgrade is being finalized.
             cluster.nodes[self._choose_node()].change_version(LATEST_FORMAT)
         elif outdated:

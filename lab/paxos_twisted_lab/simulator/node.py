@@ -53,7 +53,8 @@ from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.storage.errors import StoreError
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
-from paxos_twisted_lab.simulator.disk import SimDisk
+from paxos_twisted_lab.simulator.disk import SimDisk, make_initial_storage_id
+from paxos_twisted_lab.simulator.driver_invariants import DRIVER_CHECKS
 from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.instrumented import (
     InstrumentedProposerTime,
@@ -105,8 +106,9 @@ class SimNode:
             spec.disk_ms,
             spec.limits,
             env.tracer.on_text,
+            env.membership.on_disk_read,
         )
-        self.disk.format(f"identity-{node}")
+        self.disk.format(make_initial_storage_id(node))
         self.is_running = False
         self.is_powered = True
         self.is_paused = False
@@ -488,6 +490,8 @@ class SimNode:
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
         """Check an outgoing message against the invariants, then send it."""
         invariants, network = self.invariants, self._env.network
+        if (check := DRIVER_CHECKS.get(type(message))) is not None and receivers:
+            check(invariants, message, self.disk, self._env.hosts[receivers[0]].disk)
         if type(message) is JoinHandshake:
             network.send(self.node, receivers, message)
             return
@@ -576,7 +580,7 @@ class SimNode:
     @property
     def durable_seq(self) -> int:
         """The sequence number of the last durable log record."""
-        return self.disk.durable_seq
+        return self.disk.read_end_marker().seq
 
     def _reach(self, node: NodeId) -> Driver | None:
         peer = self._env.hosts[node]

@@ -25,6 +25,7 @@ from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.environment import make_rng
 from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
 from paxos_twisted_lab.simulator.linearizability import expand_batches, search_order
+from paxos_twisted_lab.simulator.majority import check_bare_majority
 from paxos_twisted_lab.simulator.nemesis import MAINTENANCE_MIX, FaultMix, Nemesis
 from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
@@ -203,7 +204,7 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
             candidate_lag_slots=(15, 60, 10_000)[int(rand() * 3)],
             decisions_buffered=(2 * alpha, 100_000, 100_000)[int(rand() * 3)],
             chunk_bytes=(40, 400)[int(rand() * 2)],
-            truncate_rows=(4, 16)[int(rand() * 2)],
+            truncate_rows=(1, 4, 16)[int(rand() * 3)],
             conflict_keys=make_rng(cluster_seed, "conflict keys").choice((1, 10, 500_000)),
             proposals=(100, 100_000, 100_000, 100_000)[int(rand() * 4)],
             writes_queued_bytes=(2000, 2**27, 2**27, 2**27)[int(rand() * 4)],
@@ -275,6 +276,7 @@ def run_seed(
         ):
             nemesis.schedule_membership_change(delay_ms)
         cluster.run(plan.duration_ms)
+        check_bare_majority(cluster, nemesis.rank_nodes())
         if plan.membership_changes and not cluster.membership.completed:
             _complete_reconfiguration(cluster)
         run.faults = nemesis.faults

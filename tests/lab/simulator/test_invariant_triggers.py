@@ -5,25 +5,29 @@ message that its sender sends, a pair of a node and a record that becomes durabl
 """
 
 import ast
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import cache
 from operator import methodcaller as call
 from random import Random
-from typing import Any
+from typing import Any, get_args
 
 import pytest
+from msgspec.structs import replace
 
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.epaxos.messages import ACCEPTED, COMMITTED, NONE, PREACCEPTED
-from paxos_twisted.consensus.multipaxos.messages import Accept, Decided, Promise, Vote
-from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.primary_backup.messages import Ack, NewView, Update
+from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Decided, Promise, Vote
+from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata
+from paxos_twisted.consensus.primary_backup.messages import Ack, Commit, NewView, Update, ViewDecided
 from paxos_twisted.consensus.primary_backup.settings import SAFE
 from paxos_twisted.consensus.primary_backup.view import View
+from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, ReadIndex
 from paxos_twisted.consensus.records import (
     AppendRecord,
+    DepsPromiseRecord,
     InstanceRecord,
     PromiseRecord,
     ViewEnteredRecord,
@@ -31,14 +35,18 @@ from paxos_twisted.consensus.records import (
     ViewSnapshotRecord,
     VoteRecord,
 )
+from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotOffer
 from paxos_twisted.protocol.command import NOOP, KeyedCommand, MemberInfo, Reconfiguration, Rejection
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.reconfiguration import StartEpoch
 from paxos_twisted.statemachine.failures import ApplicationFailed
+from paxos_twisted.storage.recovery import make_post_transition_result
 from paxos_twisted_lab import simulator
+from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.adapters.epaxos import EPaxosInvariants
 from paxos_twisted_lab.simulator.adapters.primary_backup import PrimaryBackupInvariants
 from paxos_twisted_lab.simulator.cluster import EVENTS_MAX, SimCluster
+from paxos_twisted_lab.simulator.driver_invariants import DRIVER_CHECKS, EXEMPT_DRIVER_MESSAGES
 from paxos_twisted_lab.simulator.instrumented import InstrumentedProposerTime
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants
 from paxos_twisted_lab.simulator.linearizability import check_order, search_order
@@ -72,6 +80,11 @@ def apply(node: int, seq: int = 1, balance: int = 10, slot: int = 0) -> call:
     return call("on_applied", node, slot, [make_command(seq)], [BankResult(1, balance)])
 
 
+def compact_to(*records: Any) -> call:
+    """Return the step in which only `records` remain on the disk of node 1."""
+    return call("on_disk_read", 1, replace(make_post_transition_result("", 0, NodeMetadata()), records=list(records)))
+
+
 def register_requests(checker: Invariants) -> Invariants:
     checker.requests |= {FIRST, SECOND}
     return checker
@@ -94,6 +107,9 @@ MULTIPAXOS: Triggers = {
         call("on_installed", 2, 0, "b", True),
     ],
     "exactly-once: a read at slot 0": [call("on_read", 1, 0, BankOp(BALANCE, 1), 7, BankResult(1, 0))],
+    "promise-integrity: .* no longer holds its round": [compact_to()],
+    "promise-integrity: .* no longer holds its vote in slot 0": [compact_to(PromiseRecord(1001))],
+    "promise-integrity: .* confirms the leader of round 3": [ConfirmLeader(3, 3, 7), ConfirmLeaderReply(2, 7)],
 }
 
 # Primary-backup. Node 1 is the only member of view 2.
@@ -113,6 +129,15 @@ PRIMARY_BACKUP: Triggers = {
         (2, ViewEnteredRecord(3, (2,), 0, 0)),
         NewView(2, View(3, (2,)), 0, 0),
         apply(1),
+    ],
+    "agreement: .* reports uncommitted slot 0": [ENTER, UPDATE, Commit(1, 2, 0)],
+    "agreement: .* catch-up value for slot 0": [*COMMIT, CatchUpReply(1, 0, 1, SECOND, 0)],
+    "agreement: .* reports view 2": [ViewDecided(1, View(2, (1,)))],
+    "promise-integrity: node 2 acknowledges slot 0": [*COMMIT, (2, ENTER[1]), Ack(2, 2, 0)],
+    "promise-integrity: .* no longer holds its entry": [*COMMIT, compact_to(ENTER[1])],
+    "promise-integrity: .* no longer holds its view log vote": [
+        (1, ViewLogRecord(VoteRecord(1001, 1, 1, NOOP, -1))),
+        compact_to(ViewSnapshotRecord(0, 2, (1,), 0, 1001)),
     ],
     "uniqueness: two different views": [ENTER, NewView(2, View(2, (2,)), 0, 0)],
     "uniqueness: node 2 acts as the primary": [ENTER, Update(2, 2, 0, FIRST, -1)],
@@ -149,7 +174,12 @@ def prepare_reply(status: int) -> epaxos.PrepareReply:
     return epaxos.PrepareReply(1, 0, 0, 1002, status, 0, DEPS, 1, FIRST, 1, DEPS, 1)
 
 
+def heartbeat(**vectors: tuple[int, ...]) -> epaxos.Heartbeat:
+    return replace(epaxos.Heartbeat(1, 0, DEPS, DEPS, DEPS, (0, 0, 0), 0), **vectors)
+
+
 PRE_ACCEPT = epaxos.PreAccept(1, 0, 0, DEPS, 1, FIRST)
+PROPOSAL = [vote(1, PREACCEPTED), PRE_ACCEPT]
 FAST_QUORUM = [vote(1, PREACCEPTED), vote(2, PREACCEPTED)]
 FAST_COMMIT = [*FAST_QUORUM, vote(1, COMMITTED)]
 ACCEPT_NOOP = epaxos.Accept(2, 0, 0, 1002, DEPS, 0, NOOP)
@@ -166,9 +196,27 @@ EPAXOS: Triggers = {
     "promise-integrity: .* different attributes": [vote(2, PREACCEPTED), vote(2, PREACCEPTED, seq=2)],
     "promise-integrity: .* reverts": [vote(1, ACCEPTED), vote(1, PREACCEPTED)],
     "promise-integrity: .* drops to ballot 0": [vote(1, ACCEPTED, 1001), vote(1, ACCEPTED, joined=1001)],
-    "instance-agreement: .* commits commands": [PRE_ACCEPT, epaxos.Commit(1, 0, 0, DEPS, 1, SECOND)],
-    "instance-agreement: .* validates a value": [PRE_ACCEPT, epaxos.Validate(2, 0, 0, 1002, DEPS, 2, FIRST)],
-    "instance-agreement: .* proposes commands": [PRE_ACCEPT, epaxos.Accept(1, 0, 0, 0, DEPS, 1, SECOND)],
+    "promise-integrity: .* ballot of PreAccept": [PRE_ACCEPT],
+    "promise-integrity: .* ballot of Prepare": [epaxos.Prepare(2, 0, 0, 1002)],
+    "promise-integrity: .* ballot of Accept": [ACCEPT_NOOP],
+    "promise-integrity: .* not stored the value": [
+        (2, InstanceRecord(0, 0, 0, NONE, 1003, 0, (), 0, False, None, 0, 0, None)),
+        epaxos.ValidateReply(2, 0, 0, 1003, ()),
+    ],
+    "promise-integrity: .* counts votes": [*FAST_QUORUM, epaxos.Waiting(3, 0, 0, 3)],
+    "promise-integrity: .* announces the fast-path commit": [*FAST_QUORUM, epaxos.Commit(1, 0, 0, DEPS, 1)],
+    "promise-integrity: no durable snapshot": [*FAST_COMMIT, epaxos.Compacted(1, 0, 0)],
+    "promise-integrity: .* as executed": [*FAST_QUORUM, heartbeat(executed=(0, -1, -1))],
+    "promise-integrity: .* promises dependencies": [
+        (1, DepsPromiseRecord(0, (0, -1, -1))),
+        heartbeat(promised=(0, -1, -1)),
+        heartbeat(promised=(0, 0, -1)),
+    ],
+    "promise-integrity: .* omits instances": [*PROPOSAL, epaxos.HighestInstanceReply(1, 0, DEPS)],
+    "promise-integrity: .* no longer holds its state": [*FAST_COMMIT, compact_to(vote(1, PREACCEPTED)[1])],
+    "instance-agreement: .* commits commands": [*PROPOSAL, epaxos.Commit(1, 0, 0, DEPS, 1, SECOND)],
+    "instance-agreement: .* validates a value": [*PROPOSAL, epaxos.Validate(2, 0, 0, 1002, DEPS, 2, FIRST)],
+    "instance-agreement: .* proposes commands": [*PROPOSAL, epaxos.Accept(1, 0, 0, 0, DEPS, 1, SECOND)],
     "instance-agreement: .* ballot 1002 proposes": [*FAST_COMMIT, ACCEPT_NOOP],
     "instance-agreement: .* ballot 1003 proposes": [vote(3, ACCEPTED, 1003, seq=2), *FAST_COMMIT],
     "instance-agreement: .* two decided values": [*FAST_COMMIT, vote(2, COMMITTED, seq=2)],
@@ -176,8 +224,8 @@ EPAXOS: Triggers = {
     "validity: .* never proposed any": [epaxos.Commit(1, 0, 0, DEPS, 1, FIRST)],
     "validity: .* accepts a value": [vote(2, ACCEPTED)],
     "uniqueness: .* uses ballot 1002": [epaxos.Prepare(1, 0, 0, 1002)],
-    "uniqueness: .* reuses ballot 0": [PRE_ACCEPT, RESTART, PRE_ACCEPT],
-    "uniqueness: .* uses instance .* twice": [PRE_ACCEPT, epaxos.PreAccept(1, 0, 0, DEPS, 1, SECOND)],
+    "uniqueness: .* reuses ballot 0": [*PROPOSAL, RESTART, PRE_ACCEPT],
+    "uniqueness: .* uses instance .* twice": [*PROPOSAL, epaxos.PreAccept(1, 0, 0, DEPS, 1, SECOND)],
     "uniqueness: .* ballot 0, after": [vote(1, ACCEPTED), vote(1, ACCEPTED, seq=2)],
     "dependency-visibility": [
         *FAST_COMMIT,
@@ -244,8 +292,8 @@ MODEL: Triggers = {
 # A running cluster without clients
 
 
-def start_cluster() -> SimCluster:
-    cluster = SimCluster(0, ClusterSpec(nodes=3))
+def start_cluster(engine: str = "multipaxos") -> SimCluster:
+    cluster = SimCluster(0, ClusterSpec(nodes=3, engine=engine))
     cluster.start()
     cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
     return cluster
@@ -273,7 +321,36 @@ def stamp_with_wrong_clock(cluster: SimCluster) -> None:
     InstrumentedProposerTime(Bank(), clock, Random(0), cluster.invariants, lambda: 0).stamp(make_command(1))
 
 
+def send(message: Any) -> Callable[[Any], None]:
+    return lambda cluster: cluster.nodes[1].driver.join_guard._network.send((2,), message)
+
+
+def accept_unrecorded_incarnation(cluster: SimCluster) -> None:
+    cluster.kill(2)
+    cluster.cut_both(1, 2)
+    cluster.restart(2)
+    cluster.run(100)
+    send(replace(HANDSHAKE, accepted_incarnation=cluster.disk(2).read_metadata().incarnations[-1]))(cluster)
+
+
+HANDSHAKE = JoinHandshake(
+    sender=1,
+    storage_id="",
+    initial_members=(),
+    is_member=False,
+    process_nonce="",
+    seq=1,
+    incarnations=(),
+    incarnation_number=0,
+    last_record_no=0,
+    is_participating=False,
+)
+
 CLUSTER: Triggers = {
+    "promise-integrity: .* reports 100 records": [send(ProgressReport(1, 100))],
+    "promise-integrity: .* announces a history": [send(HANDSHAKE), send(replace(HANDSHAKE, incarnation_number=2))],
+    "promise-integrity: .* accepts node 2": [accept_unrecorded_incarnation],
+    "promise-integrity: .* offers a snapshot": [send(SnapshotOffer(1, 0, 1, ""))],
     "liveness: timed out": [call("run_until", lambda: False, 1, "a false condition holds")],
     "liveness: more than": [lambda cluster: setattr(cluster.scheduler, "events", EVENTS_MAX), call("run", 1)],
     "state-equality: two replicas differ": [deposit_outside_log(2), call("_check_final_state")],
@@ -375,6 +452,17 @@ def test_every_check_has_a_trigger() -> None:
     assert not sorted(set(find_checks()).difference(*map(list_raising_sites, errors)))
 
 
+@pytest.mark.parametrize("engine", ADAPTERS)
+def test_every_message_type_is_either_checked_or_exempt(engine: str) -> None:
+    cluster = start_cluster(engine)
+    checker, driver = cluster.invariants, cluster.nodes[1].driver
+    classified = [*checker.message_checks, *checker.exempt_messages, *DRIVER_CHECKS, *EXEMPT_DRIVER_MESSAGES]
+    sent = set(get_args(driver.message_type))
+    if not cluster.adapter.has_leader:
+        sent -= {ConfirmLeader, ConfirmLeaderReply, ReadIndex}
+    assert Counter(classified) == Counter(sent)
+
+
 def test_mutants_declare_existing_invariants() -> None:
     names = {check.args[0].value for check in find_checks().values() if isinstance(check.args[0], ast.Constant)}
     for mutant in MUTANTS.values():
@@ -384,4 +472,6 @@ def test_mutants_declare_existing_invariants() -> None:
 def test_fast_quorum_is_not_a_decision_until_command_leader_persists_it() -> None:
     """Executing instance 1.0 makes the checker infer decisions. A recovery may still replace 0.0 with a no-op."""
     slow_quorum = [vote(2, PREACCEPTED, replica=1), vote(2, ACCEPTED, replica=1), vote(3, ACCEPTED, replica=1)]
-    run_steps(make_epaxos_checker(), [*FAST_QUORUM, *slow_quorum, apply(2), ACCEPT_NOOP])
+    run_steps(
+        make_epaxos_checker(), [*FAST_QUORUM, *slow_quorum, apply(2), vote(2, PREACCEPTED, joined=1002), ACCEPT_NOOP]
+    )

@@ -13,6 +13,7 @@ from paxos_twisted.consensus.primary_backup.settings import SAFE
 from paxos_twisted.consensus.primary_backup.view import View
 from paxos_twisted.consensus.records import (
     AppendRecord,
+    DecisionRecord,
     PromiseRecord,
     SnapshotCompleteRecord,
     ViewEnteredRecord,
@@ -327,7 +328,10 @@ def test_backup_may_acknowledge_slots_committed_after_reconfiguration() -> None:
     invariants.on_request(encode_request(1))
     invariants.commands.append(Reconfiguration(0, (), 0))
     invariants.on_durable(NODE_2, [ViewEnteredRecord(2, (NODE_2,), 0, 1), AppendRecord(2, 1, 1, encode_request(1), 0)])
-    invariants.on_durable(NODE_3, [ViewEnteredRecord(3, (NODE_2, NODE_3), 0, 2)])
+    invariants.view(NODE_3).snapshot = 0
+    invariants.on_durable(
+        NODE_3, [ViewEnteredRecord(3, (NODE_2, NODE_3), 0, 2), DecisionRecord(1, 1, encode_request(1))]
+    )
     invariants.on_send(NODE_3, Ack(NODE_3, 3, 1))
     with pytest.raises(InvariantError, match="promise-integrity: node 3 acknowledges slot 2"):
         invariants.on_send(NODE_3, Ack(NODE_3, 3, 2))

@@ -14,6 +14,7 @@ from paxos_twisted.observability.recording import RecordedVote
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import OpBatch
 from paxos_twisted.replica.join_guard import JoinState
+from paxos_twisted.replica.reads import PendingReadIndex
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import PROBE_PROFILE, SimCluster
@@ -22,6 +23,7 @@ from paxos_twisted_lab.simulator.gallery import build_entries
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
 from paxos_twisted_lab.simulator.invariants import InvariantError, LogInvariants
 from paxos_twisted_lab.simulator.main import cli
+from paxos_twisted_lab.simulator.majority import check_bare_majority, choose_majority
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.scenario import Scenario, run_scenario
@@ -141,6 +143,49 @@ def test_final_checks_fail_if_clients_give_up_without_being_served() -> None:
         cluster.lose_disk(node)
     with pytest.raises(InvariantError, match="a new client is served"):
         cluster.finish(timeout_ms=40_000)
+
+
+def test_bare_majority_stays_alone_until_all_faults_are_healed() -> None:
+    cluster = start_cluster(5)
+    cluster.scheduler.after(10, lambda: cluster.restart(5))
+    assert check_bare_majority(cluster, (5, 1, 2, 3, 4))
+    assert cluster.get_live_nodes() == [2, 3, 4]
+    cluster.finish()
+    assert cluster.get_live_nodes() == list(cluster.ids)
+
+
+def test_bare_majority_must_serve_reads_before_any_write() -> None:
+    cluster = start_cluster(3)
+    cluster.add_clients(1, WorkloadProfile(reads=False))
+    reads = cluster.nodes[1].driver.reads
+    reads._awaiting_apply.append((0, PendingReadIndex()))
+    reads._await_apply = lambda slot, request: reads._awaiting_apply.append((slot, request))
+    with pytest.raises(InvariantError, match=r"each of nodes \[1, 3\] serves a read"):
+        check_bare_majority(cluster, (2, 1, 3))
+
+
+def test_bare_majority_has_a_quorum_of_intact_members_in_every_possible_membership() -> None:
+    cluster = start_cluster(5)
+    assert choose_majority(cluster, cluster.ids) == [3, 4, 5]
+    cluster.lose_disk(5)
+    assert choose_majority(cluster, cluster.ids) == [2, 3, 4]
+    cluster.disk(4).corrupt(cluster.make_rng("corruption"))
+    assert choose_majority(cluster, cluster.ids) == [1, 2, 3]
+    cluster.operator.set_members((1, 4, 5))
+    assert choose_majority(cluster, cluster.ids) == [1, 2, 3, 5]
+    cluster.disk(3).restore(cluster.disk(3).backup())
+    assert choose_majority(cluster, cluster.ids) == []
+
+
+def test_operator_gives_up() -> None:
+    cluster = start_cluster(3)
+    for node in cluster.ids:
+        cluster.kill(node)
+    cluster.operator.set_members(cluster.ids, patience_ms=500)
+    cluster.run(600)
+    cluster.finish()
+    cluster.run(1000)
+    assert not cluster.membership.epoch
 
 
 def test_generated_plans_cover_edge_cases() -> None:

@@ -9,13 +9,15 @@
   pre-accept never changes.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import repeat
+from operator import gt, lt
 from typing import Any, NamedTuple
 
 import msgspec
 
 from paxos_twisted.common.limits import ROUND_STRIDE
-from paxos_twisted.common.types import NodeId, Slot
+from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.detectors.failure import DELAY_GROWTH_MAX
 from paxos_twisted.consensus.epaxos.messages import (
     ACCEPTED,
@@ -25,17 +27,30 @@ from paxos_twisted.consensus.epaxos.messages import (
     Accept,
     AcceptReply,
     Commit,
+    Compacted,
+    FetchCommits,
+    Heartbeat,
+    HeartbeatReply,
     HighestInstanceQuery,
+    HighestInstanceReply,
     PreAccept,
     PreAcceptReply,
+    Preempted,
     Prepare,
     PrepareReply,
     Validate,
+    ValidateReply,
+    Waiting,
 )
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.epaxos.settings import Settings
-from paxos_twisted.consensus.records import CommitBatchRecord, InstanceRecord, Record
+from paxos_twisted.consensus.epaxos.snapshot_state import (
+    decode_snapshot_state,
+    empty_executed_set,
+    inherited_snapshot_state,
+)
+from paxos_twisted.consensus.records import CommitBatchRecord, DepsPromiseRecord, InstanceRecord, Record
 from paxos_twisted.protocol.command import (
     BARRIER_PREFIX,
     NOOP,
@@ -49,10 +64,12 @@ from paxos_twisted.protocol.command import (
     wrap_in_array,
 )
 from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.replicated_state import ENGINE_STATE_ID
 from paxos_twisted.statemachine.users import extract_user_id
+from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants, get_operations
-from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants
+from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, Strength, Subject
 from paxos_twisted_lab.simulator.model import ReferenceModel
 
 SETTINGS = Settings(
@@ -89,6 +106,19 @@ class InitialProposal(NamedTuple):
     command_count: int
 
 
+class DurableInstance(NamedTuple):
+    """The `Strength` of what a replica has stored about an instance."""
+
+    status: int = 0
+    ballot: int = 0
+    vote_ballot: int = 0
+    has_commands: bool = False
+    has_initial_deps: bool = False
+
+
+DEPS_PROMISE: Subject = ("dependency promise", None)
+
+
 class ReferenceAccess(NamedTuple):
     """An instance's access set, computed from the application's footprints independently of the engine."""
 
@@ -117,6 +147,8 @@ class ReferenceAccess(NamedTuple):
 
 class EPaxosInvariants(PartialOrderInvariants):
     """Checker for the votes, ballots and dependencies of an EPaxos cluster."""
+
+    exempt_messages = frozenset({FetchCommits, HeartbeatReply, Preempted})
 
     def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application) -> None:
         super().__init__(nodes, model, application.footprint)
@@ -147,12 +179,33 @@ class EPaxosInvariants(PartialOrderInvariants):
         self._decode: Callable[[bytes], list[Any]] = msgspec.msgpack.Decoder(
             list[command_type | InternalCommand | None]  # type: ignore[valid-type]
         ).decode
+        self.snapshots = dict.fromkeys(nodes, empty_executed_set(len(nodes)))
+        """The instances that each node's durable snapshot covers."""
+        self._verified_executed = dict.fromkeys(nodes, (NO_SLOT,) * len(nodes))
+        self._highest_stored = {node: [NO_SLOT] * len(nodes) for node in nodes}
+        self.message_checks |= {
+            PreAccept: self._on_pre_accept,
+            PreAcceptReply: self._on_pre_accept_reply,
+            Accept: self._on_accept,
+            AcceptReply: self._on_accept_reply,
+            Commit: self._on_commit,
+            Prepare: self._on_prepare,
+            PrepareReply: self._on_prepare_reply,
+            Validate: self._on_validate,
+            ValidateReply: self._on_validate_reply,
+            Waiting: self._on_waiting,
+            Compacted: self._on_compacted,
+            Heartbeat: self._on_heartbeat,
+            HighestInstanceQuery: lambda node, query: self.corrupted_nodes.add(node),
+            HighestInstanceReply: self._check_highest,
+        }
 
     def inherit_from(self, previous: Invariants) -> None:
         """Carry the commit counts over from the previous epoch. Instance numbering restarts."""
         super().inherit_from(previous)
         assert isinstance(previous, EPaxosInvariants)
         self.commit_counts = previous.commit_counts
+        self.snapshots = dict.fromkeys(self.nodes, inherited_snapshot_state(len(self.nodes)).executed)
 
     def command_leader(self, replica: int) -> NodeId:
         """Return the node ID for a replica index."""
@@ -160,49 +213,91 @@ class EPaxosInvariants(PartialOrderInvariants):
 
     # Messages
 
-    def on_send(self, node: NodeId, message: Any) -> None:
-        """Check an outgoing message against the sender's durable state and all earlier proposals."""
-        match message:
-            case HighestInstanceQuery():
-                self.corrupted_nodes.add(node)
-            case PreAccept():
-                self._on_pre_accept(node, message)
-            case PreAcceptReply():
-                durable_vote = self.pre_accepts.get((message.replica, message.slot), {}).get(node)
-                if durable_vote != (message.deps, message.seq):
+    def _on_pre_accept_reply(self, node: NodeId, reply: PreAcceptReply) -> None:
+        durable_vote = self.pre_accepts.get((reply.replica, reply.slot), {}).get(node)
+        if durable_vote != (reply.deps, reply.seq):
+            self.report_rule_breach(
+                "promise-integrity", f"node {node} replies with {reply!r}, but its durable vote is {durable_vote!r}"
+            )
+
+    def _on_accept_reply(self, node: NodeId, reply: AcceptReply) -> None:
+        if reply.ballot not in self.accepts.get((reply.replica, reply.slot), {}).get(node, {}):
+            self.report_rule_breach("promise-integrity", f"node {node} reports a vote that is not durable: {reply!r}")
+
+    def _on_commit(self, node: NodeId, commit: Commit) -> None:
+        instance_id = (commit.replica, commit.slot)
+        value = InstanceValue(commit.deps, commit.seq, commit.body == NOOP)
+        if not value.is_noop and commit.body not in (None, self._get_initial_proposal(instance_id).body):
+            raise InvariantError(
+                "instance-agreement",
+                f"node {node} commits commands that the command leader did not propose [{commit!r}]",
+            )
+        if instance_id not in self.decided and self._deciding_ballot(instance_id, value) == FAST_PATH_BALLOT:
+            self.report_rule_breach(
+                "promise-integrity",
+                f"node {node} announces the fast-path commit of instance {instance_id} before persisting it",
+                slots=[instance_id],
+            )
+        self.decide(node, instance_id, value)
+
+    def _on_prepare(self, node: NodeId, prepare: Prepare) -> None:
+        self._check_ballot_owner(node, prepare.replica, prepare.slot, prepare.ballot)
+        self._check_ballot_is_durable(node, prepare, prepare.ballot)
+
+    def _on_validate(self, node: NodeId, message: Validate) -> None:
+        self._check_ballot_owner(node, message.replica, message.slot, message.ballot)
+        if (message.deps, message.seq, message.body) != self._get_initial_proposal((message.replica, message.slot))[:3]:
+            raise InvariantError(
+                "instance-agreement", f"node {node} validates a value other than the initial proposal [{message!r}]"
+            )
+        self._check_ballot_is_durable(node, message, message.ballot)
+
+    def _on_validate_reply(self, node: NodeId, reply: ValidateReply) -> None:
+        """Check that the sender will still report the validated value as a conflict after a restart."""
+        self._check_ballot_is_durable(node, reply, reply.ballot)
+        stored = self._get_stored(node, (reply.replica, reply.slot))
+        if not (stored.has_commands and stored.has_initial_deps):
+            self.report_rule_breach("promise-integrity", f"node {node} has not stored the value of {reply!r}")
+
+    def _on_waiting(self, node: NodeId, waiting: Waiting) -> None:
+        instance_id = (waiting.replica, waiting.slot)
+        if waiting.votes > self._count_unchanged(instance_id, self._get_initial_proposal(instance_id)):
+            self.report_rule_breach("promise-integrity", f"node {node} counts votes that are not durable: {waiting!r}")
+
+    def _on_compacted(self, node: NodeId, message: Compacted) -> None:
+        if not self.snapshots[node].contains(message.replica, message.slot):
+            self.report_rule_breach("promise-integrity", f"no durable snapshot of node {node} covers {message!r}")
+
+    def _on_heartbeat(self, node: NodeId, heartbeat: Heartbeat) -> None:
+        """Check the vectors that allow peers to compact their logs and conflict indexes."""
+        snapshot = self.snapshots[node]
+        for replica, verified in enumerate(map(max, self._verified_executed[node], snapshot.prefix)):
+            for slot in range(verified + 1, heartbeat.executed[replica] + 1):
+                if self._get_stored(node, (replica, slot)).status < COMMITTED and not snapshot.contains(replica, slot):
                     self.report_rule_breach(
                         "promise-integrity",
-                        f"node {node} replies with {message!r}, but its durable vote is {durable_vote!r}",
+                        f"node {node} reports instance {(replica, slot)} as executed before persisting its commit",
+                        slots=[(replica, slot)],
                     )
-            case Accept():
-                self._on_accept(node, message)
-            case AcceptReply():
-                votes = self.accepts.get((message.replica, message.slot), {}).get(node, {})
-                if message.ballot not in votes:
-                    self.report_rule_breach(
-                        "promise-integrity", f"node {node} reports a vote that is not durable: {message!r}"
-                    )
-            case Commit():
-                instance_id = (message.replica, message.slot)
-                value = InstanceValue(message.deps, message.seq, message.body == NOOP)
-                if not value.is_noop and message.body not in (None, self._get_initial_proposal(instance_id).body):
-                    raise InvariantError(
-                        "instance-agreement",
-                        f"node {node} commits commands that the command leader did not propose [{message!r}]",
-                    )
-                self.decide(node, instance_id, value)
-            case Prepare():
-                self._check_ballot_owner(node, message.replica, message.slot, message.ballot)
-            case PrepareReply():
-                self._on_prepare_reply(node, message)
-            case Validate():
-                self._check_ballot_owner(node, message.replica, message.slot, message.ballot)
-                initial = self._get_initial_proposal((message.replica, message.slot))
-                if (message.deps, message.seq, message.body) != initial[:3]:
-                    raise InvariantError(
-                        "instance-agreement",
-                        f"node {node} validates a value other than the initial proposal [{message!r}]",
-                    )
+        self._verified_executed[node] = heartbeat.executed
+        if any(map(gt, heartbeat.promised, self.promises[node].get(DEPS_PROMISE, repeat(NO_SLOT)))):
+            self.report_rule_breach(
+                "promise-integrity", f"node {node} promises dependencies that are not durable: {heartbeat!r}"
+            )
+        self._check_highest(node, heartbeat)
+
+    def _check_highest(self, node: NodeId, message: Heartbeat | HighestInstanceReply) -> None:
+        if node not in self.corrupted_nodes and any(map(lt, message.highest, self._highest_stored[node])):
+            self.report_rule_breach("promise-integrity", f"node {node} omits instances that it stored from {message!r}")
+
+    def _get_stored(self, node: NodeId, instance_id: InstanceId) -> DurableInstance:
+        return DurableInstance(*self.promises[node].get(("state of instance", instance_id), ()))  # type: ignore[arg-type]
+
+    def _check_ballot_is_durable(self, node: NodeId, message: Any, ballot: int) -> None:
+        if self.ballots.get((node, (message.replica, message.slot)), -1) < ballot:
+            self.report_rule_breach(
+                "promise-integrity", f"node {node} has not durably joined the ballot of {message!r}"
+            )
 
     def _get_initial_proposal(self, instance_id: InstanceId) -> InitialProposal:
         initial = self.initial_proposals.get(instance_id)
@@ -236,6 +331,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         self.record_initial_proposal(
             node, instance_id, InitialProposal(message.deps, message.seq, message.body, message.count)
         )
+        self._check_ballot_is_durable(node, message, 0)
 
     def record_initial_proposal(self, node: NodeId, instance_id: InstanceId, initial: InitialProposal) -> None:
         """Record a proposal seen in a message or log record, and check that it is valid and unique."""
@@ -260,6 +356,7 @@ class EPaxosInvariants(PartialOrderInvariants):
             raise InvariantError(
                 "instance-agreement", f"node {node} proposes commands other than the command leader's [{message!r}]"
             )
+        self._check_ballot_is_durable(node, message, message.ballot)
 
     def _is_sole_voter(self, instance_id: InstanceId, node: NodeId) -> bool:
         """Return whether only `node` has voted for the instance, in which case losing that vote is safe."""
@@ -284,8 +381,7 @@ class EPaxosInvariants(PartialOrderInvariants):
 
     def _on_prepare_reply(self, node: NodeId, reply: PrepareReply) -> None:
         instance_id = (reply.replica, reply.slot)
-        if self.ballots.get((node, instance_id), 0) < reply.ballot:
-            self.report_rule_breach("promise-integrity", f"node {node} has not durably joined the ballot of {reply!r}")
+        self._check_ballot_is_durable(node, reply, reply.ballot)
         votes = self.accepts.get(instance_id, {}).get(node, {})
         earlier = [ballot for ballot in votes if ballot < reply.ballot]
         pre_accepted = self.pre_accepts.get(instance_id, {}).get(node)
@@ -309,6 +405,25 @@ class EPaxosInvariants(PartialOrderInvariants):
 
     # Log records
 
+    def list_promises(self, record: Record) -> Iterator[tuple[Subject, Strength]]:
+        if type(record) is InstanceRecord:
+            stored = record.status, record.bal, record.vbal, bool(record.values), record.init_deps is not None
+            yield ("state of instance", (record.replica, record.slot)), stored
+        elif type(record) is CommitBatchRecord:
+            for commit in record.commits:
+                yield ("state of instance", commit[:2]), DurableInstance(COMMITTED)
+        elif type(record) is DepsPromiseRecord and record.deps:
+            yield DEPS_PROMISE, record.deps
+
+    def load_snapshot(self, node: NodeId, disk: RecoveryResult) -> Callable[[Subject], bool]:
+        if disk.current_snapshot is not None:
+            sections = (section for chunk in disk.chunks for section in msgspec.msgpack.decode(chunk))
+            data = b"".join(body for table_id, _, body in sections if table_id == ENGINE_STATE_ID)
+            self.snapshots[node] = decode_snapshot_state(data, len(self.nodes)).executed
+            self._verified_executed[node] = self.snapshots[node].prefix
+        snapshot = self.snapshots[node]
+        return lambda subject: subject != DEPS_PROMISE and snapshot.contains(*subject[1])
+
     def on_record(self, node: NodeId, record: Record) -> None:
         """Check a record that has become durable."""
         match record:
@@ -330,6 +445,8 @@ class EPaxosInvariants(PartialOrderInvariants):
                 slots=[instance_id],
             )
         self.ballots[node, instance_id] = max(record.bal, ballot)
+        highest = self._highest_stored[node]
+        highest[record.replica] = max(highest[record.replica], record.slot)
         value = InstanceValue(record.deps, record.seq, record.is_noop)
         if record.status == PREACCEPTED:
             if self.command_leader(record.replica) == node and record.values is not None and record.vbal == 0:
@@ -426,16 +543,17 @@ class EPaxosInvariants(PartialOrderInvariants):
             return min(accepted)
         # Only the command leader can commit on the fast path. Until it does, a recovery may choose another value.
         initial = self.initial_proposals.get(instance_id)
-        pre_accepts = self.pre_accepts.get(instance_id, {})
         if (
             initial is None
             or value != InstanceValue(initial.deps, initial.seq, False)
-            or self.command_leader(instance_id[0]) not in pre_accepts
+            or self.command_leader(instance_id[0]) not in self.pre_accepts.get(instance_id, {})
+            or self._count_unchanged(instance_id, initial) < self.fast_quorum_size
         ):
             return None
-        if sum(vote == initial[:2] for vote in pre_accepts.values()) < self.fast_quorum_size:
-            return None
         return FAST_PATH_BALLOT
+
+    def _count_unchanged(self, instance_id: InstanceId, initial: InitialProposal) -> int:
+        return sum(vote == initial[:2] for vote in self.pre_accepts.get(instance_id, {}).values())
 
     def _record_commands(self, initial: InitialProposal) -> ReferenceAccess:
         reads: set[Any] = set()

@@ -5,7 +5,7 @@
 * Promise integrity: a durable round never decreases, messages report only durable state, and promises omit no vote.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -16,11 +16,17 @@ from paxos_twisted.consensus.detectors.failure import DELAY_GROWTH_MAX
 from paxos_twisted.consensus.multipaxos.messages import (
     Accept,
     CatchUpReply,
+    CatchUpRequest,
     Decided,
+    HeartbeatReply,
     HeartbeatRequest,
     Learn,
     Prepare,
+    PreVote,
+    PreVoteReply,
     Promise,
+    Reject,
+    Resign,
 )
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.records import PromiseRecord, Record, VoteRecord
@@ -29,11 +35,14 @@ from paxos_twisted.protocol.command import split_run
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.invariants import (
+    ROUND,
     AnyCommand,
     InvariantError,
     Invariants,
     LogInvariants,
     NodeView,
+    Strength,
+    Subject,
     encode_command,
 )
 from paxos_twisted_lab.simulator.model import ReferenceModel
@@ -64,6 +73,8 @@ class AcceptorView(NodeView):
 class MultiPaxosInvariants(LogInvariants):
     """Checker for the votes, rounds and promises of a Multi-Paxos cluster."""
 
+    exempt_messages = frozenset({CatchUpRequest, Resign})
+
     def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel) -> None:
         super().__init__(nodes, model)
         self.acceptor_views: dict[NodeId, AcceptorView] = {node: AcceptorView() for node in nodes}
@@ -81,6 +92,15 @@ class MultiPaxosInvariants(LogInvariants):
         self._checked_runs: set[tuple[Slot, Round, bytes]] = set()
         self._rounds_by_slot: dict[Slot, list[Round]] = {}
         self._verified_adu: Slot = NO_SLOT
+        self.message_checks |= {
+            Prepare: self._on_prepare,
+            Promise: self._on_promise,
+            Accept: self._on_accept,
+            Learn: self._on_learn,
+            CatchUpReply: self._on_catch_up,
+            HeartbeatRequest: self._on_heartbeat,
+            **dict.fromkeys((Decided, HeartbeatReply, PreVote, PreVoteReply, Reject), self._check_adu),
+        }
 
     def inherit_from(self, previous: Invariants) -> None:
         """Continue the log of the previous epoch, with no votes or rounds."""
@@ -94,24 +114,10 @@ class MultiPaxosInvariants(LogInvariants):
 
     # Messages
 
-    def on_send(self, node: NodeId, message: Any) -> None:
-        """Check an outgoing message against the sender's durable state and all earlier proposals."""
-        kind = type(message)
-        if kind is Accept:
-            self._on_accept(node, message)
-            self._on_decided(node, message.adu)
-        elif kind is Decided:
-            self._on_decided(node, message.adu)
-        elif kind is Learn:
-            self._on_learn(node, message)
-        elif kind is Prepare:
-            self._on_prepare(node, message)
-        elif kind is Promise:
-            self._on_promise(node, message)
-        elif kind is CatchUpReply:
-            self._on_catch_up(node, message)
-        elif kind is HeartbeatRequest and message.leader_rnd != NO_ROUND:
-            self.leader_rounds.add(message.leader_rnd)
+    def _on_heartbeat(self, node: NodeId, heartbeat: HeartbeatRequest) -> None:
+        self._check_adu(node, heartbeat)
+        if heartbeat.leader_rnd != NO_ROUND:
+            self.leader_rounds.add(heartbeat.leader_rnd)
 
     def _check_round_owner(self, node: NodeId, rnd: Round) -> None:
         if rnd % ROUND_STRIDE != node:
@@ -137,6 +143,7 @@ class MultiPaxosInvariants(LogInvariants):
     def _on_accept(self, node: NodeId, accept: Accept) -> None:
         self._check_round_owner(node, accept.rnd)
         self.propose(accept.slot, accept.rnd, accept.values, accept.count)
+        self._check_adu(node, accept)
 
     def propose(self, slot: Slot, rnd: Round, values: bytes, count: int) -> None:
         """Record a proposal seen in a message or local vote, and check that it is unique, valid and safe."""
@@ -163,8 +170,9 @@ class MultiPaxosInvariants(LogInvariants):
                 rounds.append(rnd)
             slot += 1
 
-    def _on_decided(self, node: NodeId, adu: Slot) -> None:
-        while self._verified_adu < adu:
+    def _check_adu(self, node: NodeId, message: Any) -> None:
+        """Check that the slots which a message reports as decided have a durable quorum."""
+        while self._verified_adu < message.adu:
             if self._verified_adu + 1 not in self.chosen:
                 raise InvariantError(
                     "agreement",
@@ -194,6 +202,7 @@ class MultiPaxosInvariants(LogInvariants):
                         f"node {node} sends a catch-up value for slot {slot} that was not chosen",
                         slots=[slot],
                     )
+        self._check_adu(node, reply)
 
     def _on_promise(self, node: NodeId, promise: Promise) -> None:
         view = self.acceptor_views[node]
@@ -243,6 +252,13 @@ class MultiPaxosInvariants(LogInvariants):
                 )
 
     # Log records
+
+    def list_promises(self, record: Record) -> Iterator[tuple[Subject, Strength]]:
+        if type(record) is PromiseRecord or type(record) is VoteRecord:
+            yield ROUND, (record.rnd,)
+        if type(record) is VoteRecord:
+            for slot in range(record.slot, record.slot + record.count):
+                yield ("vote in slot", slot), (record.rnd,)
 
     def on_record(self, node: NodeId, record: Record) -> None:
         """Check a record that has become durable."""

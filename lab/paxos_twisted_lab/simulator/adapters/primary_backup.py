@@ -8,13 +8,14 @@
 The embedded view log is checked with the Multi-Paxos invariants.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any
 
 import msgspec
 
-from paxos_twisted.common.types import NodeId, Slot
+from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
 from paxos_twisted.consensus.detectors.failure import DELAY_GROWTH_MAX
 from paxos_twisted.consensus.primary_backup.messages import (
     Ack,
@@ -22,14 +23,22 @@ from paxos_twisted.consensus.primary_backup.messages import (
     Deposed,
     Heartbeat,
     NewView,
+    Resign,
     Update,
+    ViewChangeRequest,
+    ViewDecided,
     ViewLogMessage,
+    ViewPreVote,
+    ViewPreVoteReply,
+    ViewSnapshot,
 )
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.settings import SAFE, Settings
-from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
+from paxos_twisted.consensus.primary_backup.view import FIRST_VIEW_NUMBER, View, ViewChange, ViewNumber, encode_change
 from paxos_twisted.consensus.records import (
     AppendRecord,
+    DecisionRecord,
+    PromiseRecord,
     Record,
     ViewEnteredRecord,
     ViewLogRecord,
@@ -37,12 +46,22 @@ from paxos_twisted.consensus.records import (
     VoteRecord,
 )
 from paxos_twisted.protocol.client import Reply
-from paxos_twisted.protocol.command import Reconfiguration, split_run
+from paxos_twisted.protocol.command import split_run
 from paxos_twisted.statemachine.application import Application
+from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.adapters.multipaxos import SETTINGS as VIEW_SETTINGS
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
-from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants, LogInvariants, encode_command
+from paxos_twisted_lab.simulator.invariants import (
+    ROUND,
+    AnyCommand,
+    InvariantError,
+    Invariants,
+    LogInvariants,
+    Strength,
+    Subject,
+    encode_command,
+)
 from paxos_twisted_lab.simulator.model import ReferenceModel
 
 SETTINGS = Settings(**{name: getattr(VIEW_SETTINGS, name) for name in VIEW_SETTINGS.__struct_fields__})
@@ -86,6 +105,8 @@ class ViewLogInvariants(MultiPaxosInvariants):
 class PrimaryBackupInvariants(LogInvariants):
     """Checker for the views and stored entries of a primary-backup cluster."""
 
+    exempt_messages = frozenset({CatchUpRequest, Resign, ViewChangeRequest, ViewPreVote, ViewPreVoteReply})
+
     def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, mode: str) -> None:
         super().__init__(nodes, model)
         self.is_safe = mode == SAFE
@@ -102,6 +123,8 @@ class PrimaryBackupInvariants(LogInvariants):
         """The command assigned to each `(slot, view number)`."""
         self.stored: dict[NodeId, set[tuple[Slot, ViewNumber]]] = {node: set() for node in nodes}
         """The entries that each node has ever stored durably. Discarding one does not invalidate its Ack."""
+        self.stored_values: dict[NodeId, set[tuple[Slot, bytes]]] = {node: set() for node in nodes}
+        """The commands that each node has ever stored durably, including those that it fetched."""
         self.durable_view_numbers: dict[NodeId, ViewNumber] = dict.fromkeys(nodes, 0)
         self.inherited_stops: dict[ViewNumber, Slot] = {}
         """The end (exclusive) of each primary's log when its view began."""
@@ -109,12 +132,25 @@ class PrimaryBackupInvariants(LogInvariants):
         """For each slot, the lowest view whose members all stored it when it was first applied."""
         self._alternative_commit_views: list[list[ViewNumber]] = []
         """For each slot, later views that could also have committed it, in case a view in between is seen late."""
+        self._verified_commit: Slot = NO_SLOT
+        self._verified_acks: dict[tuple[NodeId, ViewNumber], Slot] = {}
+        self.message_checks |= {
+            Update: self._on_update,
+            Ack: self._on_ack,
+            NewView: self._on_new_view,
+            Commit: self._on_commit,
+            Heartbeat: self._on_heartbeat,
+            CatchUpReply: self._on_catch_up,
+            ViewLogMessage: self._on_view_log_message,
+            **dict.fromkeys((Deposed, ViewDecided, ViewSnapshot), self._check_view_is_decided),
+        }
 
     def inherit_from(self, previous: Invariants) -> None:
         """Continue the log of the previous epoch, with no views."""
         super().inherit_from(previous)
         self.commit_views = [0] * len(self.commands)
         self._alternative_commit_views = [[] for _ in self.commands]
+        self._verified_commit = len(self.commands) - 1
 
     @property
     def leader_changes(self) -> int:
@@ -134,29 +170,61 @@ class PrimaryBackupInvariants(LogInvariants):
 
     # Messages
 
-    def on_send(self, node: NodeId, message: Any) -> None:
-        """Check an outgoing message against the sender's durable state and the known views."""
-        match message:
-            case Update():
-                self._check_primary(node, message.view_number)
-                self._record_assignment(node, message.slot, message.view_number, message.values, message.count)
-            case Ack():
-                self._on_ack(node, message)
-            case NewView():
-                self._record_view(message.view)
-                self._check_primary(node, message.view.number)
-                self._check_view_start(message.view.number, message.stop)
-                self._check_view_is_durable(node, message.view.number, "announces")
-            case Commit():
-                self._check_primary(node, message.view_number)
-            case Heartbeat() if message.is_serving:
-                self._check_primary(node, message.view_number)
-                self.active_primaries[message.view_number] = node
-            case Deposed():
-                self._record_view(message.view)
-            case ViewLogMessage():
-                self.view_log.mark_chosen_as_applied()
-                self.view_log.on_send(node, message.message)
+    def _on_update(self, node: NodeId, update: Update) -> None:
+        self._check_primary(node, update.view_number)
+        self._record_assignment(node, update.slot, update.view_number, update.values, update.count)
+        self._check_committed(node, update.commit)
+
+    def _on_new_view(self, node: NodeId, message: NewView) -> None:
+        self._record_view(message.view)
+        self._check_primary(node, message.view.number)
+        self._check_view_start(message.view.number, message.stop)
+        self._check_view_is_durable(node, message.view.number, "announces")
+        self._check_committed(node, message.start - 1)
+
+    def _on_commit(self, node: NodeId, commit: Commit) -> None:
+        self._check_primary(node, commit.view_number)
+        self._check_committed(node, commit.slot)
+
+    def _on_heartbeat(self, node: NodeId, heartbeat: Heartbeat) -> None:
+        self._check_committed(node, heartbeat.adu)
+        if heartbeat.is_serving:
+            self._check_primary(node, heartbeat.view_number)
+            self.active_primaries[heartbeat.view_number] = node
+
+    def _on_catch_up(self, node: NodeId, reply: CatchUpReply) -> None:
+        self._check_committed(node, reply.adu)
+        for slot, value in enumerate(split_run(reply.values, reply.count) if reply.count else (), reply.slot):
+            if value not in self._iter_committed_values(slot):
+                raise InvariantError(
+                    "agreement", f"node {node} sends a catch-up value for slot {slot} that is not committed", [slot]
+                )
+
+    def _on_view_log_message(self, node: NodeId, envelope: ViewLogMessage) -> None:
+        self.view_log.mark_chosen_as_applied()
+        self.view_log.on_send(node, envelope.message)
+
+    def _check_view_is_decided(self, node: NodeId, message: Deposed | ViewDecided | ViewSnapshot) -> None:
+        view = message.view
+        self._record_view(view)
+        if not self.is_safe or view.number == FIRST_VIEW_NUMBER:
+            return
+        change = encode_change(ViewChange(view.number - 1, view.members, view.nonce))
+        if all(value != change for _, value in self.view_log.chosen.values()):
+            raise InvariantError("agreement", f"node {node} reports view {view.number}, which no quorum has chosen")
+
+    def _check_committed(self, node: NodeId, last: Slot) -> None:
+        while self._verified_commit < last:
+            slot = self._verified_commit + 1
+            if not any(self._iter_committed_values(slot)):
+                raise InvariantError("agreement", f"node {node} reports uncommitted slot {slot} as committed", [slot])
+            self._verified_commit = slot
+
+    def _iter_committed_values(self, slot: Slot) -> Iterator[bytes]:
+        """Yield the slot's command in each view whose members have all stored it."""
+        for view in reversed(self.known_views.values()):
+            if self._is_stored_by_all(view, slot):
+                yield self.assigned[slot, view.number]
 
     def _check_view_start(self, view_number: ViewNumber, stop: Slot) -> None:
         """Check that a new primary's log includes every slot committed in earlier views."""
@@ -215,25 +283,43 @@ class PrimaryBackupInvariants(LogInvariants):
 
     def _on_ack(self, node: NodeId, ack: Ack) -> None:
         self._check_view_is_durable(node, ack.view_number, "acknowledges in")
-        for slot in range(len(self.commands), ack.slot + 1):
-            if (slot, ack.view_number) not in self.stored[node] and not self._is_committed_after_reconfiguration(slot):
+        verified = max(self._verified_acks.get((node, ack.view_number), NO_SLOT), self.views[node].snapshot)
+        self._verified_acks[node, ack.view_number] = max(verified, ack.slot)
+        for slot in range(verified + 1, ack.slot + 1):
+            if (slot, ack.view_number) not in self.stored[node] and not any(
+                (slot, value) in self.stored_values[node] for value in self._iter_committed_values(slot)
+            ):
                 self.report_rule_breach(
                     "promise-integrity",
                     f"node {node} acknowledges slot {slot} of view {ack.view_number}, which is not durable",
                     slots=[slot],
                 )
 
-    def _is_committed_after_reconfiguration(self, slot: Slot) -> bool:
-        """Return whether `slot` committed after a reconfiguration command, and so is never applied."""
-        last: object = self.commands[-1] if self.commands else None
-        return type(last) is Reconfiguration and any(
-            self._is_stored_by_all(view, slot) for view in self.known_views.values()
-        )
-
     def _is_stored_by_all(self, view: View, slot: Slot) -> bool:
         return all((slot, view.number) in self.stored[member] for member in view.members)
 
     # Log records
+
+    def list_promises(self, record: Record) -> Iterator[tuple[Subject, Strength]]:
+        match record:
+            case AppendRecord() | DecisionRecord():
+                for slot in range(record.slot, record.slot + record.count):
+                    yield ("entry in slot", slot), (record.header.rnd,)
+            case ViewEnteredRecord():
+                yield ROUND, (record.view_number,)
+            case ViewLogRecord():
+                for (kind, view_slot), strength in self.view_log.list_promises(record.record):
+                    yield (f"view log {kind}", view_slot), strength
+            case ViewSnapshotRecord():
+                yield ("view log snapshot", None), (record.slot,)
+                yield from self.list_promises(ViewLogRecord(PromiseRecord(record.rnd)))
+                for slot, count, rnd, values in record.votes:
+                    yield from self.list_promises(ViewLogRecord(VoteRecord(rnd, slot, count, values, NO_SLOT)))
+
+    def load_snapshot(self, node: NodeId, disk: RecoveryResult) -> Callable[[Subject], bool]:
+        is_superseded = super().load_snapshot(node, disk)
+        floor = max((record.slot for record in disk.records if type(record) is ViewSnapshotRecord), default=NO_SLOT)
+        return lambda subject: subject[1] <= floor if subject[0] == "view log vote in slot" else is_superseded(subject)
 
     def on_record(self, node: NodeId, record: Record) -> None:
         """Check a record that has become durable."""
@@ -256,6 +342,9 @@ class PrimaryBackupInvariants(LogInvariants):
                             slots=[slot],
                         )
                     self.stored[node].add((slot, record.view_number))
+                    self.stored_values[node].add((slot, value))
+            case DecisionRecord():
+                self.stored_values[node].update(enumerate(split_run(record.values, record.count), record.slot))
             case ViewEnteredRecord():
                 if record.view_number < self.durable_view_numbers[node]:
                     self.report_rule_breach(

@@ -102,7 +102,7 @@ def _own_vote_before_durable(patch: Any) -> None:
     "epaxos-instance-reused",
     "A command leader persists an instance before announcing it, so that its slot is never reused.",
     scenario="command-leader-restart",
-    caught_by={"uniqueness", "dependency-visibility"},  # Later instances do not depend on a forgotten one.
+    caught_by={"promise-integrity"},
 )
 def _instance_reused(patch: Any) -> None:
     _send_early(patch, PreAccept)
