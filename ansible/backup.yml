@@ -6,9 +6,10 @@
 #   ansible-playbook backup.yml
 #   ansible-playbook backup.yml -e backup_dir=/mnt/elsewhere -e backup_schedule=hourly -e backup_retention_count=48
 
-- name: Check the inventory
-  ansible.builtin.import_playbook: check_inventory.yml
+- name: Check the inventory and the hosts
+  ansible.builtin.import_playbook: check_hosts.yml
   vars:
+    preflight_changed_hosts: clients[0]
     preflight_required_hosts: ["clients[0]"]
 
 - name: Schedule backups

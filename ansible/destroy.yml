@@ -23,26 +23,16 @@
           No changes were made. To proceed, pass the cluster's name: -e confirm={{ cluster_name | default('lab') }}
       run_once: true
 
+- name: Check the hosts
+  ansible.builtin.import_playbook: check_hosts.yml
+  vars:
+    preflight_strict: false
+
 - name: Remove current and former nodes
   hosts: all
   gather_facts: false
   become: true
   tasks:
-    - name: Gather host facts
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: facts
-
-    - name: Check that the hosts belong to this cluster
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: preflight_destroy
-
-    - name: Require the host's facts
-      ansible.builtin.fail:
-        msg: "{{ inventory_hostname }}: {{ cluster_machine.msg | unreachable_reason }}"
-      when: cluster_machine.facts is not defined
-
     - name: Skip hosts that were never members of this cluster
       ansible.builtin.meta: end_host
       when: inventory_hostname not in groups['paxosnodes'] and cluster_machine.facts | configured_cluster_name != cluster_name | default('lab') | string

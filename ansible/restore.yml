@@ -7,9 +7,10 @@
 #
 # To recover a cluster from a backup, deploy to hosts without data: ansible-playbook deploy.yml -e paxosnode_restore_from=FILE
 
-- name: Check the inventory
-  ansible.builtin.import_playbook: check_inventory.yml
+- name: Check the inventory and the hosts
+  ansible.builtin.import_playbook: check_hosts.yml
   vars:
+    preflight_changed_hosts: clients[0]
     preflight_required_hosts: ["clients[0]"]
 
 - name: Verify the latest backup with a test restore

@@ -4,9 +4,10 @@
 #
 #   ansible-playbook rolling_restart.yml
 
-- name: Check the inventory
-  ansible.builtin.import_playbook: check_inventory.yml
+- name: Check the inventory and the hosts
+  ansible.builtin.import_playbook: check_hosts.yml
   vars:
+    preflight_changed_hosts: paxosnodes:clients
     preflight_required_hosts: [paxosnodes, clients]
 
 - name: Record the start time on each node

@@ -5,9 +5,10 @@
 #
 #   ansible-playbook scale.yml
 
-- name: Check the inventory
-  ansible.builtin.import_playbook: check_inventory.yml
+- name: Check the inventory and the hosts
+  ansible.builtin.import_playbook: check_hosts.yml
   vars:
+    preflight_changed_hosts: clients
     preflight_required_hosts: [paxosnodes]
 
 - name: Start the test load

@@ -1,5 +1,6 @@
-"""The Jinja filter that parses the results of roles/cluster/tasks/facts.yml."""
+"""The Jinja filters that parse the results of roles/cluster/tasks/facts.yml."""
 
+import base64
 import hashlib
 import re
 from collections.abc import Mapping
@@ -22,7 +23,7 @@ def host_facts(setup: Mapping[str, Any], inspection: Mapping[str, Any], address:
     output = dict(section.partition("\n")[::2] for section in inspection["stdout"].split("\0"))
     python = system["ansible_python"]["version_info"][:3]
     unit = _parse_unit(output["unit"], output["command"])
-    authority = output["authority"].strip()
+    owner = re.search(r'(?m)(?:^|{)cluster: "?([^\s",]+)', output["owner"])
     entries = output["data"].splitlines()
     free_mb, mount = output["disk"].splitlines()[-1].split(maxsplit=1)
     facts = {
@@ -38,7 +39,8 @@ def host_facts(setup: Mapping[str, Any], inspection: Mapping[str, Any], address:
         "has_systemd": system["ansible_service_mgr"] == "systemd" and bool(output["unit"]),
         "unit": unit,
         "config": output["config"],
-        "authority_digest": hashlib.sha256(authority.encode()).hexdigest() if authority else "",
+        "cluster": owner[1] if owner else "",
+        "authorities": certificate_fingerprints(output["authorities"]),
         "data": {"entries": entries[:10], "has_log": "node.db" in entries, "free_mb": int(free_mb), "mount": mount},
         "listeners": _parse_listeners(output["listeners"], unit["pid"]),
         "loopback": address if address != "localhost" and output["addresses"].startswith("127.") else "",
@@ -52,6 +54,12 @@ def host_facts(setup: Mapping[str, Any], inspection: Mapping[str, Any], address:
         "packages": re.findall(r"(?m)^(\S+) installed$", output["packages"]),
     }
     return {"facts": facts}
+
+
+def certificate_fingerprints(pem: str) -> list[str]:
+    """Return the first 16 hexadecimal digits of the SHA-256 fingerprint of each certificate, in order."""
+    bodies = re.findall(r"(?s)-----BEGIN CERTIFICATE-----(.*?)-----END", pem)
+    return [hashlib.sha256(base64.b64decode(body)).hexdigest()[:16] for body in bodies]
 
 
 def _parse_unit(properties: str, command: str) -> dict[str, Any]:
@@ -83,4 +91,4 @@ class FilterModule:
 
     def filters(self) -> dict[str, Any]:
         """Return the filters by name."""
-        return {"host_facts": host_facts}
+        return {"host_facts": host_facts, "certificate_fingerprints": certificate_fingerprints}

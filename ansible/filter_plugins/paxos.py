@@ -23,10 +23,10 @@ PORT, HTTP_PORT, ETCD_PORT = 7101, 7201, 2379
 INITIAL_KEYS = ("session_ttl_slots", "state_quota_mib")
 """Keys of cluster.yml that hold the initial value of a replicated setting."""
 
-IMMUTABLE_KEYS = ("cluster", "engine", "application", "primary_backup")
+IMMUTABLE_KEYS = ("engine", "application", "primary_backup")
 """Keys that cannot change once nodes have data, because a node rejects data written with other values."""
 
-SHARED_KEYS = (*IMMUTABLE_KEYS, *INITIAL_KEYS, "profile", "security", "leader_election", "nodes")
+SHARED_KEYS = ("cluster", *IMMUTABLE_KEYS, *INITIAL_KEYS, "profile", "security", "leader_election", "nodes")
 """Keys that must be equal on all nodes at all times. A rolling restart applies the others (docs/configuration.md)."""
 
 ADDRESS_KEYS = ("address", "http", "etcd")
@@ -163,8 +163,6 @@ def change_problems(
     if not changes:
         return []
     summary = "; ".join(changes)
-    if any(change.startswith("cluster: ") for change in changes):
-        return [f"these hosts run another cluster ({summary}); use other hosts, or that cluster's inventory"]
     for key in IMMUTABLE_KEYS:
         if any(change.startswith(f"{key}: ") for change in changes):
             return [
@@ -226,29 +224,30 @@ def bootstrap_problems(machines: Mapping[str, Mapping[str, Any] | None], nodes: 
 
 
 def ownership_problems(
-    machines: Mapping[str, Mapping[str, Any]], managed: Collection[str], cluster: str, authorities: Collection[str]
+    machines: Mapping[str, Mapping[str, Any]], cluster: str, authorities: Collection[str]
 ) -> list[str]:
-    """Check that removing a cluster would not affect a node of another one. Different clusters often share a name.
+    """Check that no host belongs to another cluster. Different clusters often share a name.
+
+    Only the first CA of a host counts, which issued its certificates. The others may be a root that clusters share.
 
     Args:
         machines: The result of `host_facts` by host.
-        managed: The hosts from which the software is removed. Other hosts may run a cluster with a different name.
         cluster: The inventory's cluster name.
-        authorities: The digests of the CA certificates that identify the inventory's cluster, or "none" for no CA.
+        authorities: The fingerprints of the CAs that identify the inventory's cluster, and "none" if it may have no CA.
     """
     problems = []
     for host, machine in machines.items():
         if not (facts := machine.get("facts")):
             continue
-        name, digest = configured_cluster_name(facts), facts["authority_digest"] or "none"
-        if name != cluster and host not in managed:
-            continue
+        name, issuer = facts["cluster"], next(iter(facts["authorities"]), "none")
         if name and name != cluster:
-            problems.append(f"{host} runs cluster {name!r}, not {cluster!r}")
-        elif (name or digest != "none") and digest not in authorities:
             problems.append(
-                f"{host} and cluster_cert_dir do not have the same CA, so its cluster may be someone else's. "
-                f"If it is yours and its certificates are lost, add -e destroy_ca={digest}"
+                f"{host} runs cluster {name!r}, not {cluster!r}. Use other hosts, or that cluster's inventory"
+            )
+        elif (name or facts["authorities"]) and issuer not in authorities:
+            problems.append(
+                f"{host} and cluster_cert_dir do not have the same CA, so its cluster may be someone else's. If it is "
+                f"yours, restore the certificate directory; only if that is lost, add -e confirm_ca={issuer}"
             )
     return problems
 

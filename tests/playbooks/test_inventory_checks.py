@@ -337,28 +337,23 @@ def test_immutable_setting_change_is_rejected_even_with_full_stop(old: str, new:
     assert "destroy.yml" in problem
 
 
-def test_deploying_over_another_cluster_does_not_suggest_destroying_it() -> None:
-    (problem,) = paxos.change_problems(CLUSTER.replace("cluster: lab", "cluster: other"), {"node1": CLUSTER}, True)
-    assert "these hosts run another cluster" in problem
-    assert "destroy" not in problem
-
-
 @pytest.mark.parametrize(
-    ("host", "config", "authority", "message"),
+    ("cluster", "authorities", "message"),
     [
-        ("node1", "cluster: lab", "ours", ""),
-        ("node1", "", "", ""),
-        ("node1", "cluster: other", "", "node1 runs cluster 'other', not 'lab'"),
-        ("node1", "cluster: lab", "theirs", "destroy_ca=theirs"),
-        ("node1", "cluster: lab", "", "destroy_ca=none"),
-        ("node1", "", "theirs", "destroy_ca=theirs"),
-        ("spare", "cluster: lab", "theirs", "destroy_ca=theirs"),
-        ("spare", "cluster: other", "theirs", ""),
+        ("lab", ["ours"], ""),
+        ("lab", ["previous", "ours"], ""),
+        ("", [], ""),
+        ("other", [], "node1 runs cluster 'other', not 'lab'"),
+        ("other", ["ours"], "node1 runs cluster 'other', not 'lab'"),
+        ("lab", ["theirs"], "confirm_ca=theirs"),
+        ("lab", ["theirs", "root"], "confirm_ca=theirs"),
+        ("lab", [], "confirm_ca=none"),
+        ("", ["theirs"], "confirm_ca=theirs"),
     ],
 )
-def test_destroy_checks_cluster_name_and_ca(host: str, config: str, authority: str, message: str) -> None:
-    machines = {host: make_facts(config=config, authority_digest=authority), "down": {"unreachable": True}}
-    problems = paxos.ownership_problems(machines, ["node1", "down"], "lab", ["ours", ""])
+def test_host_must_have_the_clusters_name_and_ca(cluster: str, authorities: list[str], message: str) -> None:
+    machines = {"node1": make_facts(cluster=cluster, authorities=authorities), "down": {"unreachable": True}}
+    problems = paxos.ownership_problems(machines, "lab", ["ours", "previous", "root", ""])
     assert [message in problem for problem in problems] == ([True] if message else [])
 
 

@@ -22,7 +22,9 @@ from paxos_twisted.config import config
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, HandshakeRejected, PeerHello
+from tests.playbooks.test_playbooks import PLAYBOOKS
 from tests.playbooks.virtual_lab.helpers import (
+    SECRETS,
     SUBNET,
     Run,
     Versions,
@@ -33,6 +35,8 @@ from tests.playbooks.virtual_lab.helpers import (
 )
 
 pytestmark = pytest.mark.stage("lab-errors")
+
+READ_ONLY_PLAYBOOKS = {"check_inventory.yml", "collect.yml", "status.yml"}
 
 SO_RCVBUFFORCE = 33
 """The socket option that lets root exceed the receive buffer limit."""
@@ -160,8 +164,9 @@ def test_node_starts_after_late_disk_mount(run: Run) -> None:
             "address of node 1: 10.79.79.1:7101 becomes 10.79.79.1:7111",
             id="a port that all nodes would have to change at once",
         ),
+        pytest.param(["cluster_name=other"], "node1 runs cluster 'virtual', not 'other'", id="another cluster"),
         pytest.param(
-            ["cluster_name=other"], "the nodes' data was written with different settings", id="another cluster"
+            ["cluster_application=kv"], "the nodes' data was written with different settings", id="another application"
         ),
     ],
 )
@@ -171,6 +176,35 @@ def test_unsafe_change_leaves_cluster_untouched(run: Run, settings: list[str], m
     assert message in " ".join(output.split())
     assert "No changes were made" in output
     assert node_pids(run) == before
+
+
+@pytest.mark.usefixtures("deployed_lab")
+@pytest.mark.parametrize("name", sorted(set(PLAYBOOKS) - READ_ONLY_PLAYBOOKS))
+def test_playbook_spares_another_cluster_with_the_same_name(run: Run, tmp_path: Path, name: str) -> None:
+    settings = f"cluster_cert_dir={tmp_path} confirm=virtual deploy_stop_all=yes replace_node=node2"
+    output = run(*playbook(name.removesuffix(".yml"), "-e", settings), code=2)
+    assert "monitor and cluster_cert_dir do not have the same CA" in " ".join(output.split())
+    assert not any(row["changed"] for row in parse_recap(output).values())
+
+
+@pytest.mark.usefixtures("deployed_lab")
+def test_monitoring_host_of_another_cluster_is_recognized(run: Run) -> None:
+    run_on_monitor(run, "mv /etc/paxos-twisted /etc/away")
+    try:
+        output = run(*playbook("check_hosts", "--limit", "monitor", "-e", "cluster_name=other"), code=2)
+    finally:
+        run_on_monitor(run, "mv /etc/away /etc/paxos-twisted")
+    assert "monitor runs cluster 'virtual', not 'other'" in " ".join(output.split())
+
+
+@pytest.mark.usefixtures("deployed_lab")
+def test_lost_ca_is_replaced_after_confirmation(run: Run) -> None:
+    for path in [*SECRETS.glob("*.crt"), *SECRETS.glob("*.key")]:
+        path.unlink()
+    deploy = playbook("deploy", "-e", "deploy_stop_all=yes")
+    (confirmation,) = set(re.findall(r"confirm_ca=\w+", run(*deploy, code=2)))
+    run(*deploy, "-e", confirmation)
+    run(*playbook("check_hosts"))
 
 
 @pytest.mark.usefixtures("deployed_lab")

@@ -9,12 +9,15 @@
   failed_when: false
 
 # ansible-core has no module for most of these queries. They share a task because each task costs a round trip.
+# A host belongs to the cluster of its node, or else of its client, or else of its Prometheus configuration.
 - name: Inspect the node's service, ports, data directory and releases
   ansible.builtin.shell: |
     command -v ss >/dev/null || { echo "ss not found; install iproute2" >&2; exit 1; }
     pid=$(systemctl show --property=MainPID --value {{ cluster_unit }})
     disk={{ cluster_node_data }}
     until test -d "$disk"; do disk=$(dirname "$disk"); done
+    owner=$(ls -dU {{ cluster_node_config | dirname }} {{ cluster_client_config | dirname }} /etc/prometheus/paxos 2>/dev/null | head -n 1)
+    grep -qs "Written by ansible/deploy.yml" /etc/prometheus/targets/machine.yml && owner=${owner:-/etc/prometheus}
     {% for name, query in cluster_queries.items() %}
     printf '\0%s\n' {{ name }}; ({{ query }}) || true
     {% endfor %}
@@ -27,7 +30,8 @@
         {% if cluster_application == 'etcd' %}or sport = :{{ cluster_etcd_port | int }}{% endif %}'
       addresses: getent ahostsv4 {{ ansible_host | default(inventory_hostname) | quote }}
       config: cat {{ cluster_node_config }}
-      authority: cat {{ cluster_node_certs }}/ca.crt
+      owner: test -n "$owner" && cat "$owner/cluster.yml" "$owner/targets/machine.yml"
+      authorities: test -n "$owner" && cat "$owner/certs/ca.crt"
       data: ls -A {{ cluster_node_data }}
       disk: df --block-size=1M --output=avail,target "$disk"
       releases: cd {{ cluster_install_dir | quote }} && ls -trp

@@ -65,7 +65,7 @@
       were made. Restore the certificate directory that the cluster was deployed with, or pass -e deploy_stop_all=yes to
       replace all certificates.
   vars:
-    cluster_others: "{{ cluster_found.values() | map(attribute='authority_digest') | reject('equalto', '') | unique | difference([cluster_authority_digest]) }}"
+    cluster_others: "{{ cluster_found.values() | map(attribute='authorities') | select | reject('equalto', cluster_authorities) }}"
   run_once: true
 
 # This runs on the controller, even in check mode. Existing certificates are kept unless they expire soon.

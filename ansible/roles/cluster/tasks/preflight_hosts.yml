@@ -1,6 +1,6 @@
 ---
-- name: Gather host facts
-  ansible.builtin.import_tasks: facts.yml
+- name: Check that the hosts belong to this cluster
+  ansible.builtin.import_tasks: preflight_owner.yml
 
 - name: Run host preflight checks
   ansible.builtin.fail:

@@ -26,9 +26,9 @@ cluster_client: >-
 cluster_etcd_urls: >-
   {{ cluster_inventory_nodes | map(attribute='etcd') | map('regex_replace', '^', 'https://' if cluster_security == 'tls' else 'http://')
      if cluster_application == 'etcd' else [] }}
-# The CA certificate and the revocation list, if there is one.
 cluster_authority: "{{ cluster_cert_dir }}/ca.crt"
-cluster_authority_digest: "{{ lookup('ansible.builtin.file', cluster_authority) | trim | hash('sha256') if cluster_authority is exists else '' }}"
+cluster_authorities: "{{ lookup('ansible.builtin.file', cluster_authority) | certificate_fingerprints if cluster_authority is exists else [] }}"
+# The CA certificate and the revocation list, if there is one.
 cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_cert_dir ~ '/ca.revoked') is exists else []) }}"
 # IDs of the nodes that join an existing cluster with an empty data directory.
 cluster_new_ids: >-

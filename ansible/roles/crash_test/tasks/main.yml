@@ -2,6 +2,12 @@
 - name: Run the preflight checks
   ansible.builtin.import_tasks: preflight.yml
 
+- name: Check that the hosts belong to this cluster
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: preflight_owner
+  become: true
+
 # Users share the report directory, so credentials and tokens go here instead.
 - name: Create a private work directory
   ansible.builtin.tempfile:

@@ -11,11 +11,6 @@
   when: inventory_hostname in groups['paxosnodes']
   become: true
   block:
-    - name: Gather facts about the node
-      ansible.builtin.import_role:
-        name: cluster
-        tasks_from: facts
-
     - name: Require the host's facts
       ansible.builtin.fail:
         msg: "{{ inventory_hostname }}: {{ cluster_machine.msg | unreachable_reason }}"
