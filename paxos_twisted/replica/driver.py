@@ -164,7 +164,7 @@ class Driver:
         handler = self._handlers.get(type(message))
         if type(message) is JoinHandshake:
             self.join_guard.on_handshake(message)
-        elif not self.join_guard.is_participating:
+        elif not (self.join_guard.is_participating and src in self.join_guard.confirmed_peers):
             if type(message) is ProgressReport:  # A joining node needs the cluster time before it can lead.
                 self._progress.record_peer_time(message)
             return

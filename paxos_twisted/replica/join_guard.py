@@ -159,6 +159,9 @@ class JoinGuard:
         """Random ID of this process."""
         self._handshakes_sent = 0
         self._peers = {peer_id: PeerJoinState() for peer_id in peers}
+        self.confirmed_peers: set[NodeId] = set()
+        """The peers that have completed a handshake with this process. Other peers' messages are meant for an earlier
+        process, which may have had another data directory."""
         self._receiver_cache: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}  # Receivers -> the established subset.
         self._all_established = not peers
         self._durable_metadata = metadata
@@ -167,7 +170,6 @@ class JoinGuard:
         self._incarnation_version = 0  # The version that adds this process's incarnation.
         self._is_disk_full = False
         self._has_unsaved_progress = False
-        self._has_participated = False
         self._now_ms = self._last_retransmit_ms = self._last_save_ms = 0
         self._waiting_since_ms: int | None = None
         self._logged_problem = ""
@@ -416,7 +418,7 @@ class JoinGuard:
             )
             if is_established != peer.is_established:
                 peer.is_established = is_established
-                self._has_participated = True
+                self.confirmed_peers.add(node)
                 self._receiver_cache.clear()
                 self._engine.on_link(node, LinkState.UP if is_established else LinkState.LOST)
                 if is_established and self.metadata.epoch and self._now_ms:
@@ -509,7 +511,7 @@ class JoinGuard:
         self._save(msgspec.structs.replace(self.metadata, fence_reason=reason))
         self._on_event(NodeFenced(self.describe_problem()))
         self._advance()
-        if self._has_participated:  # Clients may be waiting for replies that will never come.
+        if self.confirmed_peers:  # Clients may be waiting for replies that will never come.
             if self._is_disk_full:
                 self._stop(self.describe_problem())
             else:

@@ -612,6 +612,7 @@ def test_snapshot_is_installed_only_after_executed_commands_are_answered() -> No
     snapshot, sender = source.snapshots.latest, MEMBERS[1]
     assert snapshot is not None
     cluster.isolated.add(sender)
+    driver.join_guard.confirmed_peers.add(sender)
 
     driver.proposal_queue.propose()
     driver.flush()

@@ -4,9 +4,11 @@ from typing import Any
 
 import msgspec
 
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata, PeerWatermark
 from paxos_twisted.replica import join_guard
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.join_guard import JoinGuard, PeerJoinState
 from paxos_twisted_lab.simulator.mutation import mutant
 
@@ -133,3 +135,20 @@ def _incarnations_unchecked(patch: Any) -> None:
         return "" if watermark is None or peer.last_record_no >= watermark.last_record_no else "it has fewer records"
 
     patch(join_guard, "detect_state_loss", mutated)
+
+
+@mutant(
+    "unconfirmed-peer-heard",
+    "A process ignores a peer's messages until they have completed a join handshake.",
+    scenario="foreign-disk-gets-late-messages",
+    caught_by={"scenario"},
+)
+def _unconfirmed_peer_heard(patch: Any) -> None:
+    """Let the engine receive messages that were meant for the node's previous process."""
+    original = Driver.on_message
+
+    def mutated(self: Driver, src: NodeId, message: Any) -> None:
+        self.join_guard.confirmed_peers.add(src)
+        original(self, src, message)
+
+    patch(Driver, "on_message", mutated)

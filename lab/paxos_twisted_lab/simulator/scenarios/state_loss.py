@@ -143,6 +143,26 @@ def recent_copy(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(79, "foreign-disk-gets-late-messages", "the node never becomes ready, liveness", engine="epaxos")
+def foreign_disk_gets_late_messages(harness: Harness) -> None:
+    """Restart a node on another cluster's disk while messages for its previous process are in flight."""
+    cluster = harness.start_cluster(3)
+    cluster.add_clients(3, LOAD)
+    node = harness.rng.choice(cluster.ids)
+    cluster.network.filter = lambda src, dst, message: 500 if dst == node else 0
+    cluster.run(500)
+    cluster.network.filter = None
+    cluster.kill(node)
+    cluster.ban(node)
+    cluster.disk(node).replace_with_foreign()
+    cluster.restart(node)
+    for _ in range(100):
+        cluster.run(10)
+        driver = cluster.nodes[node].driver
+        harness.check(driver is None or bool(driver.not_ready_reason), "the node ignores the late messages")
+    harness.wait_for_replies(cluster, 20)
+
+
 @scenario(80, "lost-after-change", "the nodes are fenced and readmitted, liveness")
 def disk_loss_after_reconfiguration(harness: Harness) -> None:
     """Lose two disks after a membership change.
