@@ -7,7 +7,7 @@
 * Quorum connectivity: the winner can exchange messages with a majority in both directions. Its log length does not
   matter, because phase 1 recovers the log. [Omni-Paxos, section 4]
 
-Check-quorum is implemented in `paxos_twisted.consensus.multipaxos.leader`.
+Check-quorum is implemented in `paxos_twisted.consensus.multipaxos.replica`.
 """
 
 from collections.abc import Collection

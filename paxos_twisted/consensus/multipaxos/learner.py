@@ -82,7 +82,7 @@ class Learner:
 
         1. If the slot was decided in `rnd`, the proposed value was decided.
         2. If it was decided in a lower round, phase 1 bound the proposal to the same value.
-        3. If a higher round decided another value, the leader steps down before it reports the slot.
+        3. If a higher round decided it, the leader steps down before it learns of that, and never reports the slot.
 
         Returns:
             The newly decided runs, or None.

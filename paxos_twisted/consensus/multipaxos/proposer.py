@@ -1,13 +1,12 @@
 """The proposer, which runs phase 1 once per round and phase 2 for each run [Paxos Made Simple, 2.2, 3]."""
 
 from collections import deque
-from collections.abc import Sequence
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.batch_queue import BatchQueue
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.consensus.multipaxos.messages import Accept, Decision, Prepare, Promise, Vote
+from paxos_twisted.consensus.multipaxos.messages import Accept, Prepare, Promise, Vote
 from paxos_twisted.consensus.multipaxos.thrifty import merge_accepts
 from paxos_twisted.consensus.runs import RunMap
 from paxos_twisted.protocol.command import NOOP, slice_run
@@ -48,8 +47,6 @@ class Proposer:
         self.crnd: Round = node
         """The current round, which no other node ever uses."""
         self.phase1_done = False
-        self.catch_up_target: Slot = NO_SLOT
-        """The slot up to which an acceptor has compacted its votes. This node must reach it before it can lead."""
         self.bound_to: Slot = NO_SLOT
         """The last slot whose value was bound by phase 1."""
         self.noops_bound = 0
@@ -106,7 +103,6 @@ class Proposer:
             return None
         if promise.first > self.adu + 1:
             # The acceptor has compacted slots that this node lacks. They must not be mistaken for empty slots.
-            self.catch_up_target = max(self.catch_up_target, promise.first - 1)
             return None
         self.promises[promise.sender] = promise
         if len(self.promises) < self.quorum_size:
@@ -184,17 +180,6 @@ class Proposer:
                 assert accept is not None
             self.in_flight.pop(accept)
             self._in_flight_bytes -= len(accept.values)
-
-    def conflicts_with(self, decisions: Sequence[Decision]) -> bool:
-        """Return whether any decision differs from the in-flight proposal for its slots."""
-        for decision in decisions:
-            stop = decision.slot + decision.count
-            for accept in self.in_flight.slice(decision.slot, stop):
-                if accept.values != slice_run(
-                    decision.value, decision.count, accept.slot - decision.slot, accept.count
-                ):
-                    return True
-        return False
 
     def take_accepts(self) -> list[Accept]:
         """Return the Accepts to send now, in slot order: values bound by phase 1, then client commands.

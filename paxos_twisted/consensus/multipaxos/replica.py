@@ -146,6 +146,7 @@ class MultiPaxos(LogReplica):
         self._phase1_failures = 0
         self._progress_ms = 0  # Start of the retransmission timer: the last decision or the first proposal.
         self._resend_ms = settings.phase2_ms
+        self._is_stalled = False  # Whether the leader has retransmitted since its last decision.
         self._is_reproposing = False
         self._electable_from_ms = 0
         self._disk_full_grace_until_ms = 0
@@ -408,11 +409,7 @@ class MultiPaxos(LogReplica):
 
     def _on_accept(self, accept: Accept) -> None:
         stop = accept.slot + accept.count
-        if (
-            self.disk is DiskState.FULL
-            or stop > self.adu + 2 * ALPHA_MAX
-            or self._unapplied_bytes_bound > self.limits.unapplied_bytes
-        ):
+        if self.disk is DiskState.FULL or stop > self.adu + 2 * ALPHA_MAX or self._exceeds_vote_limit(accept):
             return
         acceptor, outbox, is_local = self.acceptor, self.outbox, accept.sender == self.node
         if not is_local and accept.rnd >= acceptor.rnd and not is_valid_run(accept.values, accept.count):
@@ -441,6 +438,10 @@ class MultiPaxos(LogReplica):
             self.deferred_accepts.append(accept)
             if len(self.deferred_accepts) > DEFERRED_ACCEPTS_MAX:
                 self._process_deferred_accepts()
+
+    def _exceeds_vote_limit(self, accept: Accept) -> bool:
+        """Return whether there are too many unapplied votes. The next slot is exempt, since they all wait for it."""
+        return self._unapplied_bytes_bound > self.limits.unapplied_bytes and accept.slot > self.adu + 1
 
     def _process_deferred_accepts(self) -> None:
         """Cast the deferred local votes and pass the deferred Accepts to the learner."""
@@ -499,13 +500,20 @@ class MultiPaxos(LogReplica):
             return
         if not is_valid_run(reply.values, reply.count):
             return
-        decisions = self.learner.handle_decided(reply.slot, reply.count, reply.values)
-        if decisions is not None:
-            if self.role == LEADER and self.proposer.conflicts_with(decisions):
-                # Step down first, so that clients learn that their outcome is unknown.
-                self._step_down("round")
-            self._handle_decisions(decisions)
+        if reply.slot + reply.count > self.adu + 1 and not self._prepare_to_catch_up():
+            return
+        self._handle_decisions(self.learner.handle_decided(reply.slot, reply.count, reply.values) or ())
         self.continue_catch_up()
+
+    def _prepare_to_catch_up(self) -> bool:
+        """Return whether fetched slots may be delivered, after stepping down if phase 2 cannot decide them.
+
+        A leader must not deliver them, even if they match its proposals. They may have been decided in a higher round,
+        and its followers would then store them only as votes that a round in between can overwrite [rule 27].
+        """
+        if self.role == LEADER and self._is_stalled:
+            self._step_down("round")
+        return self.role != LEADER
 
     def _handle_decisions(self, decisions: Iterable[Decision]) -> None:
         """Deliver decisions in slot order, buffering those that follow a gap."""
@@ -565,11 +573,7 @@ class MultiPaxos(LogReplica):
             self.outbox.send((request.sender,), Reject(self.node, self.acceptor.rnd, self.adu))
 
     def on_suspected(self, suspicion: Suspected) -> None:
-        """Handle a suspected peer and clear the catch-up target, which that peer may have set.
-
-        If the remaining peers have compacted the same slots, the next phase 1 sets the target again.
-        """
-        self.proposer.catch_up_target = NO_SLOT
+        """Handle a suspected peer."""
         super().on_suspected(suspicion)
         if self.monarchical is not None:
             self.monarchical.suspect(suspicion.node)
@@ -659,7 +663,6 @@ class MultiPaxos(LogReplica):
             and self.now_ms >= self._electable_from_ms
             and self.disk is not DiskState.FULL
             and not self.acceptor.corrupt_slots
-            and self.proposer.catch_up_target <= self.adu
             and len(self.links_up) + 1 >= self.quorum_size
             and self.election.is_due(self.now_ms)
         ):
@@ -776,15 +779,11 @@ class MultiPaxos(LogReplica):
 
     def _on_promise(self, promise: Promise) -> None:
         """Count a promise and become the leader on a quorum."""
-        proposer = self.proposer
         if promise.to != self.node or self.role != CANDIDATE:
             return
         if not all(is_valid_run(vote.vval, vote.count) for vote in promise.votes):
             return
-        accepts = proposer.handle_promise(promise)
-        if promise.first - 1 == proposer.catch_up_target > self.adu:
-            self.catch_up.record_peer_progress(promise.sender, proposer.catch_up_target)
-        if accepts is not None:
+        if self.proposer.handle_promise(promise) is not None:
             self._become_leader()
 
     def _become_leader(self) -> None:
@@ -792,7 +791,7 @@ class MultiPaxos(LogReplica):
         self.role = LEADER
         self._phase1_failures = 0
         self._progress_ms = 0
-        self._resend_ms = self.settings.phase2_ms
+        self._resend_ms, self._is_stalled = self.settings.phase2_ms, False
         bound_to, rnd = proposer.bound_to, proposer.crnd
         self.outbox.output.events.append(Phase1Ended(rnd, "quorum", bound_to, proposer.noops_bound))
         self._is_reproposing = bound_to > self.adu
@@ -850,7 +849,7 @@ class MultiPaxos(LogReplica):
         adu = self.adu
         if adu > adu_before:  # Decisions after a gap do not count, because the gap still needs retransmission.
             self._progress_ms = self.now_ms if self.proposer.in_flight else 0
-            self._resend_ms = self.settings.phase2_ms
+            self._resend_ms, self._is_stalled = self.settings.phase2_ms, False
         if self._is_reproposing and adu >= self.proposer.bound_to:
             self._is_reproposing = False
             self.proposer.promises.clear()
@@ -874,7 +873,7 @@ class MultiPaxos(LogReplica):
 
     def _resend(self) -> None:
         """Retransmit in-flight Accepts unchanged, with exponential backoff."""
-        self._progress_ms = self.now_ms
+        self._progress_ms, self._is_stalled = self.now_ms, True
         self._resend_ms = min(self._resend_ms * 2, self.settings.delay_ms)
         size = 0
         for accept in list(self.proposer.in_flight):

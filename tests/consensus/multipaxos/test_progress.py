@@ -80,16 +80,22 @@ def test_candidate_too_many_bytes_behind_is_rejected() -> None:
     assert [message for message in drain(engine) if isinstance(message, Promise)]
 
 
-def test_leader_returns_commands_on_conflicting_decision() -> None:
+@pytest.mark.parametrize("value", [b"\x01", b"\x02"], ids=["its own proposal", "another value"])
+def test_leader_catches_up_only_by_stepping_down(value: bytes) -> None:
     engine = make_engine(LEADER, "monarchical")
     engine.on_tick(0)
     drain(engine)
     engine.on_message(FOLLOWER, Promise(LEADER, FOLLOWER, engine.proposer.crnd, ()))
     engine.on_propose(Batch(b"\x01", 1))
     drain(engine)
-    engine.on_message(OTHER_PEER, CatchUpReply(OTHER_PEER, 0, 1, b"\x02", 0))
-    returned = engine.take_output().returned
-    assert [(item.batch.body, item.proposed) for item in returned] == [(b"\x01", True)]
+    reply = CatchUpReply(OTHER_PEER, 0, 1, value, 0)
+    engine.on_message(OTHER_PEER, reply)
+    assert (engine.role, engine.adu) == ("leader", -1), "phase 2 has time to decide the slot"
+    for now_ms in range(20, engine.settings.phase2_ms + 40, 20):
+        engine.on_tick(now_ms)
+    engine.on_message(OTHER_PEER, reply)
+    assert (engine.role, engine.adu) == ("follower", 0)
+    assert [(item.batch.body, item.proposed) for item in engine.take_output().returned] == [(b"\x01", True)]
 
 
 def test_leader_steps_down_on_higher_round_vote() -> None:
@@ -145,19 +151,19 @@ def test_bound_slots_are_merged_into_one_run() -> None:
 
 
 def test_already_decided_bound_slots_are_not_reproposed() -> None:
-    # With alpha 1, slots 1 and 2 are still queued when catch-up advances adu past them. If they were proposed, they
-    # would stay in flight forever and delay other retransmissions.
+    # With alpha 1, slots 1 and 2 are still queued when the previous leader's notice advances adu past them. If they
+    # were proposed, they would stay in flight forever and delay other retransmissions.
     engine = MultiPaxos(
         LEADER, [FOLLOWER, OTHER_PEER, LEADER], Settings(policy="monarchical", alpha=1), random.Random(1)
     )
+    engine.on_message(FOLLOWER, Accept(FOLLOWER, 1, 1, b"\x01\x02", 2))
     engine.on_tick(0)
     drain(engine)
     rnd = engine.proposer.crnd
-    votes = tuple(Vote(slot, 1, bytes([slot])) for slot in range(3))
-    engine.on_message(FOLLOWER, Promise(LEADER, FOLLOWER, rnd, votes))
+    engine.on_message(FOLLOWER, Promise(LEADER, FOLLOWER, rnd, (Vote(0, 1, b"\x00\x01\x02\x03", 4),)))
     assert [message.slot for message in drain(engine) if isinstance(message, Accept)] == [0]
-    engine.on_message(FOLLOWER, CatchUpReply(FOLLOWER, 0, 3, b"\x00\x01\x02", 2))
-    engine.on_propose(Batch(b"\x07", 1))
+    engine.on_message(FOLLOWER, Decided(FOLLOWER, 1, 2))
+    engine.on_message(FOLLOWER, Learn(FOLLOWER, 0, rnd))
     assert [message.slot for message in drain(engine) if isinstance(message, Accept)] == [3]
     assert [accept.slot for accept in engine.proposer.in_flight] == [3]
 

@@ -705,3 +705,53 @@ def _unapplied_votes_unbounded(patch: Any) -> None:
         on_accept(self, accept)
 
     patch(MultiPaxos, "_on_accept", mutated)
+
+
+@mutant(
+    "vote-limit-blocks-next-slot",
+    "A node at its limit of unapplied votes still votes for the slot that it needs next.",
+    5,
+    scenario="gap-at-vote-limit",
+    consequence="The follower waits for a slot that cannot be decided without its own vote.",
+    caught_by={"liveness"},
+)
+def _vote_limit_blocks_next_slot(patch: Any) -> None:
+    """Refuse all votes above the limit of unapplied commands."""
+    patch(
+        MultiPaxos,
+        "_exceeds_vote_limit",
+        lambda self, accept: self._unapplied_bytes_bound > self.limits.unapplied_bytes,
+    )
+
+
+@mutant(
+    "leader-announces-fetched-slots",
+    "A leader announces only slots that were decided in its own round or an earlier one.",
+    5,
+    scenario="deposed-leader-catches-up",
+    caught_by={"agreement"},
+)
+def _leader_announces_fetched_slots(patch: Any) -> None:
+    """Let a leader catch up from a peer and keep leading."""
+    patch(MultiPaxos, "_prepare_to_catch_up", lambda self: True)
+
+
+@mutant(
+    "candidate-waits-for-compacted-slots",
+    "A node campaigns whatever an unreachable peer has compacted.",
+    5,
+    scenario="truncated-promise-of-suspect",
+    consequence="Both survivors wait for a snapshot from the failed node, although they could decide the slot again.",
+    caught_by={"liveness"},
+)
+def _candidate_waits_for_compacted_slots(patch: Any) -> None:
+    """Stop campaigning after a promise that reports compacted slots, until those slots have been fetched."""
+    on_promise, campaign_if_due = MultiPaxos._on_promise, MultiPaxos._campaign_if_due
+    targets: dict[MultiPaxos, Slot] = {}
+
+    def mutated_on_promise(self: MultiPaxos, promise: Promise) -> None:
+        targets[self] = max(targets.get(self, 0), promise.first)
+        on_promise(self, promise)
+
+    patch(MultiPaxos, "_on_promise", mutated_on_promise)
+    patch(MultiPaxos, "_campaign_if_due", lambda self: targets.get(self, 0) > self.adu + 1 or campaign_if_due(self))

@@ -1,0 +1,66 @@
+"""Steps for scenarios that direct single requests, messages and records."""
+
+from collections.abc import Callable
+from types import UnionType
+
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.records import LogRecord
+from paxos_twisted.replica.driver import Driver
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.clients import SimClient
+from paxos_twisted_lab.simulator.cluster import SimCluster
+
+DEPOSIT_100 = BankOp(DEPOSIT, 1, 100)
+READ_BALANCE = BankOp(BALANCE, 1)
+
+
+def wait(cluster: SimCluster, condition: Callable[[], bool], description: str) -> None:
+    """Run until `condition` holds, for at most the liveness timeout."""
+    cluster.run_until(condition, cluster.liveness_timeout_ms(), description)
+
+
+def submit(cluster: SimCluster, op: BankOp, *nodes: NodeId, count: int = 1) -> SimClient:
+    """Start a client that requests `op` `count` times, and that can reach only `nodes` if any are given."""
+    profile = WorkloadProfile(requests=count, think_ms=1, restart_share=0, proxy_to=nodes)
+    (client,) = cluster.add_clients(1, profile)
+    client.generate_keyed = lambda: (op, None)  # type: ignore[assignment, return-value]
+    return client
+
+
+def execute(cluster: SimCluster, op: BankOp, *nodes: NodeId) -> int:
+    """Submit `op`, wait for its reply, and return the balance."""
+    client = submit(cluster, op, *nodes)
+    wait(cluster, lambda: bool(client.replies), f"{op} succeeds")
+    return int(client.replies[0][2].balance)
+
+
+def drop(cluster: SimCluster, is_dropped: Callable[[NodeId, NodeId, object], bool]) -> None:
+    """From now on, drop exactly the messages for which `is_dropped(src, dst, message)` is true."""
+    cluster.network.filter = lambda src, dst, message: None if is_dropped(src, dst, message) else 0
+
+
+def take_snapshot(cluster: SimCluster, node: NodeId) -> None:
+    """Make a node snapshot its current state, and wait until it has compacted its log."""
+    host, slot = cluster.nodes[node], cluster.adu(node)
+    host.run_admin_request(Driver.request_snapshot)
+
+    def is_durable() -> bool:
+        latest = host.driver and host.driver.snapshots.latest
+        return latest is not None and latest.slot >= slot
+
+    wait(cluster, is_durable, f"node {node} has a snapshot of slot {slot}")
+    cluster.run(1)
+    wait(cluster, lambda: not host.disk.is_busy, f"node {node} has compacted its log")
+
+
+def find_records(cluster: SimCluster, node: NodeId, kind: type | UnionType) -> list[tuple[int, LogRecord]]:
+    """Return the readable records of a kind on a node's disk with their sequence numbers, oldest first."""
+    return [(seq, record) for seq, record in cluster.disk(node).read_log() if isinstance(record, kind)]
+
+
+def corrupt(cluster: SimCluster, node: NodeId, seq: int) -> None:
+    """Kill a node and corrupt one of its log records."""
+    cluster.kill(node)
+    cluster.disk(node).corrupt(cluster.make_rng(f"corrupt {seq}"), seq)
+    cluster.tracer.on_change(node, "has a corrupt record on its disk")
