@@ -4,6 +4,8 @@ from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
+from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
+from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
 from paxos_twisted_lab.simulator.adapters.epaxos import EPaxosInvariants
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
 from paxos_twisted_lab.simulator.adapters.primary_backup import PrimaryBackupInvariants
@@ -45,3 +47,17 @@ def get_primary_backup_invariants(cluster: SimCluster) -> PrimaryBackupInvariant
     """Return the invariant checker of a primary-backup cluster."""
     assert isinstance(cluster.invariants, PrimaryBackupInvariants)
     return cluster.invariants
+
+
+def get_primary_backup_engine(cluster: SimCluster, node: NodeId) -> PrimaryBackup:
+    """Return the engine of a running node."""
+    engine = cluster.nodes[node].engine
+    assert isinstance(engine, PrimaryBackup)
+    return engine
+
+
+def get_view_log(cluster: SimCluster, node: NodeId) -> MultiPaxos:
+    """Return the Multi-Paxos instance with which a running primary-backup node decides views."""
+    view_service = get_primary_backup_engine(cluster, node).view_service
+    assert isinstance(view_service, PaxosViewService)
+    return view_service.paxos

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.primary_backup.messages import Heartbeat
 from paxos_twisted.consensus.primary_backup.progress import PrimaryState
@@ -12,7 +12,7 @@ from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
 class PeerStatus:
     """The last status that a peer reported."""
 
-    __slots__ = ("adu", "has_reported", "is_eligible", "is_serving", "resigned_view_number", "view_number")
+    __slots__ = ("has_reported", "is_eligible", "is_serving", "resigned_view_number", "view_number")
 
     def __init__(self) -> None:
         self.has_reported = False
@@ -20,7 +20,6 @@ class PeerStatus:
         self.view_number: ViewNumber = 0
         self.is_serving = False
         self.is_eligible = True
-        self.adu: Slot = NO_SLOT
         self.resigned_view_number: ViewNumber = 0
         """The view in which the peer resigned as primary. It is passed over for the next one."""
 
@@ -39,7 +38,6 @@ class PeerTracker:
         peer.has_reported = True
         peer.view_number = heartbeat.view_number
         peer.is_serving, peer.is_eligible = heartbeat.is_serving, heartbeat.is_eligible
-        peer.adu = heartbeat.adu
 
     def is_available(self, node: NodeId) -> bool:
         """Return whether `node` is unsuspected and eligible to be in a view."""

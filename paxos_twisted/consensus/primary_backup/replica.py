@@ -211,8 +211,17 @@ class PrimaryBackup(LogReplica):
 
     @property
     def is_eligible(self) -> bool:
-        """Whether this node can be in a view: it is not stopping, out of disk space, corrupt or diverged."""
-        return not (self.is_leaving or self.disk is DiskState.FULL or self.log.corrupt_slots or self.is_diverged)
+        """Whether this node can become the primary."""
+        return self.can_be_backup and not self.log.corrupt_slots
+
+    @property
+    def can_be_backup(self) -> bool:
+        """Whether this node can be in a view: it is not stopping, out of disk space or diverged.
+
+        Corrupt entries are no obstacle. The node does not acknowledge them, and only a primary's updates can repair
+        those that are not committed yet.
+        """
+        return not (self.is_leaving or self.disk is DiskState.FULL or self.is_diverged)
 
     @property
     def not_ready_reason(self) -> str:
@@ -534,7 +543,7 @@ class PrimaryBackup(LogReplica):
             self.view.number,
             self.entered_view.number if self.entered_view.members else 0,
             self.primary is not None,
-            self.is_eligible,
+            self.can_be_backup,
             self.log.adu,
             self.log.first,
             self.disk_lag_ms,
@@ -1111,7 +1120,7 @@ class PrimaryBackup(LogReplica):
                     primary.cancel_join(node)
                     self._advance_commit(primary)
             elif not follower.is_streaming:
-                next_slot = max(self.peer_tracker.by_id[node].adu, follower.acked) + 1
+                next_slot = follower.acked + 1
                 is_nearly_caught_up = next_slot >= log.first and log.adu - next_slot <= JOIN_LAG_SLOTS_MAX
                 if is_nearly_caught_up and (
                     self.rejoin_backoff.may_rejoin(node, self.now_ms) or self._lacks_backups(primary)

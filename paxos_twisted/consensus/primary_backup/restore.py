@@ -80,12 +80,8 @@ def restore(
             case ViewLogRecord(record=inner):
                 view_records.append(inner)
             case ViewSnapshotRecord():
-                if view_snapshot is None or record.slot >= view_snapshot.slot:
-                    view_snapshot = record
-                view_records.append(PromiseRecord(record.rnd))
-                view_records += [
-                    VoteRecord(rnd, slot, count, body, record.slot) for slot, count, rnd, body in record.votes
-                ]
+                # Compaction may have deleted any of the earlier records, so the rest of them could be misleading.
+                view_snapshot, view_records = record, _unpack_view_snapshot(record)
             case _:
                 pass
     log = ReplicaLog()
@@ -121,8 +117,24 @@ def restore(
         lineage=lineage,
         view_snapshot=view_snapshot,
         view_records=view_records,
-        lost_view_headers=[decode_view_header(header) for header in lost if is_view_header(header)],
+        lost_view_headers=_list_lost_view_headers(lost),
     )
+
+
+def _unpack_view_snapshot(snapshot: ViewSnapshotRecord) -> list[LogRecord]:
+    """Return the promise and the votes in a snapshot of the view log as separate records."""
+    votes = [VoteRecord(rnd, slot, count, body, snapshot.slot) for slot, count, rnd, body in snapshot.votes]
+    return [PromiseRecord(snapshot.rnd), *votes]
+
+
+def _list_lost_view_headers(lost: Sequence[RecordHeader]) -> list[RecordHeader]:
+    """Return the headers of the view log's corrupt records.
+
+    A snapshot's header looks like that of a vote from slot 0 onward, but the snapshot also held decisions. Each such
+    header therefore counts as a lost decision as well, so that the votes which it overruled are not taken for decided.
+    """
+    headers = [decode_view_header(header) for header in lost if is_view_header(header)]
+    return headers + [RecordHeader(0, header.count) for header in headers if header.slot == 0]
 
 
 def _find_unreadable_slots(appended: RunMap[LogEntry], lost: Sequence[RecordHeader], snapshot: Slot) -> RangeSet:

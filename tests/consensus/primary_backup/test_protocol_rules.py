@@ -311,7 +311,7 @@ def test_unreadable_snapshot_marks_its_slots_corrupt() -> None:
     assert log.adu == -1
 
 
-def test_restore_unwraps_view_log_records() -> None:
+def test_restore_unwraps_view_log_records_from_last_snapshot() -> None:
     snapshot = ViewSnapshotRecord(3, 4, (NODE_2, NODE_1), 9, 1001, ((4, 1, 1001, b"v"),))
     records: list[LogRecord] = [
         ViewLogRecord(PromiseRecord(1)),
@@ -321,7 +321,6 @@ def test_restore_unwraps_view_log_records() -> None:
     restored = recover(records, [encode_view_header(RecordHeader(7, 2, 3001))])
     assert restored.view_snapshot == snapshot
     assert restored.view_records == [
-        PromiseRecord(1),
         PromiseRecord(1001),
         VoteRecord(1001, 4, 1, b"v", 3),
         VoteRecord(2001, 5, 1, b"w", 4),

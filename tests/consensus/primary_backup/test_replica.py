@@ -412,15 +412,16 @@ def test_stalled_joining_node_does_not_block_commits() -> None:
     cluster.run_until(lambda: cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 10)
     primary = cluster[1].primary
     assert primary is not None
-    cluster.should_drop = lambda _, message: isinstance(message, Ack) and message.sender == hung and message.slot >= 0
+    cluster.should_drop = lambda _, message: isinstance(message, ViewPreVote)
     cluster.restart(hung)
-    cluster.run_until(lambda: primary.followers[hung].is_streaming)
+    cluster.run_until(lambda: hung in primary.joining)
+    cluster.should_drop = lambda node, message: (
+        isinstance(message, ViewPreVote) or (node == hung and type(message) is Update)
+    )
     cluster.propose(1)
     cluster.deliver_all()
-    cluster[1].on_message(hung, Ack(hung, primary.view.number, primary.followers[hung].join_watermark))
-    cluster.run_until(lambda: hung in primary.joining)
-    cluster.propose(1)
-    cluster.run_until(lambda: cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 12)
+    assert cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 10
+    cluster.run_until(lambda: cluster.acknowledged == JOIN_LAG_SLOTS_MAX + 11)
 
 
 def settle_without(cluster: PrimaryBackupCluster, hung: NodeId) -> None:

@@ -10,11 +10,12 @@ from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
 from paxos_twisted.consensus.primary_backup.log import ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import IMMEDIATE_TYPES, Ack, Heartbeat, NewView, Update
-from paxos_twisted.consensus.primary_backup.progress import PrimaryState
+from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, PrimaryState
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
+from paxos_twisted.consensus.primary_backup.restore import RecoveredState, restore
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange
 from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
-from paxos_twisted.consensus.records import AppendRecord
+from paxos_twisted.consensus.records import AppendRecord, ViewLogRecord, decode_view_header, is_view_header
 from paxos_twisted_lab.simulator.mutation import mutant
 
 primary_backup = partial(mutant, engine="primary-backup")
@@ -30,7 +31,11 @@ def _ack_before_durable(patch: Any) -> None:
 
 
 @primary_backup(
-    "pb-new-view-before-durable", "A primary announces a view only when it is durable.", caught_by={"promise-integrity"}
+    "pb-new-view-before-durable",
+    "A primary announces a view only when it is durable.",
+    5,
+    scenario="primary-dies-announcing",
+    caught_by={"promise-integrity"},
 )
 def _new_view_before_durable(patch: Any) -> None:
     patch(replica, "IMMEDIATE_TYPES", IMMEDIATE_TYPES | {NewView})
@@ -185,8 +190,6 @@ def _catch_up_sends_uncommitted(patch: Any) -> None:
     "pb-restart-loses-log", "A restart restores all acknowledged entries.", stress="crashes", caught_by={"agreement"}
 )
 def _restart_loses_log(patch: Any) -> None:
-    restore = replica.restore  # type: ignore[attr-defined]
-
     def mutated(entries: Any, *rest: Any) -> Any:
         return restore([entry for entry in entries if not isinstance(entry, AppendRecord)], *rest)
 
@@ -225,3 +228,128 @@ def _later_view_ignored(patch: Any) -> None:
     patch(PrimaryBackup, "_on_view", mutated)
     patch(PrimaryBackup, "_on_heartbeat", mutated_on_heartbeat)
     patch(PrimaryBackup, "_on_new_view", mutated_on_new_view)
+
+
+@primary_backup(
+    "pb-superseded-primary-commits",
+    "A new primary vouches only for slots that were committed in earlier views.",
+    5,
+    scenario="superseded-primary",
+    caught_by={"agreement"},
+)
+def _superseded_primary_commits(patch: Any) -> None:
+    make_new_view = PrimaryBackup._make_new_view
+
+    def mutated(self: PrimaryBackup, primary: PrimaryState) -> NewView:
+        return msgspec.structs.replace(make_new_view(self, primary), start=primary.start)
+
+    patch(PrimaryBackup, "_make_new_view", mutated)
+
+
+@primary_backup(
+    "pb-corruption-drops-fetched-slots",
+    "A restart keeps the fetched slots that follow a corrupt record.",
+    5,
+    scenario="pb-corruption-before-catch-up",
+    caught_by={"agreement"},
+)
+def _corruption_drops_fetched_slots(patch: Any) -> None:
+    def mutated(*args: Any) -> RecoveredState:
+        restored = restore(*args)
+        for entry in restored.log.entries.runs_after(restored.log.adu):
+            if not entry.view_number:
+                restored.log.entries.pop(entry)
+        return restored
+
+    patch(replica, "restore", mutated)
+
+
+@primary_backup(
+    "pb-corrupt-view-confirms-reads",
+    "A node with a corrupt view record confirms no reads for earlier views.",
+    5,
+    scenario="pb-corrupt-view-record",
+    caught_by={"linearizability"},
+)
+def _corrupt_view_confirms_reads(patch: Any) -> None:
+    patch(PrimaryBackup, "round", property(lambda self: self.view.number))
+
+
+@primary_backup(
+    "pb-corrupt-view-snapshot-ignored",
+    "The votes that a corrupt snapshot of the view log overruled are not taken for decided.",
+    10,
+    scenario="pb-corrupt-view-snapshot",
+    caught_by={"agreement", "uniqueness"},
+)
+def _corrupt_view_snapshot_ignored(patch: Any) -> None:
+    def mutated(entries: Any, lost: Any, *rest: Any) -> RecoveredState:
+        headers = [decode_view_header(header) for header in lost if is_view_header(header)]
+        return msgspec.structs.replace(restore(entries, lost, *rest), lost_view_headers=headers)
+
+    patch(replica, "restore", mutated)
+
+
+@primary_backup(
+    "pb-compacted-view-records-replayed",
+    "A snapshot of the view log replaces all of its earlier records.",
+    10,
+    scenario="pb-corrupt-view-decision",
+    caught_by={"agreement", "uniqueness"},
+)
+def _compacted_view_records_replayed(patch: Any) -> None:
+    def mutated(entries: Any, *rest: Any) -> RecoveredState:
+        restored = restore(entries, *rest)
+        restored.view_records[:0] = [entry.record for entry in entries if isinstance(entry, ViewLogRecord)]
+        return restored
+
+    patch(replica, "restore", mutated)
+
+
+@primary_backup(
+    "pb-corrupt-backup-excluded",
+    "A node with corrupt entries may be a backup, so that the primary can repair them.",
+    5,
+    scenario="pb-corrupt-pending-entry",
+    consequence="The entry cannot commit without the backup, and the backup can fetch it only once it is committed.",
+    caught_by={"liveness"},
+)
+def _corrupt_backup_excluded(patch: Any) -> None:
+    make_heartbeat = PrimaryBackup.make_heartbeat
+
+    def mutated(self: PrimaryBackup, *, is_reply: bool = False) -> Heartbeat:
+        return msgspec.structs.replace(make_heartbeat(self, is_reply=is_reply), is_eligible=self.is_eligible)
+
+    patch(PrimaryBackup, "make_heartbeat", mutated)
+
+
+@primary_backup(
+    "pb-lower-ack-ignored",
+    "The primary resends the slots that a restarted node no longer acknowledges.",
+    10,
+    scenario="joining-node-restarts",
+    consequence="The joining node lacks a slot that the primary never resends, so the view cannot change.",
+    caught_by={"liveness"},
+)
+def _lower_ack_ignored(patch: Any) -> None:
+    on_ack = FollowerProgress.on_ack
+    patch(FollowerProgress, "on_ack", lambda self, slot, *args: on_ack(self, max(slot, self.acked), *args))
+
+
+@primary_backup(
+    "pb-stream-starts-at-heartbeat",
+    "The primary streams to a joining node from its last acknowledgment.",
+    10,
+    scenario="joining-node-loses-fetched-slot",
+    consequence="The primary skips a slot that the node reported in a heartbeat and then lost, so it never joins.",
+    caught_by={"liveness"},
+)
+def _stream_starts_at_heartbeat(patch: Any) -> None:
+    stream = PrimaryBackup._stream
+
+    def mutated(self: PrimaryBackup, primary: PrimaryState, node: NodeId, follower: FollowerProgress) -> None:
+        if node not in primary.view.members and not follower.in_flight_bytes:
+            follower.next_slot = max(follower.next_slot, self.catch_up.peer_adus.get(node, -1) + 1)
+        stream(self, primary, node, follower)
+
+    patch(PrimaryBackup, "_stream", mutated)

@@ -1,23 +1,49 @@
 """Primary-backup scenarios with crashed, partitioned and falsely suspected primaries (mainly 69 to 74)."""
 
+from types import UnionType
 from typing import Any
 
 from paxos_twisted.apps.auction.state_machine import Bid, BidResult
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.base_replica import ADU_PERSIST_IDLE_MS
 from paxos_twisted.consensus.catch_up import CatchUpReply
+from paxos_twisted.consensus.multipaxos.messages import Accept, Prepare
+from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.primary_backup.messages import (
+    Ack,
     Commit,
     Heartbeat,
     NewView,
     Update,
+    ViewDecided,
     ViewLogMessage,
     ViewPreVote,
+    ViewSnapshot,
 )
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
+from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord, ViewLogRecord, ViewSnapshotRecord
+from paxos_twisted.consensus.state_transfer import SnapshotOffer
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import get_primary_backup_invariants
+from paxos_twisted_lab.simulator.inspection import (
+    get_primary_backup_engine,
+    get_primary_backup_invariants,
+    get_view_log,
+)
+from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
+from paxos_twisted_lab.simulator.scenarios.steps import (
+    DEPOSIT_100,
+    READ_BALANCE,
+    corrupt,
+    drop,
+    execute,
+    find_records,
+    submit,
+    take_snapshot,
+    wait,
+)
 
 PRIMARY_BACKUP = "primary-backup"
 
@@ -416,4 +442,295 @@ def close_race(harness: Harness) -> None:
         cluster.kill(primary)
         _wait_for_new_primary(cluster, primary)
         cluster.restart(primary)
+    cluster.finish()
+
+
+# Takeovers that meet the disk
+
+COMMAND_LOG_CATCH_UP = JoinHandshake | Heartbeat | CatchUpReply
+EAGER_COMPACTION = make_reduced_limits(log_retention_slots=0, truncate_rows=1)
+
+
+def _unwrap(message: Any) -> Any:
+    """Return the Multi-Paxos message inside a message of the view log, or else the message itself."""
+    return message.message if isinstance(message, ViewLogMessage) else message
+
+
+def _start_full_view(harness: Harness, nodes: int = 3, **options: Any) -> tuple[SimCluster, tuple[NodeId, ...]]:
+    """Start an idle cluster, and return it with the members of a view that all nodes have entered."""
+    cluster = harness.start_cluster(nodes, **options)
+    primary = _wait_for_full_view(cluster)
+    cluster.run(2 * ADU_PERSIST_IDLE_MS)
+    return cluster, get_primary_backup_engine(cluster, primary).view.members
+
+
+def _wait_for_view(cluster: SimCluster, *members: NodeId) -> None:
+    """Run until all of `members` have entered a view that consists of them."""
+    engines = [get_primary_backup_engine(cluster, node) for node in members]
+    wait(
+        cluster,
+        lambda: all({*engine.entered_view.members} == {*members} for engine in engines),
+        f"the view consists of {members}",
+    )
+
+
+@scenario(69, "primary-dies-announcing", "durability", engine=PRIMARY_BACKUP)
+def primary_dies_announcing(harness: Harness) -> None:
+    """Kill a new primary just after it sends NewView, and let the old primary resume with a pending deposit."""
+    cluster, (primary, successor, backup) = _start_full_view(harness, latency_ms=(1, 1), disk_ms=(5, 5))
+    cluster.cut(primary, successor)
+    client = submit(cluster, DEPOSIT_100, primary)
+    cluster.run(100)
+    cluster.pause(primary)
+    cluster.isolate(primary)
+    _deliver_view_to(cluster, backup)
+    cluster.run(2)
+    cluster.cut_power(successor)
+    cluster.network.filter = None
+    cluster.isolate(backup)
+    cluster.heal_both(primary, successor)
+    cluster.restart(successor)
+    cluster.resume(primary)
+    cluster.run(2000)
+    cluster.isolate(primary)
+    cluster.kill(primary)
+    cluster.heal_both(successor, backup)
+    balances = [result.balance for _, _, result in client.replies]
+    balance = execute(cluster, READ_BALANCE)
+    harness.check(balances in ([], [balance]), f"a read returns the acknowledged balance {balances}, not {balance}")
+    cluster.finish()
+
+
+@scenario(72, "superseded-primary", "agreement", engine=PRIMARY_BACKUP)
+def superseded_primary(harness: Harness) -> None:
+    """Let a node fetch a slot of a later view before it learns that its own view was decided."""
+    cluster, (primary, late, *others) = _start_full_view(harness, 5)
+    engines = {node: get_primary_backup_engine(cluster, node) for node in cluster.ids}
+    drop(cluster, lambda src, dst, message: isinstance(message, Update))
+    client = submit(cluster, DEPOSIT_100, primary)
+    wait(cluster, lambda: engines[primary].log.end == 0, "only the primary stores a command")
+    cluster.unreachable.add((client.index, primary))
+
+    # The view of the late node is decided and then replaced, and neither it nor the old primary learns of that.
+    unaware, view_kinds = {primary, late}, ViewLogMessage | ViewDecided
+    drop(cluster, lambda src, dst, message: dst in unaware and isinstance(message, view_kinds | Update))
+    cluster.nodes[primary].run_admin_request(Driver.resign)
+    wait(cluster, lambda: engines[others[0]].view.primary == late, "the view of the late node is decided")
+    drop(cluster, lambda src, dst, message: bool({src, dst} & unaware))
+    _wait_for_view(cluster, *others)
+    execute(cluster, DEPOSIT_100, *others)
+
+    def let_late_node_receive(kinds: UnionType) -> None:
+        source = engines[others[0]].view.backups[0]
+        drop(
+            cluster,
+            lambda src, dst, message: (
+                dst in unaware and src != late and not (src == source and dst == late and isinstance(message, kinds))
+            ),
+        )
+
+    let_late_node_receive(COMMAND_LOG_CATCH_UP)
+    wait(cluster, lambda: cluster.adu(late) == 0, "the late node fetches the slot")
+    let_late_node_receive(view_kinds)
+    wait(cluster, lambda: engines[primary].entered_view.primary == late, "the old primary enters the superseded view")
+    cluster.finish()
+
+
+@scenario(45, "pb-corruption-before-catch-up", "durability", engine=PRIMARY_BACKUP)
+def pb_corruption_before_catch_up(harness: Harness) -> None:
+    """Let a node take over after repairing a record that precedes the slots which it fetched to join the view."""
+    cluster, (primary, victim, stale) = _start_full_view(harness)
+    execute(cluster, DEPOSIT_100, primary)
+    cluster.run(2 * ADU_PERSIST_IDLE_MS)
+    cluster.kill(victim)
+    drop(cluster, lambda src, dst, message: isinstance(message, Commit | CatchUpReply))
+    execute(cluster, DEPOSIT_100, primary)
+    cluster.kill(stale)
+    drop(cluster, lambda src, dst, message: isinstance(message, Update))
+    cluster.restart(victim)
+    _wait_for_view(cluster, primary, victim)
+    cluster.kill(primary)
+    corrupt(cluster, victim, find_records(cluster, victim, AppendRecord)[0][0])
+    cluster.network.filter = None
+    cluster.restart(victim)
+    cluster.restart(stale)
+    harness.check(execute(cluster, READ_BALANCE) == 2 * DEPOSIT_100.amount, "both deposits survive")
+    cluster.finish()
+
+
+@scenario(45, "pb-corrupt-view-record", "linearizability", engine=PRIMARY_BACKUP)
+def pb_corrupt_view_record(harness: Harness) -> None:
+    """Read at a deposed primary after its backups have lost the record of the view that replaced it."""
+    cluster, (primary, *backups) = _start_full_view(harness)
+    cluster.pause(primary)
+    drop(cluster, lambda src, dst, message: dst == primary)
+    _wait_for_view(cluster, *backups)
+    execute(cluster, DEPOSIT_100, cluster.wait_for_leader())
+    for node in backups:
+        cluster.kill(node)
+    drop(cluster, lambda src, dst, message: isinstance(message, ViewLogMessage | ViewPreVote))
+    for node in backups:
+        corrupt(cluster, node, find_records(cluster, node, ViewEnteredRecord)[-1][0])
+        cluster.restart(node)
+    cluster.resume(primary)
+    submit(cluster, READ_BALANCE, primary)
+    cluster.run(2 * cluster.settings.delay_ms)
+    cluster.finish()
+
+
+def _outvote_view_log_leader(harness: Harness) -> tuple[SimCluster, NodeId, NodeId, NodeId]:
+    """Kill the view log's leader after it alone has voted for a view. The others replace it and accept a deposit.
+
+    Returns:
+        The cluster, the killed node, the new primary and its backup.
+    """
+    cluster, (primary, *_) = _start_full_view(harness)
+    execute(cluster, DEPOSIT_100)
+    cluster.run(2 * ADU_PERSIST_IDLE_MS)
+    victim = get_view_log(cluster, primary).leader
+    record_count = len(find_records(cluster, victim, ViewLogRecord))
+    others = [node for node in cluster.ids if node != victim]
+    drop(cluster, lambda src, dst, message: isinstance(_unwrap(message), Accept))
+    cluster.nodes[primary].run_admin_request(Driver.resign)
+    wait(cluster, lambda: len(find_records(cluster, victim, ViewLogRecord)) > record_count, "one node votes for a view")
+    for node in cluster.ids:
+        cluster.kill(node)
+    drop(cluster, lambda src, dst, message: src != others[0] and isinstance(message, ViewPreVote))
+    for node in others:
+        cluster.restart(node)
+    _wait_for_view(cluster, *others)
+    execute(cluster, DEPOSIT_100)
+    return cluster, victim, others[0], others[1]
+
+
+def _is_view_log_catch_up(message: Any) -> bool:
+    """Return whether a message lets a node catch up with the view log, without making it vote."""
+    return isinstance(message, JoinHandshake | ViewSnapshot) or (
+        isinstance(message, ViewLogMessage) and not isinstance(message.message, Prepare | Accept)
+    )
+
+
+def _let_outsider_campaign(cluster: SimCluster, outsider: NodeId, primary: NodeId) -> None:
+    """Kill the primary, and give a node that must know that it is outside the view the first chance to take over."""
+    cluster.kill(primary)
+    kinds = ViewPreVote | CatchUpReply | SnapshotOffer
+    drop(cluster, lambda src, dst, message: dst == outsider and isinstance(message, kinds))
+    cluster.restart(outsider)
+    cluster.run(4 * cluster.settings.delay_ms)
+    cluster.finish()
+
+
+@scenario(45, "pb-corrupt-view-snapshot", "uniqueness, durability", EAGER_COMPACTION, engine=PRIMARY_BACKUP)
+def pb_corrupt_view_snapshot(harness: Harness) -> None:
+    """Corrupt the view log snapshot that replaced a node's vote for a view which was never decided."""
+    cluster, victim, primary, backup = _outvote_view_log_leader(harness)
+    wait(cluster, lambda: cluster.adu(backup) == cluster.adu(primary), "the backup applies the deposits")
+    take_snapshot(cluster, backup)
+    cluster.kill(backup)
+    cluster.restart(backup)
+    drop(cluster, lambda src, dst, message: dst == victim and not (src == backup and _is_view_log_catch_up(message)))
+    cluster.restart(victim)
+    wait(cluster, lambda: bool(find_records(cluster, victim, ViewSnapshotRecord)), "a view snapshot is installed")
+    cluster.run(50)
+    corrupt(cluster, victim, find_records(cluster, victim, ViewSnapshotRecord)[0][0])
+    _let_outsider_campaign(cluster, victim, primary)
+
+
+@scenario(45, "pb-corrupt-view-decision", "uniqueness", EAGER_COMPACTION, engine=PRIMARY_BACKUP)
+def pb_corrupt_view_decision(harness: Harness) -> None:
+    """Corrupt the decision that replaced a node's vote for a view, and compact the log before it is repaired."""
+    cluster, victim, primary, _ = _outvote_view_log_leader(harness)
+    drop(cluster, lambda src, dst, message: dst == victim and not _is_view_log_catch_up(message))
+    cluster.restart(victim)
+    view_log = get_view_log(cluster, victim)
+    wait(cluster, lambda: view_log.adu == get_view_log(cluster, primary).adu, "the node fetches the decision")
+    drop(cluster, lambda src, dst, message: dst == victim and not isinstance(message, COMMAND_LOG_CATCH_UP))
+    cluster.run(3 * ADU_PERSIST_IDLE_MS)
+    records = find_records(cluster, victim, ViewLogRecord)
+    corrupt(cluster, victim, max(seq for seq, record in records if record.header.count))
+    cluster.restart(victim)
+    cluster.run(100)
+    take_snapshot(cluster, victim)
+    cluster.kill(victim)
+    execute(cluster, DEPOSIT_100)
+    _let_outsider_campaign(cluster, victim, primary)
+
+
+@scenario(45, "pb-corrupt-pending-entry", "liveness with a bare majority", engine=PRIMARY_BACKUP)
+def pb_corrupt_pending_entry(harness: Harness) -> None:
+    """Kill one backup, and corrupt an entry on the other that cannot commit until the view changes."""
+    cluster, (primary, dead, victim) = _start_full_view(harness)
+    drop(cluster, lambda src, dst, message: dst == dead and isinstance(message, Update))
+    client = submit(cluster, DEPOSIT_100, primary)
+    wait(cluster, lambda: bool(find_records(cluster, victim, AppendRecord)), "one backup stores the entry")
+    cluster.unreachable.add((client.index, primary))
+    cluster.run(20)
+    cluster.kill(dead)
+    corrupt(cluster, victim, find_records(cluster, victim, AppendRecord)[0][0])
+    cluster.restart(victim)
+    execute(cluster, READ_BALANCE)
+    cluster.finish()
+
+
+@scenario(70, "joining-node-restarts", "liveness with a bare majority", engine=PRIMARY_BACKUP)
+def joining_node_restarts(harness: Harness) -> None:
+    """Restart a joining node after it has acknowledged a slot that only it knew to be committed."""
+    cluster, (primary, backup, outsider) = _start_full_view(harness)
+    cluster.kill(outsider)
+    _wait_for_view(cluster, primary, backup)
+    kinds = ViewPreVote | Commit | CatchUpReply
+    drop(cluster, lambda src, dst, message: isinstance(message, kinds if dst == backup else ViewPreVote))
+    cluster.restart(outsider)
+    cluster.run(4 * ADU_PERSIST_IDLE_MS)
+    execute(cluster, DEPOSIT_100, primary)
+    wait(cluster, lambda: cluster.adu(outsider) == 0, "the joining node applies the deposit")
+    cluster.kill(primary)
+    acks = []
+
+    def delay_acks(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        if not isinstance(message, Ack):
+            return None if isinstance(message, CatchUpReply) else 0
+        acks.append(message)
+        return 150
+
+    cluster.network.filter = delay_acks
+    wait(cluster, lambda: bool(acks), "the joining node acknowledges the next view")
+    cluster.kill(outsider)
+    client = submit(cluster, DEPOSIT_100, backup)
+    cluster.run(200)
+    cluster.network.filter = None
+    cluster.restart(outsider)
+    wait(cluster, lambda: bool(client.replies), "the next deposit succeeds")
+    cluster.finish()
+
+
+@scenario(70, "joining-node-loses-fetched-slot", "reads with a bare majority", engine=PRIMARY_BACKUP)
+def joining_node_loses_fetched_slot(harness: Harness) -> None:
+    """Cut power to a joining node after it has reported a fetched slot that the new primary has yet to commit."""
+    cluster, (primary, backup, outsider) = _start_full_view(harness)
+    cluster.kill(outsider)
+    _wait_for_view(cluster, primary, backup)
+    is_outsider_hidden = True
+
+    def is_dropped(src: NodeId, dst: NodeId, message: Any) -> bool:
+        if src == outsider and isinstance(message, Heartbeat):
+            return is_outsider_hidden and message.is_reply
+        return src == primary and isinstance(message, Ack | Commit | CatchUpReply)
+
+    drop(cluster, is_dropped)
+    execute(cluster, DEPOSIT_100, primary)
+    cluster.nodes[primary].run_admin_request(Driver.resign)
+    wait(cluster, lambda: cluster.leader() == backup, "the backup takes over")
+    cluster.restart(outsider)
+    cluster.run(2 * cluster.settings.delay_ms)
+    cluster.disk(outsider).latency_factor = 1000
+    drop(cluster, lambda src, dst, message: is_dropped(src, dst, message) and dst != outsider)
+    wait(cluster, lambda: cluster.adu(outsider) == 0, "the joining node fetches the slot")
+    is_outsider_hidden = False
+    cluster.run(2 * cluster.settings.heartbeat_ms)
+    cluster.kill(primary)
+    cluster.cut_power(outsider)
+    cluster.disk(outsider).latency_factor = 1
+    cluster.restart(outsider)
+    execute(cluster, READ_BALANCE)
     cluster.finish()
