@@ -30,7 +30,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     unapplied_bytes: int = 12 * 1024 * 1024
     """Maximum total size of the commands that a lagging node keeps but cannot apply yet.
 
-    Above it, the node casts no new votes until it has caught up. This ensures that all its votes fit in one Promise.
+    Above it, the node votes only for the next slot that it needs. This ensures that all its votes fit in one Promise.
     """
     catch_up_bytes: int = 1024 * 1024
     """Target size of a catch-up reply. The last run may exceed it."""
@@ -444,8 +444,9 @@ assert LIMITS.proposals > OP_BATCH_MAX * 8
 assert LIMITS.apply_cost_per_turn < LIMITS.inflight_cost
 assert NATIVE_COMMAND_BYTES_MAX <= LIMITS.run_bytes <= COMMAND_BYTES_MAX < LIMITS.window_bytes < PROPOSED_BYTES_MAX
 assert LIMITS.window_bytes + COMMAND_BYTES_MAX < LIMITS.unapplied_bytes
-# A Promise lists unapplied votes and recent decisions, and each part can exceed its limit by one run.
-assert LIMITS.unapplied_bytes + LIMITS.catch_up_bytes + 2 * COMMAND_BYTES_MAX < LIMITS.frame_bytes
+# A Promise lists unapplied votes and recent decisions, and each part can exceed its limit by one run. So can a vote
+# for the next slot.
+assert LIMITS.unapplied_bytes + LIMITS.catch_up_bytes + 3 * COMMAND_BYTES_MAX < LIMITS.frame_bytes
 assert NODE_ID_MAX < ROUND_STRIDE
 assert LIMITS.writes_queued_bytes > COMMIT_BYTES_MAX
 assert COMMIT_BYTES_MAX < DISK_FULL_BYTES

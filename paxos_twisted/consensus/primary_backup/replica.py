@@ -856,12 +856,10 @@ class PrimaryBackup(LogReplica):
         if not follower.on_ack(ack.slot, self.now_ms, self.settings.phase2_ms):
             return
         self._advance_commit(primary)
-        if self.primary is primary:
-            if follower.next_slot <= primary.end:
-                self._stream(primary, ack.sender, follower)
-            if ack.sender in primary.joining and ack.sender not in primary.requested:
-                self._reconcile_members(primary)
-                self._process_new_views()
+        self._stream(primary, ack.sender, follower)
+        if ack.sender in primary.joining and ack.sender not in primary.requested:
+            self._reconcile_members(primary)
+            self._process_new_views()
 
     def _advance_commit(self, primary: PrimaryState) -> None:
         """Commit the slots that all required nodes have acknowledged, and refill the window."""

@@ -211,16 +211,13 @@ class PaxosViewService:
             self._writes.append((output.write_no, outbox.required_write_no))
         for receivers, message in output.sends:  # The embedded engine's outbox has decided which messages must wait.
             outbox.send_now(receivers, ViewLogMessage(node, message))
-        for write_no, receivers, message in output.sends_after:
-            if self._writes and write_no >= self._writes[0][0]:
-                outbox.send_after(receivers, ViewLogMessage(node, message))
-            else:
-                outbox.send_now(receivers, ViewLogMessage(node, message))
-        for peer in output.snapshot_requesters:
-            outbox.send((peer,), ViewSnapshot(node, self.paxos.adu, self.view))
+        for _, receivers, message in output.sends_after:
+            outbox.send_after(receivers, ViewLogMessage(node, message))
         views, self._installed_views = self._installed_views, []
         for run in output.decided:
             views += self.register.apply(run.body, run.count)
+        for peer in output.snapshot_requesters:
+            outbox.send((peer,), ViewSnapshot(node, self.paxos.adu, self.view))
         if views and self.paxos.leader == node:
             outbox.send(self.paxos.peers, ViewDecided(node, views[-1]))
         if self.paxos.adu - self._snapshot_slot >= VIEW_SNAPSHOT_INTERVAL and self.may_truncate:

@@ -1,12 +1,13 @@
 """Tests that Multi-Paxos makes progress despite lost messages, lagging nodes and leader changes."""
 
 import random
+from typing import Any
 
 import pytest
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.engine import Batch, LinkState
+from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
 from paxos_twisted.consensus.multipaxos import Accept, Learn, MultiPaxos, Prepare, Promise, Settings, Vote
 from paxos_twisted.consensus.multipaxos.election import YIELD_MS
 from paxos_twisted.consensus.multipaxos.messages import CatchUpReply, Decided, PreVote, PreVoteReply, Reject, Resign
@@ -262,3 +263,109 @@ def test_recently_denied_pre_vote_is_granted_on_leader_loss(
     engine.on_link(LEADER, LinkState.REFUSED)
     replies = [(message.campaign_id, message.granted) for message in drain(engine) if isinstance(message, PreVoteReply)]
     assert replies == [(7, granted) for granted in expected_grants]
+
+
+def elect_monarch(votes: tuple[Vote, ...] = (), **settings: Any) -> MultiPaxos:
+    """Return a leader whose phase 1 has found `votes`."""
+    engine = MultiPaxos(LEADER, [1, 2, 3], Settings(policy="monarchical", **settings), random.Random(1))
+    engine.on_tick(0)
+    drain(engine)
+    engine.on_message(FOLLOWER, Promise(LEADER, FOLLOWER, engine.proposer.crnd, votes))
+    return engine
+
+
+def list_proposals(engine: MultiPaxos) -> list[tuple[int, bytes]]:
+    return [(message.slot, message.values) for message in drain(engine) if isinstance(message, Accept)]
+
+
+def test_malformed_promise_is_not_counted() -> None:
+    assert elect_monarch((Vote(0, 1, b"\x01", 2),)).role == "candidate"
+
+
+def test_batch_that_avoids_splitting_waits_for_the_window() -> None:
+    engine = elect_monarch(alpha=3)
+    engine.on_propose(Batch(b"\x01", 1))
+    engine.on_propose(Batch(b"\x02\x03\x04", 3, avoid_split=True))
+    assert list_proposals(engine) == [(0, b"\x01")]
+    engine.on_message(FOLLOWER, Learn(FOLLOWER, 0, engine.round))
+    assert list_proposals(engine) == [(1, b"\x02\x03\x04")]
+
+
+def test_queued_batches_are_merged_up_to_the_run_size() -> None:
+    engine = elect_monarch((Vote(0, 1, b"\x00\x00\x00", 3),), alpha=3, limits=Limits(run_bytes=2))
+    for command in (b"\x01", b"\x02", b"\x03"):
+        engine.on_propose(Batch(command, 1))
+    drain(engine)
+    engine.on_message(FOLLOWER, Learn(FOLLOWER, 0, engine.round, None, 3))
+    assert list_proposals(engine) == [(3, b"\x01\x02"), (5, b"\x03")]
+
+
+def test_skipped_slots_leave_gaps_for_one_term() -> None:
+    engine = elect_monarch()
+    engine.proposer.skipped_slots = frozenset({1, 2})
+    engine.on_propose(Batch(b"\x01\x02\x03", 3))
+    assert list_proposals(engine) == [(0, b"\x01"), (3, b"\x02\x03")]
+    engine.resign("requested")
+    assert not engine.proposer.skipped_slots
+
+
+def test_leader_that_installs_a_snapshot_returns_its_commands() -> None:
+    engine = elect_monarch()
+    engine.on_propose(Batch(b"\x01", 1))
+    drain(engine)
+    engine.on_installed(5)
+    assert (engine.role, engine.adu) == ("follower", 5)
+    assert [(item.batch.body, item.proposed) for item in engine.take_output().returned] == [(b"\x01", True)]
+
+
+def test_snapshot_that_the_log_has_overtaken_only_compacts_votes() -> None:
+    engine = make_engine(FOLLOWER)
+    engine.on_message(LEADER, CatchUpReply(LEADER, 0, 3, b"\x00\x01\x02", 2))
+    engine.on_installed(1)
+    assert engine.adu == 2
+    drain(engine)
+    engine.on_message(LEADER, Accept(LEADER, 0, 1003, b"\x00\x01\x02", 3))
+    assert [(message.slot, message.count) for message in drain(engine) if isinstance(message, Learn)] == [(2, 1)]
+
+
+def test_votes_that_overtake_the_accept_decide_it() -> None:
+    engine = make_engine(FOLLOWER)
+    for voter in (LEADER, OTHER_PEER):
+        engine.on_message(voter, Learn(voter, 0, 1003))
+    assert engine.adu == -1
+    engine.on_message(LEADER, Accept(LEADER, 0, 1003, b"\x01"))
+    assert [run.body for run in engine.take_output().decided] == [b"\x01"]
+
+
+def test_resignation_from_an_earlier_round_is_ignored() -> None:
+    engine = make_engine(FOLLOWER)
+    engine.on_message(LEADER, Accept(LEADER, 0, 2003, b"\x01"))
+    engine.on_message(LEADER, Resign(LEADER, 1003))
+    assert engine.leader == LEADER
+
+
+def test_monarchical_policy_ignores_the_initial_leader() -> None:
+    engine = make_engine(FOLLOWER, "monarchical")
+    engine.set_initial_leader(FOLLOWER)
+    assert engine.role == "follower"
+
+
+def test_monarchical_successor_starts_phase_1_when_the_leader_exits() -> None:
+    for node, role in ((FOLLOWER, "follower"), (OTHER_PEER, "candidate")):
+        engine = make_engine(node, "monarchical")
+        engine.on_tick(0)
+        engine.on_message(LEADER, Accept(LEADER, 0, 1003, b"\x01"))
+        engine.on_link(LEADER, LinkState.REFUSED)
+        assert (engine.role, engine.leader) == (role, OTHER_PEER)
+
+
+def test_monarchical_successor_waits_for_its_first_tick_and_for_disk_space() -> None:
+    engine = make_engine(OTHER_PEER, "monarchical")
+    engine.on_link(LEADER, LinkState.REFUSED)
+    assert engine.role == "follower"
+    engine.on_disk(DiskState.FULL)
+    engine.on_tick(0)
+    assert engine.take_output().records == []
+    engine.on_disk(DiskState.GOOD)
+    engine.on_tick(20)
+    assert engine.role == "candidate"

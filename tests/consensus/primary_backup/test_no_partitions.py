@@ -119,6 +119,7 @@ def test_partition_causes_split_brain() -> None:
     cluster.run(2000)
     assert not cluster[1].accepts_proposals
     assert cluster[1].role == "diverged"
+    assert "committed entries that the primary does not have" in cluster[1].not_ready_reason
     assert [event for event in cluster.hosts[cluster.ids[0]].events if isinstance(event, SplitBrainDetected)]
     assert cluster[1].not_ready_reason
     assert cluster.primary is cluster[2]
@@ -131,3 +132,11 @@ def test_partition_without_writes_heals() -> None:
     cluster.heal()
     cluster.run_until(cluster.is_converged)
     assert cluster[1].role != "diverged"
+
+
+def test_initial_view_overrides_the_designated_leader() -> None:
+    cluster = PrimaryBackupCluster(3, settings=NO_PARTITIONS_SETTINGS)
+    for node in cluster.ids:
+        cluster[node].set_initial_leader(2)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.primary is cluster[1]

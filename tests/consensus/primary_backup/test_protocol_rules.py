@@ -377,3 +377,9 @@ def test_message_tags_are_unique_and_in_engine_range() -> None:
     assert len(set(tags)) == len(tags)
     # The catch-up messages are shared with Multi-Paxos.
     assert all(70 <= tag <= 99 for tag in tags if tag not in (10, 11))
+
+
+def test_log_is_read_and_merged_within_the_requested_bounds() -> None:
+    log = recover([append_record(2, 0, "ab", -1), append_record(2, 2, "c", -1), append_record(2, 3, "de", -1)]).log
+    assert [entry.body for entry in log.iter_entries(1, 4, 100)] == [b"b", b"c", b"d"]
+    assert [entry.body for entry in log.merge_entries(0, 5, 3, run_bytes=3)] == [b"abc", b"de"]

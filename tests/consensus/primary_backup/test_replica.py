@@ -5,25 +5,31 @@ import pytest
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.consensus.catch_up import CatchUpReply
+from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
 from paxos_twisted.consensus.events import LeaderChanged, ViewChanged
+from paxos_twisted.consensus.multipaxos import Accept
 from paxos_twisted.consensus.primary_backup import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.messages import (
     Ack,
     Commit,
     Deposed,
+    Heartbeat,
     NewView,
     Resign,
     Update,
     ViewChangeRequest,
+    ViewDecided,
     ViewLogMessage,
     ViewPreVote,
     ViewPreVoteReply,
+    ViewSnapshot,
 )
 from paxos_twisted.consensus.primary_backup.replica import JOIN_LAG_SLOTS_MAX
+from paxos_twisted.consensus.primary_backup.view import View, ViewChange, encode_change
 from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord, ViewSnapshotRecord
 from paxos_twisted.protocol.command import split_run
+from tests.consensus.harness import Snapshot
 from tests.consensus.primary_backup.helpers import SETTINGS, PrimaryBackupCluster
 
 
@@ -691,3 +697,111 @@ def test_superseded_primary_does_not_commit_stale_entries_of_its_backups() -> No
     cluster.heal()
     cluster.run_until(cluster.is_converged)
     assert cluster.hosts[1].applied == committed
+
+
+def test_commit_point_of_an_earlier_view_does_not_commit_later_entries() -> None:
+    """A superseded primary can report slots from a view after the next one, which may propose other commands."""
+    backup = start_cluster()[3]
+    view = backup.view
+    backup.on_message(1, Commit(1, view.number, 0))
+    backup.on_message(2, NewView(2, View(view.number + 1, (2, 3)), 0, 0))
+    backup.on_message(2, Update(2, view.number + 1, 0, b"\x01", -1))
+    backup.on_message(1, Commit(1, view.number, 0))
+    assert (backup.log.end, backup.adu) == (0, -1)
+
+
+def test_primary_with_hung_disk_is_replaced() -> None:
+    cluster = start_cluster()
+    cluster.hosts[1].is_disk_stuck = True
+    proposed = cluster.propose(1)
+    cluster.run_until(lambda: cluster.committed == proposed)
+    assert cluster[2].view.members == (2, 3)
+
+
+def test_primary_ignores_catch_up_replies() -> None:
+    """They may come from a later view, and its backups would then commit their own entries in those slots."""
+    cluster = start_cluster()
+    cluster.propose(1)
+    cluster[1].on_message(2, CatchUpReply(2, 0, 1, b"\x01", 0))
+    assert cluster[1].adu == -1
+
+
+def test_snapshot_that_the_log_has_overtaken_only_compacts_it() -> None:
+    cluster = start_cluster()
+    cluster.propose(1, 3)
+    cluster.deliver_all()
+    cluster[1].on_installed(1)
+    assert (cluster[1].role, cluster[1].log.first, cluster[1].adu) == ("primary", 2, 2)
+
+
+def test_backup_that_loses_its_snapshot_is_sent_another() -> None:
+    cluster = start_cluster(2, Limits(log_retention_slots=0))
+    for _ in range(2):
+        cluster.propose(1)
+        cluster.run(40)
+    cluster.take_snapshot(1)
+    cluster.take_snapshot(2)
+    cluster.deliver_all()
+    cluster.cut_power(2)
+    cluster.hosts[2].snapshot = Snapshot()
+    cluster.should_drop = lambda _, message: isinstance(message, CatchUpRequest)
+    cluster.restart(2)
+    assert "corrupt" in cluster[2].not_ready_reason
+    cluster.propose(1)
+    cluster.run_until(lambda: cluster[2].adu == 2)
+    assert cluster[2].is_eligible
+
+
+def test_flapping_node_rejoins_at_once_if_the_view_needs_it() -> None:
+    cluster = start_cluster()
+    for _ in range(5):
+        cluster.isolate(3)
+        cluster.run_until(lambda: cluster[1].view.members == (1, 2))
+        cluster.heal()
+        cluster.run(200)
+        if not cluster[1].rejoin_backoff.may_rejoin(3, cluster[1].now_ms + 500):
+            break
+        cluster.run_until(cluster.is_converged)
+    assert cluster[1].status()["peers"]["3"]["view_role"] == "none"
+    cluster.kill(2)
+    cluster.run_until(lambda: cluster[1].view.members == (1, 3))
+    assert not cluster[1].rejoin_backoff.may_rejoin(3, cluster[1].now_ms)
+
+
+def test_takeover_is_abandoned_if_the_disk_fills_up_during_the_pre_vote() -> None:
+    cluster = start_cluster()
+    cluster.crash(1)
+    assert cluster[2].role == "candidate"
+    cluster[2].on_disk(DiskState.FULL)
+    cluster.deliver_all((ViewPreVote, ViewPreVoteReply))
+    assert cluster[2].role == "backup"
+
+
+def test_delayed_heartbeat_of_an_earlier_primary_is_ignored() -> None:
+    backup = start_cluster()[3]
+    for sender, view_number in ((2, backup.view.number + 1), (1, backup.view.number)):
+        backup.on_message(sender, Heartbeat(sender, False, view_number, view_number, True, True, -1, 0, 0))
+    assert backup.leader == 2
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        ViewDecided(1, View(9, (1, 1))),
+        ViewChangeRequest(1, b"\xc1"),
+        ViewLogMessage(1, Accept(2, 1, 9002, encode_change(ViewChange(2, (2, 1), 0)))),
+        ViewSnapshot(1, 0, View(9, (1, 2))),
+    ],
+    ids=["duplicate members", "undecodable request", "forged sender", "obsolete snapshot"],
+)
+def test_invalid_view_message_is_ignored(message: object) -> None:
+    engine = start_cluster()[3]
+    engine.on_message(1, message)
+    assert engine.take_output().is_empty()
+
+
+def test_view_snapshot_without_a_new_view_only_advances_the_view_log() -> None:
+    engine = start_cluster()[3]
+    view = engine.view
+    engine.on_message(1, ViewSnapshot(1, 5, view))
+    assert (engine.view, engine.status()["view_log"]["adu"]) == (view, 5)
