@@ -486,14 +486,16 @@ def primary_dies_announcing(harness: Harness) -> None:
     _deliver_view_to(cluster, backup)
     cluster.run(2)
     cluster.cut_power(successor)
-    cluster.network.filter = None
+    drop(cluster, lambda src, dst, message: src == primary and isinstance(message, ViewLogMessage))
     cluster.isolate(backup)
     cluster.heal_both(primary, successor)
     cluster.restart(successor)
     cluster.resume(primary)
-    cluster.run(2000)
+    deadline_ms = cluster.scheduler.now_ms + 2000
+    wait(cluster, lambda: bool(client.replies) or cluster.scheduler.now_ms >= deadline_ms, "the deposit has had time")
     cluster.isolate(primary)
     cluster.kill(primary)
+    drop(cluster, lambda src, dst, message: src == successor and isinstance(message, ViewPreVote))
     cluster.heal_both(successor, backup)
     balances = [result.balance for _, _, result in client.replies]
     balance = execute(cluster, READ_BALANCE)
@@ -520,7 +522,7 @@ def superseded_primary(harness: Harness) -> None:
     _wait_for_view(cluster, *others)
     execute(cluster, DEPOSIT_100, *others)
 
-    def let_late_node_receive(kinds: UnionType) -> None:
+    def let_late_node_receive(kinds: type | UnionType) -> None:
         source = engines[others[0]].view.backups[0]
         drop(
             cluster,

@@ -1,7 +1,6 @@
 """Steps for scenarios that direct single requests, messages and records."""
 
 from collections.abc import Callable
-from types import UnionType
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp
 from paxos_twisted.common.types import NodeId
@@ -24,7 +23,7 @@ def submit(cluster: SimCluster, op: BankOp, *nodes: NodeId, count: int = 1) -> S
     """Start a client that requests `op` `count` times, and that can reach only `nodes` if any are given."""
     profile = WorkloadProfile(requests=count, think_ms=1, restart_share=0, proxy_to=nodes)
     (client,) = cluster.add_clients(1, profile)
-    client.generate_keyed = lambda: (op, None)  # type: ignore[assignment, return-value]
+    client.generate_keyed = lambda: (op, None)  # type: ignore[assignment]
     return client
 
 
@@ -46,7 +45,7 @@ def take_snapshot(cluster: SimCluster, node: NodeId) -> None:
     host.run_admin_request(Driver.request_snapshot)
 
     def is_durable() -> bool:
-        latest = host.driver and host.driver.snapshots.latest
+        latest = None if host.driver is None else host.driver.snapshots.latest
         return latest is not None and latest.slot >= slot
 
     wait(cluster, is_durable, f"node {node} has a snapshot of slot {slot}")
@@ -54,7 +53,7 @@ def take_snapshot(cluster: SimCluster, node: NodeId) -> None:
     wait(cluster, lambda: not host.disk.is_busy, f"node {node} has compacted its log")
 
 
-def find_records(cluster: SimCluster, node: NodeId, kind: type | UnionType) -> list[tuple[int, LogRecord]]:
+def find_records(cluster: SimCluster, node: NodeId, kind: type) -> list[tuple[int, LogRecord]]:
     """Return the readable records of a kind on a node's disk with their sequence numbers, oldest first."""
     return [(seq, record) for seq, record in cluster.disk(node).read_log() if isinstance(record, kind)]
 
