@@ -269,7 +269,7 @@ def _corruption_drops_fetched_slots(patch: Any) -> None:
     "A node with a corrupt view record confirms no reads for earlier views.",
     5,
     scenario="pb-corrupt-view-record",
-    caught_by={"linearizability"},
+    caught_by={"promise-integrity"},
 )
 def _corrupt_view_confirms_reads(patch: Any) -> None:
     patch(PrimaryBackup, "round", property(lambda self: self.view.number))
