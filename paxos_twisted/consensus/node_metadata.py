@@ -3,7 +3,7 @@
 `paxos_twisted.replica.join_guard` uses these types to decide whether a node may participate. [rule 53]
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Annotated
 
 import msgspec
@@ -31,6 +31,17 @@ ShortStr = Annotated[str, Meta(max_length=128)]
 def extract_backup_digest(storage_id: str) -> str:
     """Return the digest of the backup that a data directory was restored from, or "" if there was none."""
     return storage_id.partition("+")[2]
+
+
+def format_incarnation_id(nonce: str, last_record_no: int) -> str:
+    """Return the incarnation ID of a process that starts with `last_record_no` log records."""
+    return f"{nonce}@{last_record_no}"
+
+
+def _extract_record_numbers(incarnation_ids: Iterable[str]) -> list[int]:
+    """Return the log lengths at those starts. The IDs of epochs, and those written by version 0.3.0, have none."""
+    suffixes = (incarnation_id.partition("@")[2] for incarnation_id in incarnation_ids)
+    return [int(suffix) for suffix in suffixes if suffix.isdecimal()]
 
 
 def extract_process_nonce(incarnation_id: str) -> str:
@@ -201,9 +212,11 @@ def detect_state_loss(watermark: PeerWatermark | None, peer: JoinHandshake) -> s
     # Within one incarnation, a lower record number only means that the handshake was delayed.
     if watermark is None or peer.incarnation_id == watermark.incarnation_id:
         return ""
-    if peer.last_record_no < watermark.last_record_no:
-        return f"it had written {watermark.last_record_no} records and now has {peer.last_record_no}"
     incarnations_since = peer.incarnation_number - watermark.incarnation_number
+    later_incarnations = peer.incarnations[max(len(peer.incarnations) - incarnations_since, 0) :]
+    shortest_log = min([peer.last_record_no, *_extract_record_numbers(later_incarnations)])
+    if shortest_log < watermark.last_record_no:
+        return f"it had written {watermark.last_record_no} records and later had {shortest_log}"
     if incarnations_since < 0:
         return f"its incarnation number has dropped from {watermark.incarnation_number} to {peer.incarnation_number}"
     if (

@@ -16,7 +16,8 @@ Bootstrapping needs all nodes, because nodes that lost their disks also look new
 node has recorded their old storage IDs and never accepts different ones.
 
 Each start has a random incarnation ID, because log length is not enough to detect a stale copy: after running for a
-while, its log is no longer shorter. However, it lacks the original's later incarnations.
+while, its log is no longer shorter. However, it lacks the original's later incarnations. The ID also records the length
+of the log at that start, which reveals records that were lost within the previous incarnation.
 
 An epoch transition is not a restart, so it need not wait for peer records to become durable. Records of the remaining
 peers carry over to the new log, and those peers stay accepted. Each epoch still gets its own incarnation ID, so that an
@@ -46,6 +47,7 @@ from paxos_twisted.consensus.node_metadata import (
     detect_state_loss,
     extract_backup_digest,
     extract_process_nonce,
+    format_incarnation_id,
 )
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.interfaces import DriverHost, Network
@@ -304,7 +306,8 @@ class JoinGuard:
             self._last_retransmit_ms = now_ms
             self._advance()
             self._log_wait_reason()
-        if self._has_unsaved_progress and now_ms - self._last_save_ms >= PROGRESS_SAVE_INTERVAL_MS:
+        is_save_due = self._has_unsaved_progress and now_ms - self._last_save_ms >= PROGRESS_SAVE_INTERVAL_MS
+        if is_save_due and self.metadata is self._durable_metadata:  # Writes must not pile up on a full disk.
             self._last_save_ms = now_ms
             self._has_unsaved_progress = False
             self._save(self.metadata)
@@ -503,7 +506,8 @@ class JoinGuard:
         self.state, self.is_participating = JoinState.MEMBER, True
         metadata = msgspec.structs.replace(self.metadata, is_member=True, file_id=self.file_id)
         self._on_joined(metadata.cluster_incarnation)
-        self._incarnation_version = self._save(_append_incarnation(metadata, self._make_nonce()))
+        incarnation = format_incarnation_id(self._make_nonce(), self._writes.durable_record_no)
+        self._incarnation_version = self._save(_append_incarnation(metadata, incarnation))
 
     def _fence(self, reason: str) -> None:
         """Persist the fenced state, and stop the process if it has already participated."""

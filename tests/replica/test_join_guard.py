@@ -22,7 +22,13 @@ from paxos_twisted.consensus.node_metadata import (
 from paxos_twisted.consensus.records import PromiseRecord, Record
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
-from paxos_twisted.replica.join_guard import RETRANSMIT_INTERVAL_MS, WAIT_WARNING_DELAY_MS, JoinGuard, JoinState
+from paxos_twisted.replica.join_guard import (
+    PROGRESS_SAVE_INTERVAL_MS,
+    RETRANSMIT_INTERVAL_MS,
+    WAIT_WARNING_DELAY_MS,
+    JoinGuard,
+    JoinState,
+)
 from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted.storage.database import connect, read_all
@@ -72,6 +78,7 @@ class FakeNode:
             network=self,
             host=self,
             make_nonce=lambda: f"nonce {next(cluster.nonces)}",
+            bootstrap_blocker=lambda: cluster.bootstrap_blocker,
         )
 
     def on_link(self, peer: NodeId, state: LinkState) -> None:
@@ -128,6 +135,7 @@ class FakeCluster:
         self.messages: list[tuple[FakeNode, NodeId, Any]] = []
         self.nonces = itertools.count()
         self.now_ms = 0
+        self.bootstrap_blocker = ""
         self.should_drop: Callable[[Any], object] = lambda message: False
         self.start(*running)
 
@@ -218,6 +226,16 @@ def test_bootstrap_waits_for_all_nodes() -> None:
     assert [cluster.reachable_peers(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
     assert len(cluster.events(ONE, Joined)) == 1
     assert cluster.nodes[ONE].link_events == [(TWO, LinkState.UP), (THREE, LinkState.UP)]
+
+
+def test_bootstrap_waits_for_its_blocker() -> None:
+    cluster = FakeCluster()
+    cluster.bootstrap_blocker = "listening for an existing cluster"
+    cluster.start(*MEMBERS)
+    assert cluster.nodes[ONE].guard.describe_problem() == cluster.bootstrap_blocker
+    cluster.bootstrap_blocker = ""
+    cluster.wait()
+    assert cluster.members() == [ONE, TWO, THREE]
 
 
 def test_nodes_restored_from_different_backups_do_not_bootstrap() -> None:
@@ -533,6 +551,26 @@ def test_node_fenced_after_participating_stops() -> None:
     assert "is missing incarnation 2" in cluster.nodes[THREE].stop_reason
 
 
+def test_node_fenced_on_a_full_disk_stops_without_waiting_for_the_write() -> None:
+    node = FakeCluster(*MEMBERS).nodes[ONE]
+    node.guard.on_disk(DiskState.FULL)
+    node.guard.leave("it was removed")
+    assert "it was removed" in node.stop_reason
+
+
+def test_progress_of_peers_is_not_queued_behind_a_stalled_write() -> None:
+    cluster = FakeCluster(*MEMBERS)
+    node = cluster.nodes[ONE]
+    node.is_disk_stalled = True
+    for last_record in range(1, 6):
+        node.guard.on_progress(TWO, last_record)
+        cluster.wait(2 * PROGRESS_SAVE_INTERVAL_MS)
+    assert node.writes.last_write_no == node.writes.durable_write_no + 1
+    node.is_disk_stalled = False
+    cluster.wait()
+    assert node.directory.metadata.peers[0].last_record_no == 5
+
+
 def test_delayed_handshake_does_not_fence_sender() -> None:
     cluster = FakeCluster(ONE, TWO)
     cluster.nodes[ONE].guard.on_link(TWO, LinkState.UP)
@@ -648,11 +686,13 @@ def make_handshake(incarnations: Iterable[str], progress: int) -> JoinHandshake:
         pytest.param("abcde", 170, "", id="advanced"),
         pytest.param("abc", 99, "", id="delayed handshake of the same incarnation"),
         pytest.param("abcde", 99, "it had written 100 records", id="fewer records"),
+        pytest.param(["a@0", "b@7", "c", "d@100", "d@100.x"], 170, "", id="restarted with all records"),
+        pytest.param([*"abc", "d@99", "e@170"], 170, "it had written 100 records", id="restarted with fewer records"),
         pytest.param("ab", 170, "its incarnation number has dropped from 3", id="rolled back"),
         pytest.param("abxyz", 170, "its history is missing incarnation 3", id="rolled back and restarted"),
     ],
 )
-def test_state_loss_detection(incarnations: str, progress: int, expected: str) -> None:
+def test_state_loss_detection(incarnations: Iterable[str], progress: int, expected: str) -> None:
     reason = detect_state_loss(PeerWatermark(TWO, 3, "c", 100), make_handshake(incarnations, progress))
     assert reason.startswith(expected)
     assert bool(reason) == bool(expected)

@@ -152,3 +152,15 @@ def _unconfirmed_peer_heard(patch: Any) -> None:
         original(self, src, message)
 
     patch(Driver, "on_message", mutated)
+
+
+@mutant(
+    "starting-length-unchecked",
+    "A returning peer must have had all of its records at every start, not just now.",
+    scenario="rollback-outgrown",
+    consequence="The rolled-back node is admitted and participates, although it has lost its latest votes.",
+    caught_by={"agreement", "liveness", "promise-integrity", "uniqueness"},
+)
+def _starting_length_unchecked(patch: Any) -> None:
+    """Compare only the current length of a returning node's log, which has grown since it lost records."""
+    patch(join_guard, "format_incarnation_id", lambda nonce, last_record_no: nonce)

@@ -1,6 +1,8 @@
 """Scenarios that check that a node with lost durable state cannot vote, whichever peers are up (75 to 80)."""
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.replica.peer_progress import PROGRESS_INTERVAL_MS
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.scenario import LOAD, Harness, scenario
 
@@ -183,4 +185,27 @@ def disk_loss_after_reconfiguration(harness: Harness) -> None:
     harness.wait_for_replies(cluster, 10)
     cluster.operator.set_members(cluster.ids)
     cluster.run_until(lambda: not cluster.banned, 10_000, "both nodes are readmitted")
+    cluster.finish()
+
+
+@scenario(79, "rollback-outgrown", "the rolled-back node is fenced")
+def rollback_outgrown(harness: Harness) -> None:
+    """Roll a volume back within one incarnation, and let its log regain its length before it reaches a peer."""
+    cluster = harness.start_cluster(3, overrides={"policy": "monarchical"})
+    node = cluster.wait_for_leader()
+    copy = cluster.disk(node).backup()
+    cluster.add_clients(1, WorkloadProfile(requests=3, reads=False, restart_share=0))
+    harness.wait_for_replies(cluster, 3)
+    cluster.run(2 * PROGRESS_INTERVAL_MS)
+    cluster.kill(node)
+    record_count = len(cluster.disk(node).read_log())
+    cluster.ban(node)
+    cluster.disk(node).restore(copy, keep_file_id=True)
+    cluster.isolate(node)
+    cluster.restart(node)
+    cluster.run_until(lambda: len(cluster.disk(node).read_log()) > record_count, 20_000, "its campaigns fill the log")
+    cluster.kill(node)
+    cluster.rejoin(node)
+    cluster.restart(node)
+    cluster.run_until(lambda: cluster.stops.rejections[node] > 0, 3000, "the node is rejected")
     cluster.finish()
