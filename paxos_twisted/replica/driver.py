@@ -165,8 +165,6 @@ class Driver:
         if type(message) is JoinHandshake:
             self.join_guard.on_handshake(message)
         elif not (self.join_guard.is_participating and src in self.join_guard.confirmed_peers):
-            if type(message) is ProgressReport:  # A joining node needs the cluster time before it can lead.
-                self._progress.record_peer_time(message)
             return
         elif handler is None:
             self.engine.on_clock(self._clock())
@@ -321,11 +319,6 @@ class Driver:
     def is_busy(self) -> bool:
         """Whether replies are delayed by load."""
         return self._flow_control.is_busy(self._sample_load())
-
-    @property
-    def durable_write_no(self) -> int:
-        """The number of the last durable write."""
-        return self.writes.durable_write_no
 
     @property
     def status(self) -> ReplicaStatus:
@@ -554,6 +547,9 @@ class Driver:
             return  # Clients may be waiting for these results. The engine has paused, so a later tick can install it.
         if self.snapshots.install():
             self.forwarder.abandon_all("installed a snapshot")
+            # The snapshot may include commands that were waiting to be applied. If they stayed pending until the end of
+            # the epoch, the host would report that they were not applied.
+            self._clients.abort_all(f"node {self.node} installed a snapshot; retry the request with the same seq")
             self.tail.reset(self.state.applied)
             if self._subscriptions is not None:
                 self._subscriptions.on_installed()

@@ -83,6 +83,14 @@ class ReplySink(Protocol):
         """
         ...
 
+    def abort_all(self, detail: str) -> None:
+        """Reply `OutcomeUnknown` to every command that has had no reply.
+
+        Args:
+            detail: The explanation for the clients.
+        """
+        ...
+
 
 class EventPublisher(Protocol):
     """Publisher of application events to this node's subscribers. See `Application.read_events`."""

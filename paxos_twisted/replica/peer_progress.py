@@ -80,9 +80,5 @@ class PeerProgress:
     def on_progress(self, progress: ProgressReport) -> None:
         """Record a peer's free space and clock reading."""
         (self._full_peers.discard if progress.has_free_space else self._full_peers.add)(progress.sender)
-        self.record_peer_time(progress)
-
-    def record_peer_time(self, progress: ProgressReport) -> None:
-        """Pass the clock reading in a report to the cluster clock."""
         if self._cluster_clock is not None and progress.wall_time_ms:
             self._cluster_clock.on_peer_time(progress.sender, progress.wall_time_ms)

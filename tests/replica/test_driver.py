@@ -5,13 +5,14 @@ import random
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankOpBatch
 from paxos_twisted.common.limits import ADMIN_RESERVE_BYTES, CHEAP_RESERVE_COST, DISK_RESERVE_BYTES, LIMITS, Limits
-from paxos_twisted.common.types import ClientId, NodeId, Slot
+from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun, DiskState, LinkState
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
@@ -37,10 +38,10 @@ from paxos_twisted.replica import flow_control, proposal_queue
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import THROTTLE_DURATION_MS, Driver
-from paxos_twisted.replica.interfaces import ReplicaIO
+from paxos_twisted.replica.interfaces import NO_OBSERVERS, ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.status import RETRY_AFTER_MS
 from paxos_twisted.statemachine.failures import ApplicationFailed
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, UnsupportedCommandError
 
 MEMBERS = (NodeId(1), NodeId(2), NodeId(3))
 CLIENT = ClientId(77)
@@ -87,6 +88,9 @@ class FakeHost:
         if client in self.connected:
             self.replies.append(reply)
 
+    def abort_all(self, detail: str) -> None:
+        pass
+
     def flush_io(self, *, is_write_awaited: bool) -> None:
         pass
 
@@ -106,7 +110,13 @@ class FakeHost:
 class InMemoryCluster:
     """Three-node cluster with zero disk and network latency."""
 
-    def __init__(self, snapshot_interval_slots: int = 10**9, limits: Limits = LIMITS, **settings: Any) -> None:
+    def __init__(
+        self,
+        snapshot_interval_slots: int = 10**9,
+        limits: Limits = LIMITS,
+        observers: ReplicaObservers = NO_OBSERVERS,
+        **settings: Any,
+    ) -> None:
         self.messages: list[tuple[NodeId, NodeId, Any]] = []
         self.hosts: dict[NodeId, FakeHost] = {}
         self.drivers: dict[NodeId, Driver] = {}
@@ -125,7 +135,8 @@ class InMemoryCluster:
                     engine=MultiPaxos(node, MEMBERS, Settings(limits=limits, **settings), random.Random(node))
                 ),
                 ReplicatedState(Bank(), 10**6),
-                ReplicaIO(disk=host, network=host, clients=host, host=host, enqueue_forwarded=host.forwarded.append),
+                ReplicaIO(host, host, host, host, lambda: self.now_ms / 1000, enqueue_forwarded=host.forwarded.append),
+                observers,
             )
         for node in MEMBERS:
             for other in MEMBERS:
@@ -511,6 +522,49 @@ def test_request_is_rejected_when_all_disks_are_full() -> None:
     reply = host.replies[-1]
     assert isinstance(reply, RequestRejected)
     assert reply.reason == "disk-full"
+
+
+def test_commands_beyond_the_proposal_limit_are_rejected_as_overloaded() -> None:
+    cluster, driver, host = start_cluster(Limits(proposals=2))
+    for seq in (1, 2, 3):
+        driver.on_request(*make_command(seq))
+    cluster.settle()
+    assert ([reply.reason for reply in host.replies], driver.state.commands_applied) == (["overloaded"] * 3, 0)
+
+
+def test_undecodable_decided_command_stops_the_node() -> None:
+    _, driver, host = start_cluster()
+    driver.apply_queue.add(DecidedRun(Slot(0), 1, msgspec.msgpack.encode("from a newer version")), None)
+    with pytest.raises(UnsupportedCommandError):
+        driver.flush()
+    assert "from slot 0 onward cannot be read" in host.stop_reason
+
+
+def test_fenced_node_ignores_its_peers() -> None:
+    cluster, leader, _ = start_cluster()
+    follower = cluster.drivers[next(node for node in MEMBERS if node != leader.node)]
+    follower.join_guard.leave("it was removed")
+    leader.on_request(*make_command(1))
+    leader.flush()
+    (accept,) = [message for _, dst, message in cluster.messages if type(message) is Accept and dst == follower.node]
+    follower.on_message(leader.node, accept)
+    assert not follower.engine.take_output().records
+    assert (follower.describe()["role"], follower.describe()["leader"]) == ("fenced", NO_NODE)
+
+
+def test_observers_learn_of_commits_snapshots_and_installations() -> None:
+    observer = Mock(has_subscribers=False)
+    cluster = InMemoryCluster(1, Limits(log_retention_slots=0), ReplicaObservers(observer, observer))
+    cluster.run(1000)
+    leader = cluster.drivers[cluster.leader]
+    cluster.isolated.add(next(node for node in MEMBERS if node != leader.node))
+    for seq in (1, 2, 3):
+        leader.on_request(*make_command(seq))
+        cluster.run(100)
+    assert (observer.on_commit.call_count, observer.on_snapshot.call_count) == (3, 2 * 3)
+    cluster.isolated.clear()
+    cluster.run(1000)
+    observer.on_installed.assert_called_once()
 
 
 def test_leaderless_node_with_full_disk_sends_clients_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,6 +13,7 @@ from paxos_twisted_lab.simulator.mutants import (
     permissions,
     primary_backup,
     reads,
+    snapshots,
 )
 from paxos_twisted_lab.simulator.mutation import MUTANTS, find_failing_run
 
@@ -28,4 +29,5 @@ __all__ = [
     "permissions",
     "primary_backup",
     "reads",
+    "snapshots",
 ]

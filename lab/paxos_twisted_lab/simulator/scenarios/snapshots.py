@@ -6,7 +6,14 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, Prepare, PreVote
-from paxos_twisted.consensus.state_transfer import RETRIES_MAX, RETRY_MS, SnapshotData, SnapshotOffer, SnapshotRequest
+from paxos_twisted.consensus.state_transfer import (
+    RETRIES_MAX,
+    RETRY_MS,
+    SnapshotData,
+    SnapshotOffer,
+    SnapshotRequest,
+)
+from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
@@ -278,4 +285,35 @@ def crash_in_install(harness: Harness) -> None:
         cluster.isolate(lagging)
         harness.wait_for_replies(cluster, 60, 20_000)
     harness.check(cuts >= 3, f"power is cut at least 3 times during the transfer (found {cuts})")
+    cluster.finish()
+
+
+@scenario(31, "backlog-during-install", "every request gets a reply", make_reduced_limits(apply_cost_per_turn=1))
+def backlog_during_install(harness: Harness) -> None:
+    """Let a deposed leader install a snapshot before it has applied the decided commands of its clients."""
+    cluster = harness.start_cluster(3, overrides={"alpha": 256})
+    leader = cluster.wait_for_leader()
+    driver = cluster.nodes[leader].driver
+    assert driver is not None
+    profile = WorkloadProfile(requests=250, outstanding=250, reads=False, timeout_ms=5000, restart_share=0)
+    cluster.network.filter = lambda src, dst, message: 100 if isinstance(message, Learn) else 0
+    (client,) = cluster.add_clients(1, msgspec.structs.replace(profile, proxy_to=(leader,)))
+    cluster.run_until(lambda: driver.apply_queue.command_count > 150, 1000, "the leader has a backlog")
+    cluster.network.filter = lambda src, dst, message: (
+        None if dst == leader and isinstance(message, Accept | CatchUpReply) else 0
+    )
+    cluster.pause(leader)
+    cluster.add_clients(
+        1, WorkloadProfile(requests=1, reads=False, restart_share=0, proxy_to=(cluster.followers()[0],))
+    )
+    cluster.run(1000)
+    source = cluster.nodes[cluster.wait_for_leader()]
+    source.run_admin_request(Driver.request_snapshot)
+    cluster.run(500)
+    source.run_admin_request(lambda source: source.snapshots.sender.offer(leader))
+    cluster.run(10)
+    cluster.resume(leader)
+    cluster.run_until(lambda: _count_installs(cluster, leader) > 0, 1000, "the old leader installs a snapshot")
+    cluster.network.filter = None
+    cluster.run_until(lambda: client.is_done, 1000, "the client's requests complete")
     cluster.finish()
