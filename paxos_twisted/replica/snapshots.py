@@ -54,16 +54,16 @@ class SnapshotStore:
         self.base_slot = latest.slot if latest is not None else floor if floor == NO_SLOT else None
         """Slot of the stored snapshot once queued writes complete, or None if the state does not derive from it."""
         self.latest_bytes = state.snapshot_bytes
-        # A state that was restored only from an epoch transition record has no snapshot yet, so request one.
-        self.is_requested = latest is None and state.applied != NO_SLOT
+        # Request a snapshot if the stored one is unreadable or belongs to the previous epoch.
+        self.is_requested = latest is None and max(floor, state.applied) != NO_SLOT
         """Whether a new snapshot is needed regardless of the configured interval."""
         self.now_ms = 0
         self.not_before_ms = 0
         """Time before which no snapshot or download may start."""
         self.catch_up_throttle = CatchUpThrottle(config.limits)
         """Tracks the peers that depend on the latest snapshot and the log after it."""
-        # The disk would discard a snapshot below this slot.
-        self._min_slot = floor if latest is None else latest.slot + 1
+        self.min_slot = max(floor, 0) if latest is None else latest.slot + 1
+        """The lowest slot of a snapshot that the disk would keep."""
         self._backoff_ms = config.limits.snapshot_backoff_ms * (1 + (config.node - 1) % NODES_MAX)
         self._disk = disk
         self._writes = writes
@@ -85,9 +85,9 @@ class SnapshotStore:
     def commit(self, snapshot: SnapshotCompleteRecord) -> bool:
         """Queue the record that commits a snapshot, and return whether the disk will keep it."""
         self._writes.add(snapshot)
-        is_retained = snapshot.slot >= self._min_slot
+        is_retained = snapshot.slot >= self.min_slot
         if is_retained:
-            self._min_slot = snapshot.slot + 1
+            self.min_slot = snapshot.slot + 1
         return is_retained
 
     def on_durable(self, snapshot: SnapshotCompleteRecord) -> None:
@@ -214,9 +214,9 @@ class SnapshotWriter:
 
     def is_due(self) -> bool:
         """Return whether a new snapshot should start."""
-        last_slot = NO_SLOT if self._store.latest is None else self._store.latest.slot
-        slots = self._state.applied - last_slot
-        if not slots or self._is_saving or self.is_starting or self._store.now_ms < self._store.not_before_ms:
+        if self._state.applied < self._store.min_slot or self._store.now_ms < self._store.not_before_ms:
+            return False
+        if self._is_saving or self.is_starting:
             return False
         if self._store.catch_up_throttle.should_retain_log(self.unscaled_log_bytes) and (
             self._store.catch_up_throttle.is_snapshot_in_use or not self._store.is_requested
@@ -224,6 +224,7 @@ class SnapshotWriter:
             return False  # A new snapshot would force lagging peers to start over.
         if self.is_low_on_space and self.log_bytes >= LOW_SPACE_LOG_BYTES:
             return True
+        slots = self._state.applied - (NO_SLOT if self._store.latest is None else self._store.latest.slot)
         return (
             self._store.is_requested
             or slots >= self._next_interval_slots * self._log_scale
@@ -279,8 +280,8 @@ class SnapshotWriter:
             self._started_at,
         )
         self._is_saving = True
-        if self._store.commit(snapshot):
-            self._store.base_slot = snapshot.slot
+        self._store.commit(snapshot)
+        self._store.base_slot = snapshot.slot
         self._writes.call_when_durable(lambda: self._on_snapshot_durable(snapshot, started_at))
 
     def _on_chunk_durable(self, size: int) -> None:
@@ -293,9 +294,8 @@ class SnapshotWriter:
         self._is_saving = False
         if self._metrics is not None:
             self._metrics.on_snapshot(self._clock() - started_at)
-        if self._store.latest is None or snapshot.slot > self._store.latest.slot:
-            self._store.on_durable(snapshot)
-            self._engine.on_snapshot(snapshot.slot)
+        self._store.on_durable(snapshot)
+        self._engine.on_snapshot(snapshot.slot)
 
 
 class SnapshotSender:
@@ -466,8 +466,9 @@ class SnapshotReceiver:
         assert self._committed is not None
         (snapshot, is_retained), loader = self._committed, self._loader
         self._committed, self.is_ready_to_install = None, False
-        self._store.on_durable(snapshot)
-        self._store.latest_bytes, self._store.is_requested = loader.size, False
+        self._store.latest_bytes, self._store.is_requested = loader.size, not is_retained
+        if is_retained:  # Otherwise, it is older than an unreadable one, which a local snapshot will replace.
+            self._store.on_durable(snapshot)
         is_ahead = snapshot.slot > self._engine.adu
         if is_ahead:
             self._state.install_from(loader)
@@ -545,7 +546,7 @@ class SnapshotManager:
 
     def _begin(self, engine_state: bytes) -> None:
         self.writer.is_starting = False
-        if not self.receiver.is_active:
+        if not self.receiver.is_active and self._state.applied >= self._store.min_slot:  # A download may intervene.
             self.writer.begin(engine_state)
 
     def on_message(self, message: SnapshotMessage) -> None:
@@ -559,7 +560,7 @@ class SnapshotManager:
                 self.sender.on_request(message)
             case SnapshotData():
                 self.receiver.on_data(message)
-            case SnapshotUnavailable():
+            case _:
                 self.receiver.on_unavailable(message)
 
     def install(self) -> bool:

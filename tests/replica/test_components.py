@@ -9,7 +9,8 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.engine import DecidedRun, DiskState
+from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.protocol.client import NoLeader, Redirect, RequestRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState
@@ -28,20 +29,24 @@ from paxos_twisted.replica.snapshots import (
 )
 from paxos_twisted.replica.status import ReplicaStatus, StatusReader
 from paxos_twisted.replica.write_barrier import WriteBarrier
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
 from tests.replica.fakes import ONE, TWO, RecordingIO, make_config, make_deposit
 
 
 class SnapshotNode:
     """The snapshot components of one node."""
 
-    def __init__(self, node: NodeId) -> None:
+    def __init__(self, node: NodeId, floor: Slot = NO_SLOT, **engine_methods: Any) -> None:
         config, io, state = make_config(node), RecordingIO(), ReplicatedState(Bank(), 1000)
         self.io, self.state, self.compacted, self.installed = io, state, [], []
         engine = SimpleNamespace(
-            adu=NO_SLOT, catch_up_bytes_sent=0, on_snapshot=self.compacted.append, on_installed=self.installed.append
+            adu=NO_SLOT,
+            catch_up_bytes_sent=0,
+            on_snapshot=self.compacted.append,
+            on_installed=self.installed.append,
+            **engine_methods,
         )
-        self.recovered = recovered = RecoveredState(engine)
+        self.recovered = recovered = RecoveredState(engine, floor=floor)
         self.writes = writes = WriteBarrier(io, 0, io.flush_soon)
         self.apply_queue = ApplyQueue(state, LIMITS, io.io.clock)
         store = SnapshotStore(config, recovered, state, io, writes)
@@ -65,6 +70,15 @@ class SnapshotNode:
         self.writes.on_persisted(self.writes.last_write_no)
         for callback in self.writes.pop_ready_callbacks():
             callback()
+
+    def offer_empty_snapshot(self, slot: Slot) -> None:
+        self.manager.on_message(SnapshotOffer(TWO, slot, 0, compute_snapshot_digest(slot, [])))
+
+    def apply_and_tick(self, slot: int) -> None:
+        """Apply no-ops up to `slot`, and complete any snapshot that is due."""
+        self.state.apply(Slot(self.state.applied + 1), [None] * (slot - self.state.applied))
+        self.manager.on_tick(0, is_disk_full=False, is_low_on_space=False)
+        self.sync()
 
 
 def make_progress(io: RecordingIO) -> PeerProgress:
@@ -111,6 +125,41 @@ def test_snapshot_takes_effect_only_when_durable() -> None:
     assert (target.receiver.is_ready_to_install, target.state.applied) == (True, NO_SLOT)
     assert target.manager.install()
     assert (target.installed, target.state.applied, target.manager.latest) == ([0], 0, source.manager.latest)
+
+
+@pytest.mark.parametrize("is_downloaded", [False, True], ids=["from the log", "from an older snapshot"])
+def test_lost_snapshot_is_replaced_once_the_state_has_been_rebuilt(is_downloaded: bool) -> None:
+    """Until then, a restart needs a peer again. The disk discards snapshots that are older than the lost one."""
+    node = SnapshotNode(ONE, floor=Slot(5))
+    if is_downloaded:
+        node.offer_empty_snapshot(Slot(2))
+        node.sync()
+        assert node.manager.install()
+    node.apply_and_tick(4)
+    assert (node.manager.latest, node.manager.base_slot, node.compacted) == (None, None, [])
+    node.apply_and_tick(5)
+    assert (node.manager.latest.slot, node.manager.base_slot, node.compacted) == (5, 5, [5])
+
+
+def test_snapshot_that_lacks_locally_executed_commands_is_not_committed() -> None:
+    node = SnapshotNode(ONE, snapshot_state=bytes, accepts_snapshot=lambda engine_state: False)
+    node.offer_empty_snapshot(Slot(2))
+    node.sync()
+    assert (node.io.records, node.receiver.is_active) == ([], False)
+
+
+def test_local_snapshot_that_waits_for_a_backlog_is_dropped_once_a_newer_one_is_stored() -> None:
+    node = SnapshotNode(ONE)
+    node.apply_queue.add(DecidedRun(Slot(1), 1, make_deposit(1)[0]), None)
+    node.manager.request_snapshot()
+    node.apply_and_tick(0)
+    node.offer_empty_snapshot(Slot(2))
+    node.sync()
+    node.recovered.engine.adu = 2  # The log has overtaken the download.
+    assert not node.manager.install()
+    node.apply_queue.begin_turn()
+    list(node.apply_queue.apply())
+    assert (node.state.applied, node.writer.is_starting, node.writer.is_in_progress) == (1, False, False)
 
 
 def test_writes_are_rejected_once_a_majority_is_low_on_space() -> None:
