@@ -68,8 +68,8 @@ class PendingReadIndex:
 
     def __init__(self) -> None:
         self.reads: list[ReadBatch] = []
-        self.peer_requests: list[tuple[NodeId, int]] = []
-        """The `(node, request ID)` of each peer waiting for the read index."""
+        self.peer_requests: dict[NodeId, int] = {}
+        """The request ID of each peer that is waiting for the read index."""
         self.request_id = 0
         self.sent_ms = 0
 
@@ -144,12 +144,9 @@ class ReadCoordinator:
                 self._on_confirm_leader_reply(message)
             case ReadIndex():
                 self._on_read_index(message)
-            case ReadIndexReply():
-                if (
-                    self._in_flight is not None
-                    and self._claim is None
-                    and message.request_id == self._in_flight.request_id
-                ):
+            case _:
+                request = self._in_flight
+                if request is not None and self._claim is None and message.request_id == request.request_id:
                     self._complete_request(message.slot)
 
     def on_tick(self) -> None:
@@ -244,7 +241,7 @@ class ReadCoordinator:
         """Replace the in-flight request after a change of leadership."""
         self._in_flight, self._preferred_voters = None, ()
         self._next_request.reads[:0] = request.reads
-        self._next_request.peer_requests[:0] = request.peer_requests
+        self._next_request.peer_requests = request.peer_requests | self._next_request.peer_requests
         self._start_request()
 
     def _send(self) -> None:
@@ -278,13 +275,13 @@ class ReadCoordinator:
         if claim.required_acks <= int(is_confirmation):
             self._network.send((message.sender,), ReadIndexReply(self._node, message.request_id, claim.slot))
         else:
-            self._next_request.peer_requests.append((message.sender, message.request_id))
+            self._next_request.peer_requests[message.sender] = message.request_id
 
     def _complete_request(self, slot: Slot) -> None:
         """Complete the in-flight request. Every write acknowledged before it was sent is at or below `slot`."""
         request, self._in_flight, self._claim = self._in_flight, None, None
         assert request is not None
-        for peer, request_id in request.peer_requests:
+        for peer, request_id in request.peer_requests.items():
             self._network.send((peer,), ReadIndexReply(self._node, request_id, slot))
         self._await_apply(slot, request)
 
@@ -294,9 +291,13 @@ class ReadCoordinator:
         A read index is also valid for all earlier reads. Theirs may include slots that were lost with a failed leader,
         and that only new writes would fill.
         """
-        while self._awaiting_apply and self._awaiting_apply[-1][0] >= slot:
-            request.reads[:0] = self._awaiting_apply.pop()[1].reads
-        self._awaiting_apply.append((slot, request))
+        awaiting_apply = self._awaiting_apply
+        while awaiting_apply and awaiting_apply[-1][0] >= slot:
+            request.reads[:0] = awaiting_apply.pop()[1].reads
+        # Refreshes must not pile up on a node that cannot apply. The oldest stays, so that a lagging node reaches one.
+        if len(awaiting_apply) > 1 and not awaiting_apply[-1][1].reads:
+            awaiting_apply.pop()
+        awaiting_apply.append((slot, request))
 
     def _redirect_queued(self) -> None:
         request, self._next_request = self._next_request, PendingReadIndex()

@@ -1,59 +1,113 @@
-"""Tests for the conditions under which linearizable reads wait."""
+"""Tests for the conditions under which linearizable reads wait, between the drivers of an in-memory cluster."""
 
-from types import SimpleNamespace
+from collections.abc import Callable, Sequence
+from typing import Any
 
-from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.consensus.read_index import LeaderClaim
+from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.read_index import ReadIndex, ReadIndexReply
+from paxos_twisted.consensus.settings import TICK_MS
+from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest, Redirect, Reply
 from paxos_twisted.protocol.command import Reconfiguration
-from paxos_twisted.replica.reads import ReadCoordinator
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.replica.reads import REFRESH_INTERVAL_MS
+from tests.replica.test_driver import CLIENT, MEMBERS, make_command, start_cluster
 
 
-class Leader:
-    """The reads of a leader that needs no confirmations and has applied slot 5."""
+class Reads:
+    """A batch of reads that records its replies."""
+
+    def __init__(self, count: int = 1, max_staleness_ms: int = 0) -> None:
+        self.reads = [ReadRequest(CLIENT, seq, BankOp(BALANCE, 1)) for seq in range(count)]
+        self.cost, self.max_staleness_ms = count, max_staleness_ms
+        self.replies: list[Any] = []
+
+    def send_results(self, results: Sequence[Any]) -> None:
+        self.replies += results
+        del self.reads[: len(results)]
+
+    def redirect(self, make_redirect: Callable[[int, int], Reply]) -> None:
+        self.replies += [make_redirect(read.client, read.seq) for read in self.reads]
+
+
+class Follower:
+    """A follower that has applied slot 0, and whose read indexes the test chooses."""
 
     def __init__(self) -> None:
-        self.served: list[str] = []
-        self.engine = SimpleNamespace(leader=1, round=1001)
-        self.state = state = ReplicatedState(Bank(), 10**6)
-        state.applied = 5
-        self.reads = ReadCoordinator(
-            node=1,
-            engine=self.engine,
-            state=state,
-            network=None,
-            clock=lambda: 0,
-            wall_time_ms=lambda: 0,
-            read_status=lambda: SimpleNamespace(make_redirect=None),
-            last_request_id=0,
-        )
+        self.cluster, self.leader, _ = start_cluster()
+        self.leader.on_request(*make_command(1))
+        self.cluster.run(100)
+        self.driver = self.cluster.drivers[next(node for node in MEMBERS if node != self.leader.node)]
 
-    def read(self, name: str, read_index: int = 5) -> None:
-        self.engine.leader_claim = LeaderClaim(self.engine.round, read_index, (), 0)
-        batch = SimpleNamespace(
-            max_staleness_ms=0,
-            cost=1,
-            reads=(),
-            send_results=lambda _: self.served.append(name),
-            redirect=lambda _: None,
-        )
-        self.reads.submit(batch)
-        self.reads.flush(10)
+    def read(self, read_index: int | None) -> Reads:
+        """Submit a read, and answer its request unless `read_index` is None."""
+        self.driver.on_reads(reads := Reads())
+        self.driver.flush()
+        if read_index is not None:
+            request = [message for *_, message in self.cluster.messages if isinstance(message, ReadIndex)][-1]
+            self.driver.on_message(self.leader.node, ReadIndexReply(self.leader.node, request.request_id, read_index))
+            self.driver.flush()
+        return reads
+
+
+def count_replies(*batches: Reads) -> list[int]:
+    return [len(batch.replies) for batch in batches]
 
 
 def test_later_read_index_releases_reads_that_wait_for_lost_slots() -> None:
-    leader = Leader()
-    leader.read("first", read_index=7)
-    leader.read("second", read_index=6)
-    assert leader.served == []
-    leader.read("third", read_index=5)
-    assert leader.served == ["first", "second", "third"]
+    follower = Follower()
+    first, second = follower.read(2), follower.read(1)
+    assert count_replies(first, second) == [0, 0]
+    assert count_replies(first, second, follower.read(0)) == [1, 1, 1]
 
 
 def test_read_index_that_includes_a_reconfiguration_is_never_reached() -> None:
-    leader = Leader()
-    leader.state.reconfiguration = Reconfiguration(0, (), 5, LATEST_FORMAT)
-    leader.read("before the reconfiguration", read_index=4)
-    leader.read("after the reconfiguration", read_index=5)
-    assert leader.served == ["before the reconfiguration"]
+    follower = Follower()
+    follower.driver.state.reconfiguration = Reconfiguration(0, (), 0, LATEST_FORMAT)
+    assert count_replies(follower.read(-1), follower.read(0)) == [1, 0]
+
+
+def test_reads_at_every_stage_are_redirected_when_the_epoch_ends() -> None:
+    follower = Follower()
+    awaiting_apply, in_flight, queued = follower.read(1), follower.read(None), follower.read(None)
+    follower.driver.on_reads(ready := Reads(max_staleness_ms=ANY_STALENESS))
+    follower.driver.reads.abort_pending()
+    for reads in awaiting_apply, in_flight, queued, ready:
+        assert [type(reply) for reply in reads.replies] == [Redirect]
+    assert follower.driver.admission_budget == LIMITS.inflight_cost
+
+
+def test_unexpectedly_expensive_batch_continues_in_the_next_turn() -> None:
+    driver = Follower().driver
+    read = driver.state.read
+
+    def expensive_read(*args: Any) -> Any:
+        driver.state.application.extra_cost += LIMITS.apply_cost_per_turn
+        return read(*args)
+
+    driver.state.read = expensive_read
+    driver.on_reads(reads := Reads(2, ANY_STALENESS))
+    for count, cost in (1, 2), (2, 0):
+        driver.flush()
+        assert (len(reads.replies), driver.reads.pending_cost) == (count, cost)
+
+
+def test_follower_that_cannot_apply_does_not_accumulate_read_indexes() -> None:
+    follower = Follower()
+    follower.driver.on_disk(DiskState.FULL)
+    for seq in range(2, 100):
+        follower.leader.on_request(*make_command(seq))
+        follower.cluster.run(TICK_MS)
+    assert len(follower.driver.reads._awaiting_apply) <= 2
+    follower.driver.on_disk(DiskState.GOOD)
+    follower.cluster.run(1000)
+    assert follower.driver.reads.is_fresh(2 * REFRESH_INTERVAL_MS)
+
+
+def test_leader_without_a_quorum_does_not_accumulate_retransmitted_requests() -> None:
+    follower = Follower()
+    leader, node = follower.leader, follower.driver.node
+    for _ in range(10):  # With a higher round, the request is not itself a confirmation.
+        leader.on_message(node, ReadIndex(node, leader.engine.round + 1, 7))
+    assert len(leader.reads._next_request.peer_requests) == 1
