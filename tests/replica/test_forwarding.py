@@ -8,8 +8,10 @@ from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.client import NoLeader, OpReply, OutcomeUnknown, RequestRejected
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.protocol.forwarding import UNAVAILABLE, ForwardRejected
+from paxos_twisted.replica import forwarding
 from paxos_twisted.replica.forwarding import FORWARD_TIMEOUT_MS
-from tests.replica.test_driver import MEMBERS, make_command, start_cluster
+from paxos_twisted.statemachine.users import make_session_id
+from tests.replica.test_driver import CLIENT, MEMBERS, make_command, make_op_batch, start_cluster
 
 
 class Route:
@@ -121,3 +123,65 @@ def test_invalid_run_is_rejected(changes: dict[str, object]) -> None:
     route.queue[0] = msgspec.structs.replace(route.queue[0], **changes)
     route.admit()
     assert route.reply_types == [NoLeader]
+
+
+@pytest.mark.parametrize("kind", ["another user", "operation batch"])
+def test_every_command_of_a_run_is_validated(kind: str) -> None:
+    route = Route()
+    route.forward(1)
+    foreign = msgspec.structs.replace(make_command(2)[1], client=make_session_id(5, 77))
+    second = msgspec.msgpack.encode(foreign) if kind == "another user" else make_op_batch(2, 1)[0]
+    route.queue[0] = msgspec.structs.replace(route.queue[0], body=route.queue[0].body + second, count=2)
+    route.admit()
+    assert (route.reply_types, route.leader.state.commands_applied) == ([NoLeader], 0)
+
+
+def test_rejection_that_arrives_after_the_timeout_is_ignored() -> None:
+    route = Route()
+    route.forward(1)
+    route.cluster.run(FORWARD_TIMEOUT_MS)
+    route.leader.on_forwarded(route.queue.pop(), is_draining=True)
+    route.cluster.settle()
+    assert route.reply_types == [OutcomeUnknown]
+
+
+def test_rejection_of_one_command_does_not_answer_its_retry() -> None:
+    """The retry may still be applied, so the client must not learn that its request was not."""
+    route = Route()
+    route.forward(1, 2)
+    route.forward(1)
+    rejection = ForwardRejected(route.leader.node, route.queue.pop(0).run_id, "disk-full", "", CLIENT, 1)
+    route.follower.on_message(route.leader.node, rejection)
+    route.admit()
+    assert route.reply_types == [OpReply]
+
+
+@pytest.mark.parametrize(("cause", "text"), [("fenced", "is fenced"), ("no leader", "no leader is known")])
+def test_follower_explains_why_it_cannot_forward(cause: str, text: str) -> None:
+    route = Route()
+    if cause == "fenced":
+        route.follower.join_guard.leave("it was removed")
+    else:
+        route.cluster.isolated.add(route.follower.node)
+        route.follower.on_link(route.leader.node, LinkState.REFUSED)
+    route.forward(1)
+    assert (route.reply_types, route.queue) == ([NoLeader], [])
+    assert text in route.replies[0].text
+
+
+def test_run_that_is_abandoned_before_the_end_of_the_turn_is_not_sent() -> None:
+    route = Route()
+    raw, command = make_command(1)
+    route.follower.forward(raw, (command,), 1)
+    route.follower.forwarder.abandon_all("gave up")
+    route.forward(2)
+    assert [(run.count, run.body) for run in route.queue] == [(1, make_command(2)[0])]
+
+
+def test_duplicate_of_a_queued_run_is_dropped_after_its_id_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(forwarding, "RECENT_RUNS_MAX", 1)
+    route = Route()
+    route.forward(1)
+    route.forward(2)
+    route.leader.on_message(route.follower.node, route.queue[0])
+    assert (len(route.queue), len(route.leader._forward_receiver._recent)) == (2, 1)

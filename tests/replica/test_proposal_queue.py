@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+from msgspec.structs import replace
+
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus.engine import Batch
@@ -48,3 +50,15 @@ def test_full_run_is_proposed_and_cached() -> None:
     assert queue.estimate_bytes(5) == 5 * len(raw)
     assert queue.pop_decoded(raw * 2) == ([command, command], 0.0)
     assert queue.pop_decoded(raw * 2) is None
+
+
+def test_failing_deadline_poll_is_reported_and_proposes_nothing() -> None:
+    def poll_due(now_ms: int, session_start: int) -> None:
+        raise ValueError("application bug")
+
+    io, engine = RecordingIO(), SimpleNamespace(accepts_proposals=True, pending_count=0)
+    time = SimpleNamespace(uses_timestamps=False, has_deadlines=True, poll_due=poll_due)
+    state = ReplicatedState(Bank(), 1000)
+    queue = ProposalQueue(make_config(), engine, state, replace(io.io, time=time), lambda size: None)
+    queue.propose_due(0)
+    assert ([event.phase for event in io.events], queue.pending_count) == (["propose"], 0)
