@@ -462,7 +462,8 @@ class Driver:
             self._process_output(self.engine.take_output())
         if expediter.peers and expediter.announce():  # Taking the output can decide more slots.
             self.host.flush_soon()
-        self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
+        if self.state.reconfiguration is None:  # Otherwise, the next epoch may have acknowledged writes [rule 40].
+            self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
         self._report_failures()
         if self._subscriptions is not None:
             self.call_guarded("subscription", self._subscriptions.push)

@@ -168,10 +168,8 @@ class ReadCoordinator:
             self._restart_request(self._in_flight)
         if self._in_flight is None and (self._next_request.reads or self._next_request.peer_requests):
             self._start_request()
-        awaiting_apply, ready = self._awaiting_apply, self._ready
-        # A read index that includes a reconfiguration is never reached: the next epoch may have acknowledged writes.
-        reached = self._state.applied - (self._state.reconfiguration is not None)
-        while awaiting_apply and awaiting_apply[0][0] <= reached:
+        awaiting_apply, applied, ready = self._awaiting_apply, self._state.applied, self._ready
+        while awaiting_apply and awaiting_apply[0][0] <= applied:
             request = awaiting_apply.popleft()[1]
             self._fresh_as_of_ms = max(request.sent_ms, self._fresh_as_of_ms or 0)
             ready += request.reads

@@ -4,13 +4,12 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
-from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.read_index import ReadIndex, ReadIndexReply
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest, Redirect, Reply
-from paxos_twisted.protocol.command import Reconfiguration
+from paxos_twisted.replica.proposal_queue import PIGGYBACK_TIMEOUT_MS
 from paxos_twisted.replica.reads import REFRESH_INTERVAL_MS
 from tests.replica.test_driver import CLIENT, MEMBERS, make_command, start_cluster
 
@@ -62,10 +61,12 @@ def test_later_read_index_releases_reads_that_wait_for_lost_slots() -> None:
     assert count_replies(first, second, follower.read(0)) == [1, 1, 1]
 
 
-def test_read_index_that_includes_a_reconfiguration_is_never_reached() -> None:
+def test_no_read_is_served_from_the_final_state_of_an_epoch() -> None:
     follower = Follower()
-    follower.driver.state.reconfiguration = Reconfiguration(0, (), 0, LATEST_FORMAT)
-    assert count_replies(follower.read(-1), follower.read(0)) == [1, 0]
+    reads = follower.read(1)
+    follower.leader.propose_reconfiguration(())
+    follower.cluster.run(2 * PIGGYBACK_TIMEOUT_MS)
+    assert (follower.driver.state.applied, reads.replies) == (1, [])
 
 
 def test_reads_at_every_stage_are_redirected_when_the_epoch_ends() -> None:

@@ -6,6 +6,7 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, LeaderClaim, ReadIndexMessage
+from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
 from paxos_twisted_lab.simulator.mutation import mutant
@@ -159,18 +160,16 @@ def _read_blocked_by_lost_slots(patch: Any) -> None:
 
 @mutant(
     "read-after-epoch-end",
-    "A read whose index includes a reconfiguration is retried in the next epoch.",
+    "Reads that are pending when a reconfiguration is applied are retried in the next epoch.",
     scenario="read-after-epoch-end-multipaxos",
     caught_by={"linearizability"},
 )
 def _read_after_epoch_end(patch: Any) -> None:
     """Serve such reads from the final state of the old epoch."""
-    flush = ReadCoordinator.flush
+    end_epoch = Driver.end_epoch
 
-    def mutated(self: ReadCoordinator, max_cost: int) -> int:
-        reconfiguration, self._state.reconfiguration = self._state.reconfiguration, None
-        cost = flush(self, max_cost)
-        self._state.reconfiguration = reconfiguration
-        return cost
+    def mutated(self: Driver, reconfiguration: Reconfiguration) -> None:
+        self.reads.flush(self.limits.apply_cost_per_turn)
+        end_epoch(self, reconfiguration)
 
-    patch(ReadCoordinator, "flush", mutated)
+    patch(Driver, "end_epoch", mutated)
