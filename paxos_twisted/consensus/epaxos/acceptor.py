@@ -8,7 +8,7 @@ import msgspec
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
 from paxos_twisted.consensus.epaxos.instance import Instance, InstanceSpace, covers
-from paxos_twisted.consensus.epaxos.interference import EMPTY_ACCESS, AccessSet, FootprintDecoder, merge_accesses
+from paxos_twisted.consensus.epaxos.interference import AccessSet, FootprintDecoder, merge_accesses
 from paxos_twisted.consensus.epaxos.messages import (
     ACCEPTED,
     COMMITTED,
@@ -61,8 +61,6 @@ class Acceptor:
 
     def decode_access(self, body: bytes, count: int) -> AccessSet | None:
         """Return a batch's access set, or None if the batch is malformed and must not be voted for."""
-        if body == NOOP:
-            return EMPTY_ACCESS
         if count > len(body):
             return None
         try:

@@ -59,7 +59,7 @@ class CommandLeader:
         self._on_decided = on_decided
         self.observer: InstanceObserver | None = None
         self.proposals: dict[Slot, Proposal] = {}
-        """Active proposals by slot."""
+        """Active proposals by slot. The replica removes one as soon as it joins a higher ballot."""
         self.in_flight: dict[Slot, tuple[int, bytes, AccessSet]] = {}
         """The `(count, body, access)` of each unexecuted instance started in this incarnation."""
         self._in_flight_commands = 0
@@ -124,9 +124,6 @@ class CommandLeader:
         instance = proposal.instance
         if self.proposals.get(instance.slot) is not proposal or instance.is_commit_pending:
             return
-        if instance.bal != 0:
-            del self.proposals[instance.slot]  # A recovery has preempted ballot 0.
-            return
         step = proposal.next_step(self.acceptor.now_ms)
         if self.observer is not None:
             self.observer.on_step(proposal, step)
@@ -143,8 +140,6 @@ class CommandLeader:
             case ProposalStep.COMMIT_SLOW:
                 self.outbox.counters["slow"] += 1
                 self._commit(proposal, is_written=False)
-            case ProposalStep.WAIT:
-                pass
 
     def _commit_fast(self, proposal: Proposal) -> None:
         if proposal.instance.status >= COMMITTED:

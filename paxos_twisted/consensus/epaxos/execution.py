@@ -40,8 +40,7 @@ class Executor:
         self.blocking_since_ms.pop(blocker, None)
         for waiter in self.waiters.pop(blocker, ()):
             waiter.blocked_on = None
-            if waiter.status == COMMITTED:
-                self._ready.append(waiter)
+            self._ready.append(waiter)
 
     def reset(self) -> None:
         """Reschedule all committed instances after a snapshot is installed."""
@@ -70,17 +69,13 @@ class Executor:
         index: dict[InstanceId, int] = {root.id: 0}
         lowlink: dict[InstanceId, int] = {root.id: 0}
         stack: list[Instance] = [root]
-        on_stack: set[InstanceId] = {root.id}
         path: list[tuple[Instance, Iterator[InstanceId]]] = [(root, self._unexecuted_deps(root))]
         while path:
             instance, deps = path[-1]
             instance_id = instance.id
             for dep_id in deps:
-                if dep_id in index:
-                    if dep_id in on_stack:
-                        lowlink[instance_id] = min(lowlink[instance_id], index[dep_id])
-                    continue
-                if self.instances.is_executed(*dep_id):
+                if dep_id in index:  # It is still on the stack, or it would be executed.
+                    lowlink[instance_id] = min(lowlink[instance_id], index[dep_id])
                     continue
                 dependency = self.instances.get(*dep_id)
                 if dependency is None or dependency.status < COMMITTED or dependency.blocked_on is not None:
@@ -89,7 +84,6 @@ class Executor:
                     return
                 index[dep_id] = lowlink[dep_id] = len(index)
                 stack.append(dependency)
-                on_stack.add(dep_id)
                 path.append((dependency, self._unexecuted_deps(dependency)))
                 break
             else:
@@ -98,10 +92,13 @@ class Executor:
                     parent_id = path[-1][0].id
                     lowlink[parent_id] = min(lowlink[parent_id], lowlink[instance_id])
                 if lowlink[instance_id] == index[instance_id]:
-                    self._run_component(_pop_component(stack, on_stack, instance), executed)
+                    self._run_component(_pop_component(stack, instance), executed)
 
     def _unexecuted_deps(self, instance: Instance) -> Iterator[InstanceId]:
-        """Yield an instance's unexecuted dependencies, lowest slots first, since they are the likeliest blockers."""
+        """Yield an instance's unexecuted dependencies, lowest slots first, since they are the likeliest blockers.
+
+        Dependencies that are executed during the iteration are skipped.
+        """
         for replica, last in enumerate(instance.deps):
             log = self.instances.logs[replica]
             slot = log.executed + 1
@@ -130,11 +127,10 @@ class Executor:
             self.observer.on_executed(component)
 
 
-def _pop_component(stack: list[Instance], on_stack: set[InstanceId], root: Instance) -> list[Instance]:
+def _pop_component(stack: list[Instance], root: Instance) -> list[Instance]:
     component: list[Instance] = []
     while True:
         instance = stack.pop()
-        on_stack.discard(instance.id)
         component.append(instance)
         if instance is root:
             return component

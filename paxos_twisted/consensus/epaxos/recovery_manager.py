@@ -85,7 +85,7 @@ class RecoveryManager:
     def on_decided(self, instance: InstanceId) -> None:
         """Recheck the recoveries that a newly committed instance was blocking."""
         for recovery in list(self.active.values()):
-            if instance in recovery.blockers:
+            if instance in recovery.blockers and recovery.is_current:
                 self._check_blockers(recovery)
 
     def check_timeouts(self) -> None:
@@ -109,8 +109,8 @@ class RecoveryManager:
 
     def on_accept_reply(self, reply: AcceptReply) -> None:
         """Count a vote for a recovered value."""
-        recovery = self.active.get((reply.replica, reply.slot))
-        if recovery is not None and recovery.ballot == reply.ballot and recovery.on_accept_reply(reply.sender):
+        recovery = self._find_recovery(reply)
+        if recovery is not None and recovery.on_accept_reply(reply.sender):
             self._enter_phase(recovery)
 
     def record_ballot_hint(self, hint: Preempted) -> None:
@@ -145,23 +145,15 @@ class RecoveryManager:
         self._outbox.when_durable(self.on_prepare_reply, local_reply)
 
     def on_prepare_reply(self, reply: PrepareReply) -> None:
-        """Pass a promise to the matching recovery, or abort the recovery if it was preempted."""
-        recovery = self.active.get((reply.replica, reply.slot))
-        if recovery is None or recovery.ballot != reply.ballot:
-            return
-        if not recovery.is_current:
-            self._abort(recovery)
-        elif recovery.on_prepare_reply(reply):
+        """Pass a promise to the matching recovery."""
+        recovery = self._find_recovery(reply)
+        if recovery is not None and recovery.on_prepare_reply(reply):
             self._enter_phase(recovery)
 
     def on_validate_reply(self, reply: ValidateReply) -> None:
-        """Pass a validation result to the matching recovery, or abort the recovery if it was preempted."""
-        recovery = self.active.get((reply.replica, reply.slot))
-        if recovery is None or recovery.ballot != reply.ballot:
-            return
-        if not recovery.is_current:
-            self._abort(recovery)
-        elif recovery.on_validate_reply(reply):
+        """Pass a validation result to the matching recovery."""
+        recovery = self._find_recovery(reply)
+        if recovery is not None and recovery.on_validate_reply(reply):
             self._enter_phase(recovery)
 
     def on_waiting(self, message: Waiting) -> None:
@@ -173,6 +165,11 @@ class RecoveryManager:
         for recovery in list(self.active.values()):
             if recovery.is_current and recovery.on_waiting(instance_id, message.votes):
                 self._enter_phase(recovery)
+
+    def _find_recovery(self, reply: PrepareReply | ValidateReply | AcceptReply) -> Recovery | None:
+        """Return the recovery that a reply belongs to, or None if that has ended or is preempted."""
+        recovery = self.active.get((reply.replica, reply.slot))
+        return recovery if recovery is not None and recovery.ballot == reply.ballot and recovery.is_current else None
 
     def _enter_phase(self, recovery: Recovery) -> None:
         """Send the messages for the phase that a recovery has just entered."""
@@ -202,17 +199,11 @@ class RecoveryManager:
                 vote = self._acceptor.handle_accept(accept)
                 self._journal.write_dirty()
                 self._outbox.send(self.peers, accept)
-                if isinstance(vote, AcceptReply):
-                    self._outbox.when_durable(self._on_local_accept, recovery)
-            case RecoveryPhase.DONE:
+                assert isinstance(vote, AcceptReply)
+                self._outbox.when_durable(self.on_accept_reply, vote)
+            case _:
+                assert recovery.phase is RecoveryPhase.DONE
                 self._finish(recovery)
-            case RecoveryPhase.PREPARE:
-                pass
-
-    def _on_local_accept(self, recovery: Recovery) -> None:
-        is_active = self.active.get(recovery.instance.id) is recovery and recovery.is_current
-        if is_active and recovery.on_accept_reply(self.node):
-            self._enter_phase(recovery)
 
     def _make_validate(self, recovery: Recovery) -> Validate:
         vote, instance = recovery.candidate, recovery.instance
@@ -237,15 +228,12 @@ class RecoveryManager:
         self._outbox.output.events.append(
             InstanceRecovered(instance.replica, instance.slot, "noop" if is_noop else "commands")
         )
-        if instance.status < COMMITTED:
-            self._acceptor.commit(instance, value.deps, value.seq, is_noop)
-            self._outbox.send(self.peers, self._acceptor.make_commit(instance))
-            self._on_decided(instance)
+        self._acceptor.commit(instance, value.deps, value.seq, is_noop)
+        self._outbox.send(self.peers, self._acceptor.make_commit(instance))
+        self._on_decided(instance)
 
     def _check_blockers(self, recovery: Recovery) -> None:
         """Advance a waiting recovery if its blockers have committed."""
-        if recovery.phase is not RecoveryPhase.WAIT or not recovery.is_current:
-            return
         verdicts = {self._is_compatible(blocker, recovery) for blocker in recovery.blockers}
         if recovery.on_blocker_committed(is_compatible=False not in verdicts, all_committed=None not in verdicts):
             self._enter_phase(recovery)
@@ -268,14 +256,11 @@ class RecoveryManager:
         recovery.timeout_ms = min(2 * recovery.timeout_ms, self._settings.delay_ms)
         recovery.deadline_ms = self._acceptor.now_ms + recovery.timeout_ms
         recovery.attempt += 1
-        if not recovery.is_current:
+        if not recovery.is_current or (recovery.attempt > ATTEMPTS_MAX and recovery.phase is not RecoveryPhase.ACCEPT):
             self._abort(recovery)
             return
         if recovery.on_timeout():
             self._enter_phase(recovery)
-            return
-        if recovery.attempt > ATTEMPTS_MAX and recovery.phase is not RecoveryPhase.ACCEPT:
-            self._abort(recovery)
             return
         replica, slot = recovery.instance.id
         awaited_peers = tuple(node for node in recovery.awaited_nodes() if node != self.node)
@@ -291,8 +276,7 @@ class RecoveryManager:
     def _abort(self, recovery: Recovery) -> None:
         """Abandon a recovery and back off. Votes that were already cast remain valid."""
         instance_id = recovery.instance.id
-        if self.active.get(instance_id) is recovery:
-            del self.active[instance_id]
+        del self.active[instance_id]
         self._counters["recoveries_failed"] += 1
         self._overdue.postpone(instance_id, self._acceptor.now_ms + self._backoff_ms(1))
 

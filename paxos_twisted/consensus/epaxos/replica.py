@@ -544,7 +544,7 @@ class EPaxos(BaseReplica):
                 reply = acceptor.handle_accept(message)
             case Prepare():
                 reply = acceptor.handle_prepare(message)
-            case Validate():
+            case _:
                 reply = acceptor.handle_validate(message)
         self.journal.write_dirty()
         if reply is None:

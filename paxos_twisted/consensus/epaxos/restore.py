@@ -56,15 +56,13 @@ def restore(acceptor: Acceptor, entries: Sequence[LogRecord], engine_state: Snap
                         _mark_committed(instance, deps, seq, is_noop)
             case DepsPromiseRecord():
                 index.promise(entry.deps)
-            case _:
-                pass
     ready: list[Instance] = []
     for instance in list(instances):
         if instance.status > NONE and not instance.body and not instance.is_noop:
             # The record with the commands is lost, so drop the instance and fetch it from a peer.
             del instances.logs[instance.replica].entries[instance.slot]
         elif instances.is_executed(instance.replica, instance.slot):
-            if instance.status == COMMITTED and (instance.body or instance.is_noop):
+            if instance.status == COMMITTED:
                 instance.status = EXECUTED
             else:  # The snapshot covers the instance, but its commit is not in the log.
                 del instances.logs[instance.replica].entries[instance.slot]

@@ -603,7 +603,7 @@ def _executed_keys_evicted(patch: Any) -> None:
     "A replica announces only dependency promises that it has checked against its votes and logged.",
     2,
     scenario="epaxos-installed-promise",
-    caught_by={"scenario"},
+    caught_by={"promise-integrity", "scenario"},
 )
 def _snapshot_promise_announced(patch: Any) -> None:
     init = Gossip.__init__
@@ -702,7 +702,7 @@ def _closure_ignored(patch: Any) -> None:
     unexecuted_deps = Executor._unexecuted_deps
 
     def mutated(self: Executor, instance: Instance) -> Any:
-        return iter([dep_id for dep_id in unexecuted_deps(self, instance) if self.instances.is_committed(*dep_id)])
+        return (dep_id for dep_id in unexecuted_deps(self, instance) if self.instances.is_committed(*dep_id))
 
     patch(Executor, "_unexecuted_deps", mutated)
 
