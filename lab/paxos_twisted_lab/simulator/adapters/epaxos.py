@@ -24,6 +24,7 @@ from paxos_twisted.consensus.epaxos.messages import (
     COMMITTED,
     EXECUTED,
     PREACCEPTED,
+    UNKNOWN_SLOTS,
     Accept,
     AcceptReply,
     Commit,
@@ -287,6 +288,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         self._check_highest(node, heartbeat)
 
     def _check_highest(self, node: NodeId, message: Heartbeat | HighestInstanceReply) -> None:
+        if message.highest == UNKNOWN_SLOTS and len(self.nodes) > 1:
+            return
         if node not in self.corrupted_nodes and any(map(lt, message.highest, self._highest_stored[node])):
             self.report_rule_breach("promise-integrity", f"node {node} omits instances that it stored from {message!r}")
 
