@@ -210,3 +210,14 @@ def test_eviction_in_old_snapshot_raises_minimum_dependencies() -> None:
     assert len(index) == 1
     assert index.evicted == [5, -1, -1]
     assert index.initial_attributes(1, 0, AccessSet(writes=frozenset({"a"}), writes_any=True))[0] == (5, -1, -1)
+
+
+def test_read_of_everything_interferes_only_with_writes() -> None:
+    class AuditedBank(Bank):
+        def footprint(self, op: BankOp) -> Footprint:
+            return Footprint(everything=True, writes=False)
+
+    body = msgspec.msgpack.encode(Command(2, 0, 1, 1, BankOp(BALANCE, 1)))
+    (audit,) = make_footprint_decoder(AuditedBank())(body, 1)
+    assert audit.interferes(access(BankOp(DEPOSIT, 5)))
+    assert not audit.interferes(access(BankOp(BALANCE, 5)))

@@ -11,7 +11,7 @@ from paxos_twisted.common.types import ClientId
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.epaxos.interference import AccessSet, make_footprint_decoder
 from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
-from paxos_twisted.protocol.command import NOOP, Command, OpBatch, pad_op_batch, split_run
+from paxos_twisted.protocol.command import NOOP, Barrier, Command, OpBatch, pad_op_batch, split_run
 
 
 def make_command(account: int, client: int, seq: int = 1, kind: int = DEPOSIT, to: int = 0) -> bytes:
@@ -73,6 +73,13 @@ def test_hot_key_does_not_block_other_keys() -> None:
         replica.add(make_command(7, client), make_command(1000 + client, 100 + client))
     assert len(replica.in_flight) == 20
     assert replica.queue.queued_count == 20 - EPAXOS_INFLIGHT_PER_KEY_MAX
+
+
+def test_commands_that_interfere_with_everything_share_one_limit() -> None:
+    replica = FakeReplica()
+    for client in range(EPAXOS_INFLIGHT_PER_KEY_MAX + 1):
+        replica.add(msgspec.msgpack.encode(Barrier()), make_command(client, client))
+    assert replica.queue.parked_count == 1
 
 
 def test_reads_are_not_parked() -> None:

@@ -284,3 +284,60 @@ def test_recovery_does_not_guess_the_keys_evicted_by_0_3_0() -> None:
     cluster.should_drop = None
     cluster.settle()
     assert command in cluster.hosts[1].applied
+
+
+def test_undecodable_commands_prevent_a_start() -> None:
+    with pytest.raises(LogCorruptError, match=r"instance 0\.0"):
+        make_engine(records=[InstanceRecord(-1, 0, 0, 1, 0, 0, (-1, -1, -1), 1, False, None, 0, 1, b"\xc1")])
+
+
+def test_instance_whose_commands_are_lost_is_fetched_again() -> None:
+    deps = (-1, -1, -1)
+    accepted = InstanceRecord(-1, 1, 0, 2, 0, 0, deps, 1, False, deps, 1, 1, None)
+    engine = make_engine(
+        records=[accepted, CommitBatchRecord(-1, ((1, 0, 1, False, deps),))], lost_headers=[VOTE_HEADER]
+    )
+    assert engine.take_output().decided == []
+    engine.on_message(2, Commit(2, 1, 0, deps, 1, COMMAND))
+    assert [run.body for run in engine.take_output().decided] == [COMMAND]
+
+
+def test_inherited_state_counts_as_slot_0_of_every_log() -> None:
+    engine = make_engine(snapshot=9, applied=9)
+    assert (engine.instances.executed, engine.index.promised) == ((0, 0, 0), [0, 0, 0])
+
+
+def test_snapshot_of_another_cluster_size_is_rejected() -> None:
+    assert not make_engine().accepts_snapshot(EPaxosCluster(5)[1].snapshot_state())
+
+
+def test_installed_snapshot_unblocks_the_instances_that_depend_on_it() -> None:
+    donor, receiver = make_settled_cluster(1)[1], make_engine()
+    receiver.on_message(2, Commit(2, 1, 0, (0, -1, -1), 2, COMMAND))
+    assert receiver.take_output().decided == []
+    receiver.on_installed(donor.adu, donor.snapshot_state())
+    assert [(run.slot, run.body) for run in receiver.take_output().decided] == [(1, COMMAND)]
+
+
+def test_snapshot_that_was_overtaken_compacts_nothing() -> None:
+    cluster = make_settled_cluster(1)
+    engine = cluster[1]
+    engine.snapshot_state()
+    cluster.propose(1, cluster.make_command(1))
+    cluster.deliver_all()
+    cluster.take_snapshot(1)
+    cluster.sync_all()
+    engine.on_snapshot(0)
+    assert engine.take_output().records == []
+
+
+def test_vote_that_a_snapshot_covers_is_not_taken_for_a_commit() -> None:
+    deps = (-1, -1, -1)
+    vote = InstanceRecord(-1, 1, 0, 1, 0, 0, deps, 1, False, deps, 1, 1, COMMAND)
+    assert make_engine(records=[vote], snapshot=9, applied=9).instances.logs[1].is_compacted(0)
+
+
+def test_commit_survives_the_weaker_record_that_0_3_0_could_write_after_it() -> None:
+    deps = (-1, -1, -1)
+    records = [InstanceRecord(-1, 0, 0, status, 0, 0, deps, 1, False, deps, 1, 1, COMMAND) for status in (3, 1)]
+    assert [run.body for run in make_engine(records=records).take_output().decided] == [COMMAND]

@@ -1,0 +1,244 @@
+"""Tests of how one EPaxos replica handles invalid, outdated and excessive input."""
+
+from collections.abc import Sequence
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
+from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX, Limits
+from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredState
+from paxos_twisted.consensus.epaxos import EPaxos, replica
+from paxos_twisted.consensus.epaxos.instance import Instance
+from paxos_twisted.consensus.epaxos.messages import (
+    Accept,
+    AcceptReply,
+    Commit,
+    Compacted,
+    Conflict,
+    FetchCommits,
+    Heartbeat,
+    HeartbeatReply,
+    HighestInstanceReply,
+    PreAccept,
+    PreAcceptReply,
+    Preempted,
+    Prepare,
+    Validate,
+)
+from paxos_twisted.consensus.epaxos.proposal import Proposal, ProposalStep
+from paxos_twisted.consensus.settings import TICK_MS
+from paxos_twisted.protocol.command import Command
+from tests.consensus.epaxos.helpers import SETTINGS, EPaxosCluster
+
+NO_DEPS = (-1, -1, -1)
+COMMAND = msgspec.msgpack.encode(Command(7, 0, 1, 1, BankOp(DEPOSIT, 1, 1, 0)))
+
+
+def start_cluster(**limits: int) -> EPaxosCluster:
+    cluster = EPaxosCluster(3, 1, msgspec.structs.replace(SETTINGS, limits=Limits(**limits)))
+    cluster.warm_up()
+    return cluster
+
+
+def handle(engine: EPaxos, *messages: Any) -> list[Any]:
+    """Pass messages to an engine, and return the messages that it sends."""
+    for message in messages:
+        engine.on_message(message.sender, message)
+    output = engine.take_output()
+    return [send[-1] for send in (*output.sends, *output.sends_after)]
+
+
+INVALID_MESSAGES = {
+    "unknown replica": Prepare(2, 3, 0, 1002),
+    "slot too far ahead": Prepare(2, 1, replica.SLOTS_AHEAD_MAX, 1002),
+    "dependencies for another cluster size": PreAccept(2, 1, 0, (-1,) * 5, 1, COMMAND),
+    "proposal in another replica's log": PreAccept(2, 2, 0, NO_DEPS, 1, COMMAND),
+    "more commands than bytes": PreAccept(2, 1, 0, NO_DEPS, 1, COMMAND, 10**9),
+    "heartbeat for another cluster size": Heartbeat(2, 0, *[(-1,) * 5] * 4, 0),
+    "fetch for another cluster size": FetchCommits(2, ((0, 0, 1),), (-1,) * 5),
+    "fetch from an unknown replica": FetchCommits(2, ((3, 0, 1), (0, 0, 1)), NO_DEPS),
+    "fetch of an unknown instance": FetchCommits(2, ((1, 0, 1),), NO_DEPS),
+    "vote without a proposal": AcceptReply(2, 0, 0, 0),
+    "rejection without a proposal": Preempted(2, 0, 0, 0, 1002),
+    "reply without a query": HighestInstanceReply(2, 1, NO_DEPS),
+    "report about a committed instance": Compacted(2, 0, 0),
+}
+
+
+@pytest.mark.parametrize("message", INVALID_MESSAGES.values(), ids=INVALID_MESSAGES)
+def test_invalid_message_is_ignored(message: Any) -> None:
+    cluster = start_cluster()
+    cluster.propose(1, cluster.make_command(1))
+    cluster.deliver_all()
+    assert handle(cluster[1], message) == []
+    assert cluster[1].is_serving
+
+
+def test_malformed_commands_are_not_validated() -> None:
+    engine = start_cluster()[1]
+    handle(engine, Prepare(2, 2, 0, 1002))
+    assert handle(engine, Validate(2, 2, 0, 1002, NO_DEPS, 1, b"\xc1")) == []
+
+
+@pytest.mark.parametrize("ballot", [0, 1001], ids=["proposal", "recovery"])
+def test_votes_do_not_count_before_the_accept_phase(ballot: int) -> None:
+    cluster = start_cluster()
+    engine = cluster[1]
+    cluster.propose(1, cluster.make_command(1))
+    if ballot:
+        engine.recoveries.start(engine.instances.get(0, 0))
+    handle(engine, AcceptReply(2, 0, 0, ballot), AcceptReply(3, 0, 0, ballot))
+    assert not engine.instances.is_committed(0, 0)
+
+
+def test_pre_accept_that_arrives_after_the_accept_is_ignored() -> None:
+    engine = start_cluster()[1]
+    replies = handle(engine, Accept(2, 1, 0, 0, (0, -1, -1), 2, COMMAND), PreAccept(2, 1, 0, NO_DEPS, 1, COMMAND))
+    assert replies == [AcceptReply(1, 1, 0, 0)]
+
+
+@pytest.mark.parametrize(("deps", "conflicts"), [(NO_DEPS, (Conflict(1, 0, False),)), ((-1, -1, 0), ())])
+def test_validation_uses_the_accepted_deps_of_an_instance_that_was_not_pre_accepted(
+    deps: tuple[int, ...], conflicts: tuple[Conflict, ...]
+) -> None:
+    engine = start_cluster()[1]
+    handle(engine, Accept(2, 1, 0, 0, deps, 2, COMMAND), Prepare(2, 2, 0, 1002))
+    assert handle(engine, Validate(2, 2, 0, 1002, NO_DEPS, 1, COMMAND))[0].conflicts == conflicts
+
+
+def test_pending_fast_commit_is_final() -> None:
+    """Neither a differing vote nor a lost connection makes the command leader send another request."""
+    cluster = start_cluster()
+    cluster.propose(1, cluster.make_command(1))
+    cluster.sync(1)
+    handle(cluster[1], PreAcceptReply(3, 0, 0, NO_DEPS, 1))
+    cluster[1].on_link(2, LinkState.LOST)
+    assert handle(cluster[1], PreAcceptReply(2, 0, 0, (-1, 5, -1), 9)) == []
+
+
+def test_accept_is_retransmitted_unchanged_after_a_late_vote() -> None:
+    cluster = start_cluster()
+    command = cluster.make_command(1)
+    cluster.propose(1, command)
+    cluster.sync(1)
+    handle(cluster[1], PreAcceptReply(2, 0, 0, (-1, 0, -1), 2), PreAcceptReply(3, 0, 0, (-1, 5, -1), 9))
+    cluster[1].on_link(2, LinkState.LOST)
+    assert {(accept.deps, accept.body) for accept in handle(cluster[1])} == {
+        ((-1, 0, -1), body) for body in (None, command)
+    }
+
+
+def test_preempted_proposal_and_recovery_continue_in_higher_ballots() -> None:
+    cluster = start_cluster()
+    cluster.should_drop = lambda _, message: type(message) in (PreAccept, Prepare)
+    cluster.propose(1, cluster.make_command(1))
+    for rejected, joined, ballot in ((0, 5002, 6001), (6001, 8002, 9001)):
+        cluster[1].on_message(2, Preempted(2, 0, 0, rejected, joined))
+        assert not cluster[1].recoveries.active
+        cluster.run_until(lambda: cluster[1].recoveries.active)
+        assert cluster[1].instances.get(0, 0).bal == ballot
+
+
+def test_only_requests_about_a_compacted_instance_are_answered() -> None:
+    cluster = start_cluster()
+    cluster.propose(1, cluster.make_command(1))
+    cluster.run(300)
+    cluster.take_snapshot(1)
+    cluster.sync_all()
+    assert handle(cluster[1], PreAcceptReply(2, 0, 0, NO_DEPS, 1), Prepare(2, 0, 0, 1002)) == [Compacted(1, 0, 0)]
+    for _ in range(2):
+        cluster[1].on_message(2, FetchCommits(2, ((0, 0, 1),), NO_DEPS))
+    assert cluster[1].take_output().snapshot_requesters == [2]
+
+
+def test_abstaining_replica_ignores_replies_to_an_earlier_restart() -> None:
+    engine = EPaxos(1, (1, 2, 3), SETTINGS, Random(1), StoredState(snapshot=9), application=Bank())
+    assert engine.recovering is not None
+    handle(engine, *(HighestInstanceReply(peer, engine.recovering.query.nonce - 1, NO_DEPS) for peer in (2, 3)))
+    engine.on_tick(0)
+    assert "abstaining" in engine.not_ready_reason
+
+
+def test_replica_that_needs_a_snapshot_is_not_ready_and_rejects_proposals() -> None:
+    cluster = start_cluster()
+    engine = cluster[1]
+    cluster.run_until(lambda: not engine.not_ready_reason)
+    handle(engine, Compacted(2, 1, 0))
+    assert "needs a snapshot" in engine.not_ready_reason
+    engine.on_propose(Batch(COMMAND, 1))
+    assert [(batch.proposed, batch.reason) for batch in engine.take_output().returned] == [(False, "not-leader")]
+
+
+def test_replica_with_a_full_disk_does_not_retransmit_when_a_link_is_lost() -> None:
+    cluster = start_cluster()
+    cluster.propose(1, cluster.make_command(1))
+    cluster.sync(1)
+    cluster[1].on_disk(DiskState.FULL)
+    cluster[1].on_link(2, LinkState.LOST)
+    assert handle(cluster[1]) == []
+
+
+def test_full_backlog_admits_only_known_and_blocking_instances() -> None:
+    engine = start_cluster(window_bytes=1)[1]
+    handle(engine, Accept(2, 1, 0, 0, (-1, -1, 0), 2, COMMAND))
+    assert handle(engine, PreAccept(3, 2, 0, NO_DEPS, 1, COMMAND)) == []
+    handle(engine, Commit(2, 1, 0, (-1, -1, 0), 2, COMMAND))
+    handle(engine, Commit(3, 2, 0, NO_DEPS, 1, COMMAND))
+    assert engine.instances.executed == (-1, 0, 0)
+
+
+@pytest.mark.parametrize("is_executed_by_peer", [False, True])
+def test_fetch_of_scattered_instances_fits_in_a_message(is_executed_by_peer: bool) -> None:
+    cluster = start_cluster()
+    engine, last = cluster[1], 2 * EPAXOS_FETCH_RANGES_MAX + 20
+    handle(engine, *(Commit(2, 1, slot, (-1, slot - 1, -1), 1, COMMAND) for slot in range(1, last + 2, 2)))
+    if is_executed_by_peer:
+        handle(engine, Heartbeat(2, 0, (-1, last, -1), NO_DEPS, NO_DEPS, (-1, last, -1), 0))
+    for _ in range(SETTINGS.recovery_timeout_ms // TICK_MS + 3):
+        handle(engine, HeartbeatReply(2, 0))
+        cluster.tick(1)
+    request = next(sent.message for sent in cluster.sent if type(sent.message) is FetchCommits)
+    assert len(request.ranges) == EPAXOS_FETCH_RANGES_MAX
+
+
+def test_metric_samples_are_bounded_between_scrapes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replica, "SAMPLES_MAX", 2)
+    cluster = start_cluster()
+    for account in range(4):
+        cluster.propose(1, cluster.make_command(account))
+        cluster.deliver_all()
+    assert (len(cluster[1].execution_lags_ms), len(cluster[1].component_sizes)) == (2, 2)
+
+
+class RecordingObserver:
+    def __init__(self) -> None:
+        self.events: list[object] = []
+
+    def on_reset(self) -> None:
+        self.events.append("reset")
+
+    def on_changed(self, instance: Instance) -> None:
+        self.events.append((instance.id, instance.status, instance.bal))
+
+    def on_step(self, proposal: Proposal, step: ProposalStep) -> None:
+        self.events.append(step.value)
+
+    def on_executed(self, component: Sequence[Instance]) -> None:
+        self.events.append([instance.id for instance in component])
+
+
+def test_observer_sees_every_change_until_it_is_removed() -> None:
+    cluster, observer = start_cluster(), RecordingObserver()
+    engine = cluster[1]
+    engine.set_observer(observer)
+    cluster.propose(1, cluster.make_command(1))
+    cluster.deliver_all()
+    handle(engine, Prepare(2, 2, 0, 1002))
+    engine.on_installed(cluster[2].adu, cluster[2].snapshot_state())
+    engine.set_observer(None)
+    handle(engine, Prepare(2, 2, 0, 2002))
+    commit = [((0, 0), 1, 0), "wait", "fast", ((0, 0), 3, 0), [(0, 0)]]
+    assert observer.events == ["reset", *commit, ((2, 0), 0, 1002), "reset"]
