@@ -168,7 +168,7 @@ def _members_not_persisted(patch: Any) -> None:
     "A new epoch discards the previous engine's snapshot state.",
     scenario="lost-disk-replaced-epaxos",
     engine="epaxos",
-    caught_by={"instance-agreement", "liveness"},
+    caught_by={"instance-agreement", "liveness", "promise-integrity"},
 )
 def _epaxos_old_index_retained(patch: Any) -> None:
     engine_states: dict[NodeId, bytes] = {}
