@@ -514,7 +514,7 @@ def _abstainers_wait_for_each_other(patch: Any) -> None:
 @epaxos(
     "epaxos-compaction-drops-pending-commit",
     "Compaction rewrites an instance as committed if its fast-path commit is being written.",
-    10,
+    2,
     scenario="epaxos-install-during-commit",
     caught_by={"instance-agreement", "promise-integrity"},
 )

@@ -43,12 +43,13 @@ REPAIRS = (Prepare, FetchCommits)
 class _Schedule:
     """A cluster in which a scenario starts every command and snapshot itself, and chooses the messages to lose.
 
-    Only crashed nodes are suspected, so a replica keeps serving while its messages are lost.
+    Only crashed nodes are suspected, so a replica keeps serving while its messages are lost. Every write
+    takes long enough for a scenario to act before it is durable.
     """
 
     def __init__(self, harness: Harness, nodes: int) -> None:
         overrides = {"thrifty": False, "delay_ms": 3000}
-        self.cluster = harness.start_cluster(nodes, overrides=overrides, snapshot_interval_slots=10**9)
+        self.cluster = harness.start_cluster(nodes, overrides=overrides, snapshot_interval_slots=10**9, disk_ms=(5, 5))
         self.lost: list[tuple[NodeId, NodeId, Any]] = []
         """The sender, receiver and content of each message lost since the last `heal`."""
         self._rng = harness.rng
@@ -263,7 +264,6 @@ def install_during_commit(harness: Harness) -> None:
     schedule.snapshot(TWO)
     has_succeeded = schedule.submit(ONE)
     vote = schedule.find_lost(PreAcceptReply, TWO, ONE)
-    schedule.cluster.disk(ONE).latency_factor = 5
     schedule.offer(TWO, ONE)
     schedule.deliver(vote, ONE)
     schedule.wait(has_succeeded, "node 1 executes its command")
@@ -281,7 +281,6 @@ def execute_during_install(harness: Harness) -> None:
     for node in (TWO, TWO, TWO, THREE, THREE):
         schedule.execute(node)
     schedule.snapshot(TWO, THREE)
-    schedule.cluster.disk(ONE).latency_factor = 5
     schedule.offer(TWO, ONE)
     schedule.deliver(schedule.find_lost(Commit, THREE, ONE), ONE)
     schedule.wait_for_install(ONE)
