@@ -144,6 +144,7 @@ class _Schedule:
         """Offer a snapshot, as in reply to a delayed request, and wait until the receiver begins to store it."""
         self.cluster.nodes[src].run_admin_request(lambda driver: driver.snapshots.sender.offer(dst))
         self.wait(lambda: self.driver(dst).snapshots.base_slot is None, f"node {dst} has downloaded a snapshot")
+        self.cluster.run(1)  # Let the write start, so that later records do not join it.
 
     def wait_for_install(self, node: NodeId) -> None:
         self.wait(lambda: self.driver(node).snapshots.latest, f"node {node} installs a snapshot")
