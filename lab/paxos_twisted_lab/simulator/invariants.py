@@ -416,7 +416,8 @@ class LogInvariants(Invariants):
         self._claimed_rounds[request.request_id] = request.rnd
 
     def _on_confirm_leader_reply(self, node: NodeId, reply: ConfirmLeaderReply) -> None:
-        self._check_confirmation(node, self._claimed_rounds[reply.request_id])
+        if (rnd := self._claimed_rounds.get(reply.request_id)) is not None:
+            self._check_confirmation(node, rnd)
 
     def _check_confirmation(self, node: NodeId, rnd: Round) -> None:
         (promised,) = self.promises[node].get(ROUND, (NO_ROUND,))

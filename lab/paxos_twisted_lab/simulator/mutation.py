@@ -159,7 +159,11 @@ def apply_monitored_mutant(mutation: Mutant) -> Iterator[None]:
 def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
     """Return the seed's plan, biased toward the conditions that expose the mutant."""
     plan = msgspec.structs.replace(
-        generate_plan(seed, mutation.config), has_maintenance=False, has_mixed_tuning=False, settings_changes=0
+        generate_plan(seed, mutation.config),
+        has_maintenance=False,
+        has_mixed_tuning=False,
+        settings_changes=0,
+        constants={},
     )
     plan = msgspec.structs.replace(plan, profile=msgspec.structs.replace(plan.profile, proxy_to=()))
     if mutation.stress == "corruption":

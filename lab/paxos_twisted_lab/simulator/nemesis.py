@@ -15,7 +15,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted.storage.backup import BackupReader
-from paxos_twisted_lab.simulator.applications import NEXT_FORMAT
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.disk import DEFAULT_FREE_BYTES, DiskImage
 from paxos_twisted_lab.simulator.invariants import InvariantError
@@ -152,6 +152,48 @@ class Nemesis:
 
     def _schedule_heal(self, action: Callable[[], object]) -> None:
         self._scheduler.after(self._choose_duration(), action)
+
+    # The last fault. The cluster soon repairs what random faults leave behind, so few of them affect the final checks.
+
+    def run_last_fault(self, minority: Sequence[NodeId], profile: WorkloadProfile) -> None:
+        """Heal the earlier faults, and run briefly under load with one more, after which `minority` fails for good."""
+        cluster, rng = self.cluster, self._rng
+        cluster.heal_all()
+        for node in cluster.ids:
+            (client,) = cluster.add_clients(
+                1, msgspec.structs.replace(profile, requests=10, outstanding=1, proxy_to=())
+            )
+            client.prefer_node(node)
+        cluster.run(rng.randrange(200))
+        if rng.random() < 0.75:
+            self._depend_on(minority)
+        else:
+            self._abandon_request()
+
+    def _depend_on(self, minority: Sequence[NodeId]) -> None:
+        """Let `minority` withhold a type of message, while it may be in every quorum and the others compact."""
+        cluster, rng = self.cluster, self._rng
+        others = [node for node in cluster.ids if node not in minority]
+        for a, b in combinations(others, 2) if rng.random() < 0.5 else ():
+            cluster.cut_both(a, b)
+        kinds = rng.choice([cluster.adapter.proposal_kinds, *cluster.adapter.message_kinds])
+        for node in minority:
+            cluster.add_rule(FaultRule(src=node, kinds=kinds, partition=True))
+        cluster.run(rng.randrange(20, 300))
+        for node in minority if rng.random() < 0.5 else ():
+            cluster.kill(node)
+            cluster.restart(node)
+        for node in others if rng.random() < 0.5 else ():
+            cluster.nodes[node].run_admin_request(lambda driver: driver.request_snapshot())
+        cluster.run(rng.randrange(600))
+
+    def _abandon_request(self) -> None:
+        """Request a reconfiguration only once, during a fault that may make it fail."""
+        cluster, rng = self.cluster, self._rng
+        rng.choice((self._inject_full_disk, self._inject_full_disk, self._inject_messages, self._inject_partition))()
+        cluster.run(rng.randrange(100))
+        cluster.operator.set_members(cluster.members, patience_ms=0)
+        cluster.run(rng.randrange(100))
 
     # Crashes and pauses
 
@@ -325,12 +367,15 @@ class Nemesis:
         if roll < 0.5:  # Nearly fill all disks, leaving space for reads, deletes and possibly snapshots.
             for node in self.cluster.ids:
                 self.cluster.disk(node).free_bytes = DISK_RESERVE_BYTES - 1 if roll < 0.25 else ADMIN_RESERVE_BYTES
+        elif roll < 0.7:
+            for node in self.cluster.ids:
+                self.cluster.disk(node).is_full = True
         else:
             disk.is_full = True
 
         def heal() -> None:
-            disk.is_full = False
             for node in self.cluster.ids:
+                self.cluster.disk(node).is_full = False
                 self.cluster.disk(node).free_bytes = DEFAULT_FREE_BYTES
 
         self._schedule_heal(heal)

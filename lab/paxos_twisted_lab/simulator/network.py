@@ -10,6 +10,8 @@ A node learns only what TCP would report about a peer:
 * If the peer's host loses power or the link is cut, nothing is reported until the connection times out or the rebooted
   host resets it. The link is then LOST, and UP after reconnecting.
 * If the peer's process is paused, nothing is reported.
+* Nothing reports that a peer has started or that a link has healed. A node finds out when it next dials, which it does
+  at once if the peer has connected to it.
 """
 
 import random
@@ -216,6 +218,8 @@ class SimNetwork:
                 self.dropped += 1
         elif not dst.is_running or (incarnation and incarnation != dst.incarnation):
             self.dropped += 1
+            if link.is_up and dst.is_running and link.dst_incarnation != dst.incarnation:
+                self._reset_soon(link)
         else:
             if self.recorder is not None:
                 self.recorder.on_delivered(payload)
@@ -243,9 +247,6 @@ class SimNetwork:
         held, link.held = link.held, []
         for payload in held:
             self._send_in_order(link, payload)
-        if not link.is_up and link.src.is_running:
-            link.backoff_ms = RECONNECT_MS
-            self._set_timer(link, RECONNECT_MS, self._connect)
 
     def is_cut(self, src: NodeId, dst: NodeId) -> bool:
         """Return whether the link from `src` to `dst` is cut."""
@@ -254,18 +255,12 @@ class SimNetwork:
     # Connections
 
     def on_started(self, node: NodeId) -> None:
-        """Schedule the connections to and from a node that has just started."""
-        for (src, dst), link in self.links.items():
+        """Schedule the connections from a node that has just started."""
+        for (src, _), link in self.links.items():
             if src == node:
                 link.is_up = False
                 link.backoff_ms = RECONNECT_MS
                 self._set_timer(link, 1, self._connect)
-            elif dst == node and link.src.is_running:
-                link.backoff_ms = RECONNECT_MS
-                if link.is_up:  # The rebooted host resets the old connection.
-                    self._set_timer(link, self.latency_ms, self._on_connection_lost)
-                else:
-                    self._set_timer(link, int(self._random() * RECONNECT_MS_MAX), self._connect)
 
     def on_stopped(self, node: NodeId) -> None:
         """Close a stopped node's links. Peers notice promptly only if its host still has power."""
@@ -281,6 +276,10 @@ class SimNetwork:
                     self._set_timer(link, self._choose_latency(), self._on_connection_lost)
                 else:
                     self._set_timer(link, CONNECTION_TIMEOUT_MS, self._on_timeout)
+
+    def _reset_soon(self, link: Link) -> None:
+        """Let a rebooted host reset a connection that it no longer knows. Later resets do not postpone the first."""
+        self.scheduler.after(self.latency_ms, partial(self._on_connection_lost, link, link.timer_generation))
 
     def _set_timer(self, link: Link, delay_ms: int, action: Callable[[Link, int], None]) -> None:
         link.timer_generation += 1
@@ -320,7 +319,9 @@ class SimNetwork:
                 self._notify(link, LinkState.REFUSED)
             elif not link.dst.is_paused and link.dst.accepts_peer(link.src):
                 link.is_up = True
-                link.dst_incarnation = link.dst.incarnation
+                link.dst_incarnation, link.backoff_ms = link.dst.incarnation, RECONNECT_MS
+                if not (reverse := self.links[link.dst.node, link.src.node]).is_up:
+                    self._set_timer(reverse, self.latency_ms, self._connect)
                 self._notify(link, LinkState.UP)
                 return
         self._set_timer(link, link.backoff_ms, self._connect)

@@ -62,7 +62,7 @@ from paxos_twisted_lab.simulator.instrumented import (
     check_application_failure,
 )
 from paxos_twisted_lab.simulator.invariants import InvariantError
-from paxos_twisted_lab.simulator.peer_fetcher import SimPeerFetcher
+from paxos_twisted_lab.simulator.peer_fetcher import SimPeerFetcher, list_receivers
 from paxos_twisted_lab.simulator.port import InstrumentedRequests, ProcessClock, accept_socket
 from paxos_twisted_lab.simulator.scheduler import Action, HostClock
 from paxos_twisted_lab.simulator.sockets import SimSocket
@@ -71,7 +71,7 @@ POLL_INTERVAL_MS = 100
 """Time between checks for a newer epoch. It is shorter than in production because runs last only seconds."""
 
 FETCH_TIMEOUT_MS = 300
-"""Time after which a snapshot download fails if the source has not responded."""
+"""Time after which a request to a peer's admin API fails if the peer has not responded."""
 
 
 class _EpochLinks:
@@ -446,10 +446,14 @@ class SimNode:
 
     def can_reach(self, other: "SimNode") -> bool:
         """Return whether this node can reach the admin API of `other`."""
-        if other is self or other.driver is None or other.is_paused:
-            return False
-        network = self._env.network
-        return not (network.is_cut(other.node, self.node) or network.is_cut(self.node, other.node))
+        return other is not self and other.driver is not None and not self._is_silent(other)
+
+    def _is_silent(self, other: "SimNode") -> bool:
+        """Return whether a request to `other` would time out instead of being answered or refused."""
+        is_cut = self._env.network.is_cut
+        return other is not self and (
+            other.is_paused or not other.is_powered or is_cut(other.node, self.node) or is_cut(self.node, other.node)
+        )
 
     def accepts_peer(self, peer: "SimNode") -> bool:
         """Return whether a handshake from `peer` succeeds, and flag an epoch mismatch on both nodes."""
@@ -633,7 +637,10 @@ class SimNode:
             self.state_fetches += 1
             latency_ms = 100
             self._make_responder(request, FETCH_TIMEOUT_MS)(RequestError("the request timed out"))
-        self._fetcher.execute(request, self._make_responder(request, 1 + int(self._rng.random() * latency_ms)))
+        delay_ms = 1 + int(self._rng.random() * latency_ms)
+        if any(self._is_silent(self._env.hosts[peer.node]) for peer in list_receivers(request)):
+            delay_ms = FETCH_TIMEOUT_MS
+        self._fetcher.execute(request, self._make_responder(request, delay_ms))
         reconfigurator = self.reconfigurator
         if reconfigurator is not None and reconfigurator.learner_status is not None and self._rng.random() < 0.3:
             reconfigurator.prepare(())  # An operator may have a learner stage its snapshot at any time.

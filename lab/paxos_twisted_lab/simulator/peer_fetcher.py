@@ -1,6 +1,6 @@
 """Execution of the reconfiguration state machine's requests against the drivers of other simulated nodes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from paxos_twisted.common.types import NO_NODE, NodeId
@@ -21,6 +21,13 @@ from paxos_twisted.replica.peer_requests import (
 from paxos_twisted.replica.reconfiguration import may_be_outdated
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder
 from paxos_twisted_lab.simulator.instrumented import InstrumentedState
+
+
+def list_receivers(request: Request) -> Sequence[Peer]:
+    """Return the peers that a request is sent to."""
+    if isinstance(request, Compute):
+        return ()
+    return request.peers if isinstance(request, QueryPeers) else (request.source,)
 
 
 class SimPeerFetcher:

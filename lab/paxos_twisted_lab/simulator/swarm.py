@@ -28,7 +28,7 @@ from paxos_twisted_lab.simulator.linearizability import expand_batches, search_o
 from paxos_twisted_lab.simulator.majority import check_bare_majority
 from paxos_twisted_lab.simulator.nemesis import MAINTENANCE_MIX, FaultMix, Nemesis
 from paxos_twisted_lab.simulator.recorder import Recorder
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.reduced_limits import SMALL_CONSTANTS, make_reduced_limits, override_constants
 from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import Trace
 
@@ -120,6 +120,16 @@ SMALL_BUFFERS = {
 """Scaled-down limits at which a few hundred commands fill the retained log, and fewer the out-of-order buffer."""
 
 
+SMALL_LIMITS = {
+    "hash_checkpoint_interval_ms": 300,
+    "large_snapshot_bytes": 300,
+    "session_window": 16,
+    "shard_rows": 2,
+    "throttled_cost_per_tick": 1,
+}
+"""Scaled-down limits that are independent of all others."""
+
+
 class RunPlan(msgspec.Struct, frozen=True):
     """The cluster, workload and faults of one run."""
 
@@ -147,6 +157,10 @@ class RunPlan(msgspec.Struct, frozen=True):
     """The number of membership changes to request in addition to those of the fault mix."""
     settings_changes: int = 0
     """The number of attempts to change the state quota and session TTL through the log."""
+    has_last_fault: bool = False
+    """Whether a directed fault precedes the liveness check. See `Nemesis.run_last_fault`."""
+    constants: dict[str, int] = {}
+    """The entries of `SMALL_CONSTANTS` that are in effect."""
 
 
 def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunPlan:
@@ -214,6 +228,7 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
         membership_changes=2 if config.membership_changes else 0,
         settings_changes=make_rng(cluster_seed, "settings changes").choice((0, 0, 0, 8)),
         has_maintenance=make_rng(cluster_seed, "has life").random() < 0.2,
+        has_last_fault=make_rng(cluster_seed, "failing minority").random() < 0.5,
     )
     rand_costs = make_rng(cluster_seed, "prices").random
     cost_limits = {
@@ -232,7 +247,11 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
     if make_rng(cluster_seed, "proxy").random() < 0.1:
         profile = msgspec.structs.replace(plan.profile, proxy_to=tuple(range(1, nodes + 1)))
         plan = msgspec.structs.replace(plan, profile=profile)
-    return plan
+    rng = make_rng(cluster_seed, "small limits")
+    share = rng.choice((0.0, 0.2, 0.6))
+    limits = {name: value for name, value in SMALL_LIMITS.items() if rng.random() < share}
+    constants = {name: value for name, value in SMALL_CONSTANTS.items() if rng.random() < share}
+    return msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **limits), constants=constants)
 
 
 def run_seed(
@@ -240,6 +259,11 @@ def run_seed(
 ) -> RunResult:
     """Run one seed and return the result, including any failure. `plan` overrides the seed's own plan."""
     plan = plan or generate_plan(seed, config)
+    with override_constants(plan.constants):
+        return _run_plan(seed, plan, trace)
+
+
+def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
     run = RunResult(seed, nodes=plan.nodes)
     cluster = SimCluster(
         seed,
@@ -276,7 +300,10 @@ def run_seed(
         ):
             nemesis.schedule_membership_change(delay_ms)
         cluster.run(plan.duration_ms)
-        check_bare_majority(cluster, nemesis.rank_nodes())
+        expendable = nemesis.rank_nodes()
+        if plan.has_last_fault:
+            nemesis.run_last_fault(expendable[: (plan.nodes - 1) // 2], plan.profile)
+        check_bare_majority(cluster, expendable)
         if plan.membership_changes and not cluster.membership.completed:
             _complete_reconfiguration(cluster)
         run.faults = nemesis.faults

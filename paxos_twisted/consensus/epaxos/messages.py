@@ -253,7 +253,9 @@ IMMEDIATE_TYPES = frozenset({
     # A proposal is not a vote, and its ballot was durable before the PreAccept or Prepare was sent.
     Accept,
     # A commit rests on a quorum of durable votes, or on the command leader's durable fast-path commit.
-    Commit, FetchCommits, Compacted,
+    Commit, FetchCommits,
+    # An instance is compacted only after a snapshot that covers it is durable.
+    Compacted,
     # The executed and promised vectors are already durable. Heartbeats must get through while a disk is stuck.
     Heartbeat, HeartbeatReply,
     # Reporting a slot that the sender later forgets only makes the receiver abstain until the next reply.

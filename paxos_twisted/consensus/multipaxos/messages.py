@@ -218,7 +218,7 @@ IMMEDIATE_TYPES = frozenset({
     Accept,
     # A decision rests on a quorum of durable votes, whatever the sender forgets.
     Decided, CatchUpRequest, CatchUpReply,
-    # These only affect who runs for leader and when. They must get through while a disk is stuck.
+    # Apart from decisions, these only affect who runs for leader and when. They must get past a stuck disk.
     HeartbeatRequest, HeartbeatReply, PreVote, PreVoteReply, Reject, Resign,
 })  # fmt: skip
 """The messages that need not wait for the sender's earlier writes. All others do [rule 49]."""

@@ -168,8 +168,8 @@ IMMEDIATE_TYPES = frozenset({
     # Backups store updates only after the NewView, and the view is never used again after a restart.
     Update,
     # A committed slot or a decided view is durable on enough nodes, whatever the sender forgets.
-    Commit, CatchUpRequest, CatchUpReply, ViewDecided, ViewSnapshot,
-    # These only affect who requests a view and when. They must get through while a disk is stuck.
-    Heartbeat, ViewPreVote, ViewPreVoteReply, ViewChangeRequest, Deposed, Resign,
+    Commit, CatchUpRequest, CatchUpReply, ViewDecided, ViewSnapshot, Deposed,
+    # Apart from commits, these only affect who requests a view and when. They must get past a stuck disk.
+    Heartbeat, ViewPreVote, ViewPreVoteReply, ViewChangeRequest, Resign,
 })  # fmt: skip
 """The messages that need not wait for the sender's earlier writes. All others do [rule 49]."""

@@ -110,6 +110,9 @@ def test_rebooted_host_resets_old_connection() -> None:
     harness.run(100)
     harness.restart(NODE_2)
     harness.run(500)
+    assert not harness.hosts[NODE_1].links, "nothing tells a node that its peer has rebooted"
+    harness.send(NODE_1, range(20), NODE_2)
+    harness.run(20)
     assert harness.hosts[NODE_1].links == [(NODE_2, "lost"), (NODE_2, "up")]
 
 

@@ -8,8 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.observability.recording import RecordedVote
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import OpBatch
@@ -26,6 +27,12 @@ from paxos_twisted_lab.simulator.main import cli
 from paxos_twisted_lab.simulator.majority import check_bare_majority, choose_majority
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
+from paxos_twisted_lab.simulator.reduced_limits import (
+    SMALL_CONSTANTS,
+    list_simulated_modules,
+    make_reduced_limits,
+    override_constants,
+)
 from paxos_twisted_lab.simulator.scenario import Scenario, run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.spec import ClusterSpec
@@ -198,6 +205,45 @@ def test_generated_plans_cover_edge_cases() -> None:
     assert all(plan.limits.decisions_buffered >= 2 * plan.settings.alpha for plan in plans)
 
 
+FIXED_LIMITS = {
+    # Properties of the wire and storage formats.
+    "CHUNKS_MAX", "CLIENT_ID_MAX", "NODE_ID_MAX", "SNAPSHOT_CHUNK_BYTES_MAX",
+    "SLOTS_AHEAD_MAX",
+    # Accounting units, and thresholds of free space, which the nemesis varies instead.
+    "BYTES_PER_COST_UNIT", "ROW_OVERHEAD_BYTES", "RUN_OVERHEAD_BYTES", "ADMIN_RESERVE_BYTES",
+    "DISK_RESERVE_BYTES", "SNAPSHOT_FREE_BYTES_MIN",
+    # Limits on metrics and on features that random runs do not use.
+    "SAMPLES_MAX", "USERS_MAX", "idempotency_keys", "idempotency_bytes",
+    "idempotency_total_bytes",
+}  # fmt: skip
+
+
+def test_random_runs_make_every_large_limit_small() -> None:
+    plans = [generate_plan(seed) for seed in range(100)]
+    constants = {
+        name: value
+        for module in list_simulated_modules()
+        for name, value in vars(module).items()
+        if type(value) is int and {"MAX", "BYTES"} & set(name.split("_")) and "_MS" not in name and value > 32
+    }
+    values = [plan.constants | asdict(plan.limits) for plan in plans]
+    unchanged = {
+        name for name, value in (constants | asdict(LIMITS)).items() if all(v.get(name, value) >= value for v in values)
+    }
+    assert unchanged <= FIXED_LIMITS
+
+
+def test_constants_are_overridden_only_during_a_run() -> None:
+    def read_constants() -> set[tuple[str, int]]:
+        modules = list_simulated_modules()
+        return {(name, value) for module in modules for name, value in vars(module).items() if name in SMALL_CONSTANTS}
+
+    original = read_constants()
+    with override_constants(SMALL_CONSTANTS):
+        assert read_constants() == set(SMALL_CONSTANTS.items())
+    assert read_constants() == original
+
+
 def test_leader_is_stable_without_faults() -> None:
     cluster = SimCluster(1, ClusterSpec(nodes=5))
     cluster.start()
@@ -210,9 +256,6 @@ def test_leader_is_stable_without_faults() -> None:
 
 def test_memory_stays_bounded() -> None:
     """In-memory logs and rows on disk must not grow with the number of commands."""
-    from paxos_twisted_lab.simulator.applications import WorkloadProfile  # noqa: PLC0415
-    from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits  # noqa: PLC0415
-
     cluster = SimCluster(
         1,
         ClusterSpec(

@@ -659,6 +659,11 @@ class EPaxosAdapter(EngineAdapter[EPaxos, Settings]):
         delay = DELAY_GROWTH_MAX * settings.delay_ms + settings.delay_ms
         return delay + 4 * settings.recovery_timeout_ms + 20 * settings.retransmit_timeout_ms
 
+    def has_lost_votes(self, disk: RecoveryResult) -> bool:
+        """Also recognize the record with which a replica remembers that it has replaced a corrupt snapshot."""
+        is_marked = any(type(record) is DepsPromiseRecord and not record.deps for record in disk.records)
+        return is_marked or super().has_lost_votes(disk)
+
     def generate_settings(self, rand: Callable[[], float]) -> Settings:
         """Randomize thrifty mode, the heartbeat interval and the retransmission timeout."""
         return msgspec.structs.replace(

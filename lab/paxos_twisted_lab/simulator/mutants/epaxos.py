@@ -88,7 +88,7 @@ def _ballot_before_durable(patch: Any) -> None:
     "epaxos-own-vote-before-durable",
     "A replica counts its own vote only when it is durable.",
     scenario="command-leader-slow-disk",
-    caught_by={"execution-order", "instance-agreement"},
+    caught_by={"execution-order", "instance-agreement", "promise-integrity"},
 )
 def _own_vote_before_durable(patch: Any) -> None:
     patch(
@@ -106,6 +106,36 @@ def _own_vote_before_durable(patch: Any) -> None:
 )
 def _instance_reused(patch: Any) -> None:
     _send_early(patch, PreAccept)
+
+
+@epaxos(
+    "epaxos-fast-commit-before-durable",
+    "A command leader announces a fast-path commit only when it is durable. [rule 69 c]",
+    caught_by={"promise-integrity"},
+)
+def _fast_commit_before_durable(patch: Any) -> None:
+    advance = CommandLeader._advance
+
+    def mutated(self: CommandLeader, proposal: Proposal) -> None:
+        advance(self, proposal)
+        if proposal.instance.is_commit_pending:
+            self._commit_fast(proposal)
+
+    patch(CommandLeader, "_advance", mutated)
+
+
+@epaxos(
+    "epaxos-executed-before-durable",
+    "A replica reports an instance as executed only when its commit is durable, because peers then compact it.",
+    caught_by={"promise-integrity"},
+)
+def _executed_before_durable(patch: Any) -> None:
+    heartbeat = EPaxos.make_heartbeat
+    patch(
+        EPaxos,
+        "make_heartbeat",
+        lambda self: msgspec.structs.replace(heartbeat(self), executed=self.instances.executed),
+    )
 
 
 @epaxos(
@@ -603,7 +633,7 @@ def _executed_keys_evicted(patch: Any) -> None:
     "A replica announces only dependency promises that it has checked against its votes and logged.",
     2,
     scenario="epaxos-installed-promise",
-    caught_by={"promise-integrity", "scenario"},
+    caught_by={"promise-integrity"},
 )
 def _snapshot_promise_announced(patch: Any) -> None:
     init = Gossip.__init__

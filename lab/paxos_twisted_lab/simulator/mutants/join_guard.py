@@ -6,10 +6,11 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata, PeerWatermark
-from paxos_twisted.replica import join_guard
+from paxos_twisted.replica import join_guard, reconfiguration
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.join_guard import JoinGuard, PeerJoinState
+from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted_lab.simulator.mutation import mutant
 
 
@@ -164,3 +165,45 @@ def _unconfirmed_peer_heard(patch: Any) -> None:
 def _starting_length_unchecked(patch: Any) -> None:
     """Compare only the current length of a returning node's log, which has grown since it lost records."""
     patch(join_guard, "format_incarnation_id", lambda nonce, last_record_no: nonce)
+
+
+@mutant(
+    "copied-learner-admitted",
+    "A copy of a learner's data directory needs confirmation from all peers, because the original may have joined.",
+    2,
+    scenario="copied-learner",
+    caught_by={"agreement", "promise-integrity"},
+)
+def _copied_learner_admitted(patch: Any) -> None:
+    derive = reconfiguration.metadata_for_epoch  # type: ignore[attr-defined]
+    patch(reconfiguration, "metadata_for_epoch", lambda *args: derive(*args[:-1], args[-2].file_id))
+
+
+@mutant(
+    "peer-accepted-before-durable",
+    "A node accepts a peer only after persisting the peer's incarnation.",
+    caught_by={"promise-integrity"},
+)
+def _peer_accepted_before_durable(patch: Any) -> None:
+    accept = JoinGuard._accept
+
+    def mutated(self: JoinGuard, peer: PeerJoinState, handshake: JoinHandshake) -> None:
+        accept(self, peer, handshake)
+        peer.recorded_version = 0
+
+    patch(JoinGuard, "_accept", mutated)
+
+
+@mutant(
+    "progress-before-durable",
+    "A node reports only durable records to its peers, which would otherwise fence it after a power loss.",
+    caught_by={"promise-integrity"},
+)
+def _progress_before_durable(patch: Any) -> None:
+    submit = WriteBarrier.submit
+
+    def mutated(self: WriteBarrier, *args: Any) -> None:
+        submit(self, *args)
+        self.durable_record_no = self._last_record
+
+    patch(WriteBarrier, "submit", mutated)

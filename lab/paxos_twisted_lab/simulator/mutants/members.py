@@ -45,7 +45,7 @@ from paxos_twisted_lab.simulator.mutation import mutant
 @mutant(
     "apply-after-reconfiguration",
     "Commands decided after a reconfiguration command are discarded.",
-    scenario="lost-disk-replaced-multipaxos",
+    scenario="command-after-reconfiguration",
     consequence="A node applies commands after the reconfiguration, so the replicas diverge.",
     caught_by={"apply-order"},
 )
@@ -67,8 +67,7 @@ def _apply_after_reconfiguration(patch: Any) -> None:
 @mutant(
     "mid-run-reconfiguration-ignored",
     "A reconfiguration command ends the log even in the middle of a decided run.",
-    200,
-    scenario="members-change-multipaxos",
+    scenario="command-after-reconfiguration",
     consequence="One node applies commands after the reconfiguration while others do not, so their states diverge.",
     caught_by={"apply-order"},
 )

@@ -564,6 +564,22 @@ def _install_lowers_round(patch: Any) -> None:
 
 
 @mutant(
+    "compaction-drops-promise",
+    "Compaction rewrites the promised round before it deletes the records that hold it.",
+    60,
+    "snapshots",
+    caught_by={"promise-integrity"},
+)
+def _compaction_drops_promise(patch: Any) -> None:
+    def mutated(self: MultiPaxos, first: int) -> None:
+        self.acceptor.truncate(first)
+        if first > 0:
+            self.truncate_below(first)
+
+    patch(MultiPaxos, "_truncate", mutated)
+
+
+@mutant(
     "reply-without-decision",
     "Clients receive results only from applied slots.",
     consequence="A client receives a result for a command that was never decided.",

@@ -42,6 +42,16 @@ def _new_view_before_durable(patch: Any) -> None:
 
 
 @primary_backup(
+    "pb-compaction-drops-view-log",
+    "Compaction rewrites the view log's promise and votes before it deletes their records.",
+    stress="snapshots",
+    caught_by={"promise-integrity"},
+)
+def _compaction_drops_view_log(patch: Any) -> None:
+    patch(PaxosViewService, "write_snapshot", lambda self: None)
+
+
+@primary_backup(
     "pb-own-copy-before-durable", "The primary counts its own copy only when it is durable.", caught_by={"agreement"}
 )
 def _own_copy_before_durable(patch: Any) -> None:

@@ -5,7 +5,7 @@ from functools import partial
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.messages import Commit, Heartbeat, HeartbeatReply
-from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.protocol.command import NOOP, MemberInfo
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, VersionedStoreWorkload, WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -221,6 +221,24 @@ def same_id_other_disk(harness: Harness) -> None:
     cluster.restart(node)
     cluster.run(600)
     harness.check(not cluster.disk(node).read_metadata().is_member, f"node {node} is not a member with its new disk")
+    cluster.finish()
+
+
+@scenario(34, "command-after-reconfiguration", "apply-order")
+def command_after_reconfiguration(harness: Harness) -> None:
+    """Decide a run in which another command follows the reconfiguration."""
+    cluster = harness.start_cluster(3)
+    cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster)
+    members = tuple(
+        MemberInfo(node, cluster.spec.addresses[node], "", cluster.disk(node).storage_id) for node in cluster.ids
+    )
+
+    def propose(driver: Driver) -> None:
+        driver.propose_reconfiguration(members, on_proposed=lambda: driver.proposal_queue.add(NOOP, [None]))
+
+    cluster.nodes[cluster.wait_for_leader()].run_admin_request(propose)
+    wait_for_epoch(cluster, 1)
     cluster.finish()
 
 

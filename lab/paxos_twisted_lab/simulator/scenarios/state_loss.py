@@ -163,6 +163,32 @@ def foreign_disk_gets_late_messages(harness: Harness) -> None:
         driver = cluster.nodes[node].driver
         harness.check(driver is None or bool(driver.not_ready_reason), "the node ignores the late messages")
     harness.wait_for_replies(cluster, 20)
+    cluster.finish()
+
+
+@scenario(79, "copied-learner", "the copy is rejected, agreement")
+def copied_learner(harness: Harness) -> None:
+    """Restore a copy of a member's directory from before it joined, while the only peer that has met it is down."""
+    cluster = harness.start_cluster(3)
+    witness, stranger, node = harness.rng.sample(cluster.ids, 3)
+    cluster.add_clients(3, LOAD)
+    cluster.lose_disk(node)
+    copy = cluster.disk(node).backup()
+    cluster.cut_both(node, stranger)
+    cluster.restart(node)
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: all(host.epoch for host in cluster.nodes.values()), 10_000, "all nodes are in epoch 1")
+    cluster.kill(stranger)
+    harness.wait_for_replies(cluster, 20)
+    cluster.kill(witness)
+    cluster.kill(node)
+    cluster.ban(node)
+    cluster.disk(node).restore(copy)
+    cluster.rejoin(node)
+    cluster.restart(node)
+    cluster.restart(stranger)
+    _check_no_progress(harness, cluster, "the copy does not vote")
+    cluster.finish()
 
 
 @scenario(80, "lost-after-change", "the nodes are fenced and readmitted, liveness")
