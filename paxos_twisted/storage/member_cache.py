@@ -1,14 +1,15 @@
 """Best-effort caches of membership information, stored as JSON files in the data directory.
 
-Safety does not depend on these files. An unreadable file is treated as empty, in which case the configuration must list
-the node's peers.
+Safety does not depend on these files. An unreadable or corrupt file is treated as empty, in which case the
+configuration must list the node's peers.
 """
 
 import time
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
+from zlib import crc32
 
 import msgspec
 
@@ -21,6 +22,15 @@ JOIN_TIMES_FILE: Final = "member_join_times.json"
 LAST_KNOWN_MEMBERS_FILE: Final = "last_known_members.json"
 INITIAL_MEMBERS_FILE: Final = "initial_members.json"
 
+Value = TypeVar("Value")
+
+
+class _Envelope(msgspec.Struct):
+    """The contents of a cache file. Without the checksum, a flipped bit could yield a valid but wrong address."""
+
+    crc32: int
+    value: msgspec.Raw
+
 
 class MemberJoinTimes:
     """The time at which this node first saw each current member, loaded from disk on construction."""
@@ -30,7 +40,7 @@ class MemberJoinTimes:
         """Unix milliseconds by storage ID. The dictionary is replaced atomically, so any thread may read it."""
         self._file = directory / JOIN_TIMES_FILE
         with suppress(OSError, ValueError):
-            self.join_times_ms = msgspec.json.decode(self._file.read_bytes(), type=dict[str, int])
+            self.join_times_ms = _load(self._file, dict[str, int])
 
     def update(self, storage_ids: Iterable[str]) -> bool:
         """Set the current members, and return whether they changed and should be saved."""
@@ -51,7 +61,7 @@ def save_last_known_members(directory: Path, last_known: NodeMetadata) -> None:
 def load_last_known_members(directory: Path) -> NodeMetadata:
     """Return the membership that a removed node saved, or empty metadata if the file is missing or invalid."""
     with suppress(OSError, ValueError):
-        last_known = msgspec.json.decode((directory / LAST_KNOWN_MEMBERS_FILE).read_bytes(), type=NodeMetadata)
+        last_known = _load(directory / LAST_KNOWN_MEMBERS_FILE, NodeMetadata)
         _validate_addresses(last_known.members)
         return last_known
     return NodeMetadata()
@@ -69,7 +79,7 @@ def save_initial_members(directory: Path, members: tuple[MemberInfo, ...]) -> No
 def load_initial_members(directory: Path) -> tuple[MemberInfo, ...]:
     """Return the saved initial members, or an empty tuple if the file is missing or invalid."""
     with suppress(OSError, ValueError):
-        members = msgspec.json.decode((directory / INITIAL_MEMBERS_FILE).read_bytes(), type=tuple[MemberInfo, ...])
+        members = _load(directory / INITIAL_MEMBERS_FILE, tuple[MemberInfo, ...])
         _validate_addresses(members)
         return members
     return ()
@@ -83,11 +93,21 @@ def _validate_addresses(members: Iterable[MemberInfo]) -> None:
         parse_address(member.etcd or member.address)
 
 
+def _load(file: Path, value_type: type[Value]) -> Value:
+    """Read a cache file. Raise OSError if it is unreadable, or ValueError if it is corrupt."""
+    data = file.read_bytes()
+    with suppress(msgspec.ValidationError):  # 0.3.0 wrote the bare value.
+        envelope = msgspec.json.decode(data, type=_Envelope)
+        if crc32(data := bytes(envelope.value)) != envelope.crc32:
+            raise ValueError(f"{file} has an invalid checksum")
+    return msgspec.json.decode(data, type=value_type)
+
+
 def _save(file: Path, value: object) -> None:
-    temp_file = file.with_suffix(".new")
+    temp_file, data = file.with_suffix(".new"), msgspec.json.encode(value)
     with suppress(OSError):
         with temp_file.open("wb") as out:
-            out.write(msgspec.json.encode(value))
+            out.write(msgspec.json.encode(_Envelope(crc32(data), msgspec.Raw(data))))
             out.flush()
             sync_file(out.fileno())  # Otherwise power loss could replace the old file with an empty one.
         temp_file.replace(file)
