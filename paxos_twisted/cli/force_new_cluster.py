@@ -165,14 +165,9 @@ def read_surviving_state(config: Config, node_id: NodeId, path: Path) -> Survivi
         fail(f"node {node_id}: the data directory {path} does not exist")
     if path.stat().st_uid != os.geteuid():  # The node could not read files written by another user.
         fail(f"the data directory {path} belongs to {path.owner()}; run this as that user (sudo -u {path.owner()} …)")
-    lock = DirectoryLock(path)
-    try:
-        # Closing the connection checkpoints the SQLite WAL.
-        with contextlib.closing(open_log(path)) as connection:
-            codec, recovered, _ = verified = verify_store(path, connection, config.shared.cluster, node_id)
-        check_immutable_settings(path, verified, config.shared.immutable_settings)
-    finally:
-        lock.release()
+    with DirectoryLock(path), contextlib.closing(open_log(path)) as connection:
+        codec, recovered, *_ = verified = verify_store(path, connection, config.shared.cluster, node_id)
+    check_immutable_settings(path, verified, config.shared.immutable_settings)
     if recovered.lost_snapshot_slot is not None:
         fail(f"node {node_id} cannot be recovered: " + "; ".join(recovered.findings))
     try:

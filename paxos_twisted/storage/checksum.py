@@ -5,6 +5,7 @@ type, so a row of another type or data directory fails verification. The seeds a
 over the body per row.
 """
 
+import struct
 from collections.abc import Mapping
 from typing import Any, NamedTuple, TypeVar
 from zlib import crc32
@@ -22,6 +23,7 @@ CRC_BYTES = 4
 Row = TypeVar("Row")
 
 _encode = msgspec.msgpack.Encoder().encode
+_LAST_COMMIT = struct.Struct(">2Q")
 
 
 class LogEndMarker(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -37,6 +39,10 @@ class LogEndMarker(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Slot of the durable snapshot. No slot above it has been truncated."""
     wall_time_ms: int = 0
     """Unix milliseconds at which a command was last stored, or 0 if none was. Forced recovery displays it."""
+    commit_no: int = 0
+    """Number of the commit that wrote this marker. It is 0 in a new database, and in any marker written by 0.3.0."""
+    metadata_crc: int = 0
+    """Checksum of the node metadata as of that commit, which exposes an older row that is otherwise intact."""
 
     @property
     def first_seq(self) -> int:
@@ -47,6 +53,13 @@ class LogEndMarker(msgspec.Struct, array_like=True, frozen=True, gc=False):
     def stored_seqs(self) -> range:
         """The rows to keep after recovery. The last row is kept even if truncated, because it holds this marker."""
         return range(min(self.first_seq, self.seq), self.seq + 1)
+
+
+class LastCommit(NamedTuple):
+    """The position of a commit that is known to be durable. See `paxos_twisted.storage.last_commit`."""
+
+    commit_no: int = 0
+    seq: int = 0
 
 
 class StoreHeader(NamedTuple):
@@ -70,6 +83,7 @@ class ChecksumCodec:
     __slots__ = (
         "_chunk_seed",
         "_end_marker_seed",
+        "_last_commit_seed",
         "_metadata_seed",
         "_record_seed",
         "_settings_seed",
@@ -85,6 +99,7 @@ class ChecksumCodec:
             crc32(kind, base_seed) for kind in (b"record", b"end_marker", b"snapshot", b"chunk", b"settings")
         )
         self._metadata_seed, self._transition_seed = crc32(b"metadata", base_seed), crc32(b"transition", base_seed)
+        self._last_commit_seed = crc32(b"last_commit", base_seed)
 
     def encode_record(self, seq: int, previous: RecordHeader, record: LogRecord) -> bytes:
         """Encode log record `seq` together with `previous`, the header of record `seq - 1`."""
@@ -140,9 +155,25 @@ class ChecksumCodec:
     def decode_settings(self, row: bytes) -> dict[str, str]:
         return _decode_row(row, self._settings_seed, _settings_decoder)
 
+    def encode_last_commit(self, commit_no: int, seq: int) -> bytes:
+        """Encode a `LastCommit` with a fixed size, so that it can be overwritten in place."""
+        body = _LAST_COMMIT.pack(commit_no, seq)
+        return body + crc32(body, self._last_commit_seed).to_bytes(4, "big")
+
+    def decode_last_commit(self, data: bytes) -> LastCommit:
+        last_commit = LastCommit(*_LAST_COMMIT.unpack_from(data.ljust(_LAST_COMMIT.size)))
+        if not data.startswith(self.encode_last_commit(*last_commit)):
+            raise ChecksumError("has an invalid checksum")
+        return last_commit
+
     def compute_chunk_crc(self, slot: Slot, index: int, data: bytes | memoryview) -> int:
         """Return the checksum stored with chunk `index` of the snapshot at `slot`."""
         return crc32(data, crc32(b"%d %d " % (slot, index), self._chunk_seed))
+
+
+def get_row_crc(row: bytes) -> int:
+    """Return the checksum that is stored in a row."""
+    return int.from_bytes(row[-CRC_BYTES:], "big")
 
 
 def encode_store_header(store_header: StoreHeader) -> bytes:

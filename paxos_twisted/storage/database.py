@@ -24,6 +24,9 @@ WAL_PAGES = 1000
 
 PAGE_BYTES = 4096
 
+_WAL_MODE_HEADER = PAGE_BYTES.to_bytes(2, "big") + b"\2\2"
+"""Bytes 16 to 19 of the database: the page size, and the file format versions that select the WAL."""
+
 WAL_BYTES = (WAL_PAGES + WAL_PAGES // 4) * PAGE_BYTES
 """Preallocated size of the WAL."""
 
@@ -133,53 +136,55 @@ def read_header_and_metadata(path: Path) -> tuple[StoreHeader, bytes]:
     Raises:
         StorageCorruptError: The store header is unreadable.
         sqlite3.Error: The disk failed, or the file is corrupt.
+        OSError: A file cannot be read.
     """
-    connection = _open(path)
-    try:
-        # Exclusive locking needs no shared-memory file, which could not be created on a full disk.
-        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
-        _enable_durability(connection)  # Closing the connection checkpoints the write-ahead log.
+    with closing(_open_read_only(path)) as connection:
         return read_store_header(connection, path.name), _read_meta(connection, "metadata") or b""
-    finally:
-        connection.close()
 
 
 def read_checkpointed_header(path: Path) -> StoreHeader:
     """Return the store header as of the last checkpoint, without creating or modifying any file.
 
-    The WAL is ignored, because an ordinary connection checkpoints it on closing, and a read-only connection creates a
-    shared-memory file for it.
-
     Raises:
         StorageCorruptError: The store header is unreadable.
         sqlite3.Error: The disk failed, or the file is missing or unreadable without its WAL.
     """
-    with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
+    with closing(_open_uri(path, "immutable=1")) as connection:
         # Tolerate a file that is shorter than its header states, as it is after an interrupted checkpoint.
         connection.execute("PRAGMA writable_schema = ON")
         return read_store_header(connection, path.name)
 
 
-def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) -> sqlite3.Connection:
-    """Open the database exclusively with durable settings, and check its structure.
-
-    This writes nothing, so a node can start on a full disk.
+def connect_read_only(path: Path) -> sqlite3.Connection:
+    """Open a database that is not in use, and check its structure. No file is created, modified or deleted.
 
     Raises:
-        StorageCorruptError: The database is corrupt.
+        StorageCorruptError: The database or its WAL is corrupt.
         StoreMismatchError: The database has the schema of an unsupported format.
+        sqlite3.Error: The disk failed.
+        OSError: A file cannot be read.
+    """
+    connection = _open_read_only(path)
+    try:
+        _check_structure(connection, path.name)
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) -> sqlite3.Connection:
+    """Open a database exclusively with durable settings. This writes nothing, so a node can start on a full disk.
+
+    Verify the database first: closing this connection checkpoints what SQLite can read of the WAL, and deletes it.
+
+    Raises:
         sqlite3.Error: The disk failed.
     """
     connection = _open(path, factory=factory, timeout=0)
     try:
         # Set the locking mode before any access, so that SQLite creates no shared-memory file.
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
-        (mode,) = connection.execute("PRAGMA journal_mode").fetchone()
-        if mode != "wal":
-            raise StorageCorruptError(
-                [f"{path.name} is in journal mode {mode!r} instead of 'wal': its header is corrupt"]
-            )
-        _check_structure(connection, path.name)
         _enable_durability(connection)
         # `SqliteStore` checkpoints explicitly, because automatic checkpoints hide a failed fsync.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
@@ -191,10 +196,25 @@ def connect(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) 
 
 
 def _open(path: Path, **options: Any) -> sqlite3.Connection:
-    """Open a connection, unless SQLite would silently discard durable transactions and then delete the evidence."""
-    verify_wal(path.with_name(f"{path.name}-wal"), PAGE_BYTES)
     connection: sqlite3.Connection = sqlite3.connect(path, isolation_level=None, **options)
     return connection
+
+
+def _open_read_only(path: Path) -> sqlite3.Connection:
+    """Open a connection that preserves all evidence of corruption. It takes no locks."""
+    with path.open("rb") as file:
+        if file.read(20)[16:] != _WAL_MODE_HEADER:  # SQLite would take an empty file for a new one, and delete the WAL.
+            raise StorageCorruptError([f"the header of {path.name} is corrupt"])
+    # On closing, SQLite deletes the WAL unless the checkpoint fails. It does fail on a read-only file if there is a
+    # transaction to copy. Otherwise, SQLite must not see the WAL at all.
+    has_transaction = verify_wal(path.with_name(f"{path.name}-wal"), PAGE_BYTES)
+    connection = _open_uri(path, "vfs=unix-none" if has_transaction else "immutable=1")
+    connection.execute("PRAGMA locking_mode = EXCLUSIVE")  # This mode needs no shared-memory file.
+    return connection
+
+
+def _open_uri(path: Path, parameter: str) -> sqlite3.Connection:
+    return sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro&{parameter}", uri=True)
 
 
 def _enable_durability(connection: sqlite3.Connection) -> None:
@@ -206,7 +226,7 @@ def translate_error(error: Exception, name: str) -> Exception:
     """Convert SQLite errors that indicate corruption to `StorageCorruptError`, and return others unchanged."""
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_READONLY):
-        return StorageCorruptError([f"{name} is corrupt ({error}): the node's promises and votes are unknown"])
+        return StorageCorruptError([f"{name} is corrupt ({error})"])
     return error
 
 
@@ -219,10 +239,10 @@ def _check_structure(connection: sqlite3.Connection, name: str) -> None:
         raise StorageCorruptError([f"{name} has an unexpected schema: it is corrupt or from another version"])
     # Checksums cover the row contents, but corruption in SQLite's own structures could make later writes destroy intact
     # rows.
-    problems = [text for (text,) in connection.execute("PRAGMA quick_check(3)")]
+    problems = [text for (text,) in connection.execute("PRAGMA integrity_check(3)")]
     if problems != ["ok"]:
         text = "; ".join(problems).replace("\n", " ")
-        raise StorageCorruptError([f"{name} is corrupt ({text}): the node's promises and votes are unknown"])
+        raise StorageCorruptError([f"{name} is corrupt ({text})"])
 
 
 def read_store_header(connection: sqlite3.Connection, name: str) -> StoreHeader:
@@ -256,7 +276,7 @@ def read_all(connection: sqlite3.Connection, codec: ChecksumCodec) -> StoredRows
         end_marker=_read_end_marker(connection),
         snapshot=snapshot,
         chunks=_read_chunks(connection, snapshot, codec),
-        metadata=_read_meta(connection, "metadata"),
+        metadata=_read_meta(connection, "metadata") or b"",  # The row is written with the database.
         transition=_read_meta(connection, "transition"),
         is_atomic=True,
     )
@@ -320,12 +340,11 @@ def list_chunk_keys(connection: sqlite3.Connection) -> list[tuple[int, int]]:
 
 
 def preallocate_wal(connection: sqlite3.Connection, path: Path) -> None:
-    """Grow the WAL to its full size.
+    """Grow the WAL, which must be checkpointed, to its full size.
 
     Later commits then overwrite it in place. This nearly halves the fsync time, because the file length does not
     change.
     """
-    checkpoint(connection)
     if not path.exists() or path.stat().st_size < WAL_PAGES * PAGE_BYTES:
         connection.execute("INSERT INTO growth VALUES (zeroblob(?))", (WAL_BYTES,))
         connection.execute("DELETE FROM growth")

@@ -30,6 +30,7 @@ from paxos_twisted.storage.errors import (
 
 DATABASE_FILE = "node.db"
 WAL_FILE = "node.db-wal"
+LAST_COMMIT_FILE = "last_commit"
 LOCK_FILE = "lock"
 BALLAST_FILE = "ballast"
 
@@ -76,8 +77,7 @@ def create(
     """
     make_directory(path)
     _check_empty(path)
-    lock = DirectoryLock(path)
-    try:
+    with DirectoryLock(path):
         _check_empty(path)  # Another process may have initialized it before the lock was acquired.
         storage_id = make_storage_id(backup_time_ms) + (
             f"+{initial_state.snapshot.digest}" if initial_state is not None else ""
@@ -96,8 +96,6 @@ def create(
         temp_file.rename(path / DATABASE_FILE)
         sync_directory(path)
         sync_directory(path.parent)  # Another program may have just created the directory.
-    finally:
-        lock.release()
     return storage_id
 
 
@@ -203,15 +201,17 @@ def read_format_and_metadata(path: Path) -> tuple[int, NodeMetadata]:
     Defaults are returned for a missing or corrupt directory. The error is reported when the store is opened.
 
     Raises:
-        StoreMismatchError: The directory is too old for this version. It is left unchanged.
+        StoreMismatchError: The directory is too old for this version.
+        StoreLockedError: Another process is using the directory.
     """
     if problem := describe_obsolete_format(path):
         raise StoreMismatchError(problem)
     try:
         if (path / DATABASE_FILE).exists():
-            store_header, metadata = database.read_header_and_metadata(path / DATABASE_FILE)
+            with DirectoryLock(path):
+                store_header, metadata = database.read_header_and_metadata(path / DATABASE_FILE)
             return store_header.format, ChecksumCodec(*store_header[1:], store_header.format).decode_metadata(metadata)
-    except (OSError, sqlite3.Error, StorageCorruptError, ChecksumError):
+    except (OSError, sqlite3.Error, UnicodeDecodeError, StorageCorruptError, ChecksumError):
         pass
     return LATEST_FORMAT, NodeMetadata()
 
@@ -238,6 +238,12 @@ class DirectoryLock:
 
     def release(self) -> None:
         os.close(self._fd)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
 
 
 def get_lock_holder(path: Path) -> str | None:
@@ -296,7 +302,8 @@ def get_file_size(path: Path) -> int:
 def get_file_id(path: Path) -> str:
     """Return an ID that distinguishes a file from its copies and survives renames and remounts.
 
-    On a file system without inode generations, a copy that reuses the inode has the same ID.
+    On a file system without inode generations, a copy that reuses the inode has the same ID. Do not call this while
+    SQLite has the file open, because closing any descriptor releases all of the process's POSIX locks on the file.
     """
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:

@@ -2,6 +2,12 @@
 
 from collections.abc import Sequence
 
+REPLACEMENT_ADVICE = (
+    "The node may have lost promises or votes, so it must not use this data directory. Do not delete single files. "
+    "Move the whole directory away, start the node with --init, and readmit it with `paxosctl member apply` once the "
+    "other nodes have a quorum (docs/operations.md#replace-a-failed-disk)"
+)
+
 
 class StoreError(Exception):
     """Base class for errors in opening or using a node's storage."""
@@ -18,7 +24,7 @@ class StorageCorruptError(StoreError):
     """
 
     def __init__(self, findings: Sequence[str]) -> None:
-        super().__init__("; ".join(findings))
+        super().__init__(f"{'; '.join(findings)}. {REPLACEMENT_ADVICE}")
         self.findings = tuple(findings)
 
 

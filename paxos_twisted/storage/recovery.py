@@ -37,7 +37,7 @@ from paxos_twisted.statemachine.replicated_state import (
     compute_snapshot_digest,
     replay,
 )
-from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, get_row_crc
 from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
 from paxos_twisted.storage.truncation import TruncationIndex
 
@@ -192,6 +192,9 @@ def recover(stored: StoredRows, codec: ChecksumCodec, limits: Limits = LIMITS) -
         metadata = NodeMetadata() if stored.metadata is None else codec.decode_metadata(stored.metadata)
     except ChecksumError as error:
         raise StorageCorruptError([f"the node metadata {error}"]) from error
+    metadata_crc = get_row_crc(stored.metadata or b"")
+    if end_marker.commit_no and end_marker.metadata_crc != metadata_crc:
+        raise StorageCorruptError(["the node metadata and the log end marker disagree: one of them is stale"])
     chunks_by_index = {chunk.index: chunk for chunk in stored.chunks if chunk.slot == end_marker.snapshot}
     snapshot, chunks, snapshot_error = _read_snapshot(stored.snapshot, chunks_by_index, end_marker, codec)
     transition = None
@@ -216,7 +219,7 @@ def recover(stored: StoredRows, codec: ChecksumCodec, limits: Limits = LIMITS) -
         findings=[*scanner.findings, *([snapshot_error] if snapshot_error else [])],
         metadata=metadata,
         truncation_index=scanner.truncation_index,
-        end_marker=end_marker,
+        end_marker=msgspec.structs.replace(end_marker, metadata_crc=metadata_crc),
         transition=transition,
         torn_record_count=scanner.torn_record_count,
     )
@@ -302,8 +305,7 @@ class _LogScanner:
         if self._unrecoverable:
             copies = "the copy of its header" if len(self._unrecoverable) == 1 else "the copies of their headers"
             self.fatal_errors.append(
-                f"neither {_format_records(self._unrecoverable[0], self._unrecoverable[-1])} "
-                f"nor {copies} can be read: the node's promises and votes are unknown"
+                f"neither {_format_records(self._unrecoverable[0], self._unrecoverable[-1])} nor {copies} can be read"
             )
             self._unrecoverable.clear()
         if self._pending_error is not None:
@@ -316,8 +318,7 @@ class _LogScanner:
             self._pending_error = None
         elif self._expected_header is not None and header != self._expected_header:
             self.fatal_errors.append(
-                f"record {seq} and the copy of its header in {source} disagree: one of them is stale, so "
-                "the node's promises and votes are unknown"
+                f"record {seq} and the copy of its header in {source} disagree: one of them is stale"
             )
 
 

@@ -16,7 +16,7 @@ import sqlite3
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from threading import Thread
@@ -41,10 +41,11 @@ from paxos_twisted.storage.directory import (
     sync_directory,
 )
 from paxos_twisted.storage.errors import StoreMissingError, StoreOverflowError
+from paxos_twisted.storage.last_commit import LastCommitWriter
 from paxos_twisted.storage.metrics import StoreMetrics
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.transaction import Transaction, TransactionPlanner, Write
-from paxos_twisted.storage.verify import check_immutable_settings, open_log, verify_store
+from paxos_twisted.storage.verify import VerifiedStore, check_immutable_settings, open_log, verify_store
 
 RETRY_INTERVAL_S = 0.25
 """Interval between write attempts on a full disk."""
@@ -176,6 +177,7 @@ class SqliteStore:
         self._checkpoint_threshold_pages = database.WAL_PAGES * (1 + node % 3) / 3
         self._lock: DirectoryLock
         self._connection: sqlite3.Connection
+        self._last_commit: LastCommitWriter
         self._planner: TransactionPlanner
 
     # Methods for the caller's thread
@@ -326,35 +328,52 @@ class SqliteStore:
         self._lock = DirectoryLock(path)
         with ExitStack() as cleanup:
             cleanup.callback(self._lock.release)
-            self._connection = open_log(path, self._connection_factory)
-            cleanup.callback(self._connection.close)
-            codec, recovered, stored_settings = verified = verify_store(
-                path, self._connection, self._cluster, self._node
-            )
+            with closing(open_log(path)) as reader:
+                verified = verify_store(path, reader, self._cluster, self._node)
             if self._immutable_settings is not None:
                 check_immutable_settings(path, verified, self._immutable_settings)
-            # A killed process may have left its last commit, or a renamed database, only in the page cache. Sync them
-            # before writing, because `verify_wal` tolerates only one torn transaction.
-            with (path / WAL_FILE).open("rb") as wal:
-                sync_file(wal.fileno())
-            sync_directory(path)
-            if stored_settings is None and self._immutable_settings is not None:
-                with _suppress_disk_full():
-                    self._connection.execute(
-                        database.SET_META, ("settings", codec.encode_settings(self._immutable_settings))
-                    )
-            with _suppress_disk_full():
-                database.delete_obsolete_rows(self._connection, recovered.end_marker)
-            self._sample_disk_usage()
-            has_space = self.metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
-            is_epoch_start = recovered.metadata.epoch > 0 and not recovered.end_marker.count
-            if has_space and not is_epoch_start:
-                database.preallocate_wal(self._connection, path / WAL_FILE)
-            self._planner = TransactionPlanner(codec, recovered, database.list_chunk_keys(self._connection))
             self.file_id = get_file_id(path / DATABASE_FILE)
-            self.durable_seq = recovered.last_seq
+            self._connection = database.connect(path / DATABASE_FILE, self._connection_factory)
+            cleanup.callback(self._connection.close)
+            self._last_commit = LastCommitWriter(path, verified.codec)
+            cleanup.callback(self._last_commit.close)
+            self._prepare_for_writes(verified)
+            self.durable_seq = verified.recovered.last_seq
             cleanup.pop_all()
-        return recovered
+        return verified.recovered
+
+    def _prepare_for_writes(self, verified: VerifiedStore) -> None:
+        """Make the recovered state durable, and do whatever maintenance the free space allows."""
+        path, connection, metrics = self.path, self._connection, self.metrics
+        codec, recovered, stored_settings, last_commit = verified
+        # A killed process may have left its last commit, or a renamed database, only in the page cache. Sync them
+        # before writing, because `verify_wal` tolerates only one torn transaction.
+        with (path / WAL_FILE).open("rb") as wal:
+            sync_file(wal.fileno())
+        sync_directory(path)
+        if stored_settings is None and self._immutable_settings is not None:
+            with _suppress_disk_full():
+                connection.execute(database.SET_META, ("settings", codec.encode_settings(self._immutable_settings)))
+        with _suppress_disk_full():
+            database.delete_obsolete_rows(connection, recovered.end_marker)
+        self._planner = TransactionPlanner(codec, recovered, database.list_chunk_keys(connection))
+        if recovered.end_marker.commit_no:
+            self._last_commit.write(recovered.end_marker.commit_no, recovered.last_seq)
+        else:
+            # Number the marker before the checkpoint, so that losing the WAL cannot bring back an unnumbered one.
+            self._planner.commit_no = last_commit.commit_no
+            with _suppress_disk_full():
+                self._write(self._planner.plan([]))
+            connection.rollback()
+        self._sample_disk_usage()
+        if metrics.free_bytes > metrics.wal_bytes:
+            # After a failed fsync, the page cache may hold frames that no later sync writes. This copies them.
+            with _suppress_disk_full():
+                database.checkpoint(connection)
+        has_space = metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
+        is_epoch_start = recovered.metadata.epoch > 0 and not recovered.end_marker.count
+        if has_space and not is_epoch_start:
+            database.preallocate_wal(connection, path / WAL_FILE)
 
     def _run_write_loop(self) -> None:
         is_open = self._retry_while_full(lambda: None)  # Report a disk that is already full at startup.
@@ -370,6 +389,7 @@ class SqliteStore:
                 break
             is_open = self._commit()  # False if the store was closed while the disk was full.
         self._connection.close()  # Closing the last connection checkpoints the WAL.
+        self._last_commit.close()
         self._lock.release()
 
     def _can_delete_now(self) -> bool:
@@ -426,6 +446,7 @@ class SqliteStore:
             self._connection.execute(database.INSERT_ROW, (*transaction.rows[0], transaction.end_marker))
         else:
             self._write_multi_statement(transaction)
+        self._last_commit.write(transaction.commit_no, transaction.seq)
         self._last_commit_s = monotonic() - started
 
     def _record_commit(self, transaction: Transaction) -> None:

@@ -17,7 +17,7 @@ from paxos_twisted.consensus.records import (
     TruncationRecord,
     payload_size,
 )
-from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, encode_store_header
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, encode_store_header, get_row_crc
 from paxos_twisted.storage.recovery import RecoveryResult
 
 LOG_RECORD_TYPES = frozenset(get_args(LogRecord))
@@ -38,6 +38,7 @@ class Transaction:
 
     __slots__ = (
         "chunks",
+        "commit_no",
         "delete_chunks",
         "delete_through_seq",
         "end_marker",
@@ -54,6 +55,7 @@ class Transaction:
     def __init__(self) -> None:
         self.write_no = 0
         """Number of the last write included, or 0 if the transaction only deletes."""
+        self.commit_no = 0
         self.seq = 0
         """Sequence number of the last log record after the commit."""
         self.rows: list[tuple[int, bytes]] = []
@@ -96,6 +98,7 @@ class TransactionPlanner:
         self, codec: ChecksumCodec, recovered: RecoveryResult, stored_chunks: Iterable[tuple[Slot, int]]
     ) -> None:
         self.codec = codec
+        self.commit_no = recovered.end_marker.commit_no
         self.seq = recovered.last_seq
         self.snapshot_slot = recovered.end_marker.snapshot
         # Snapshots below this slot are discarded as redundant. A lost snapshot may be replaced by one at the same slot
@@ -104,6 +107,7 @@ class TransactionPlanner:
         self._epoch_base_slot = recovered.metadata.epoch_base_slot
         self._header = recovered.end_marker.header
         self._wall_time_ms = recovered.end_marker.wall_time_ms
+        self._metadata_crc = recovered.end_marker.metadata_crc
         self._truncation_index = recovered.truncation_index
         self._chunks: dict[Slot, set[int]] = {}  # Chunk indexes of the durable and staged snapshots.
         for slot, index in stored_chunks:
@@ -150,7 +154,10 @@ class TransactionPlanner:
                     self._truncation_index.truncate(record.slot, first_seq)
             transaction.write_no = write.number
         self.seq, self._header = seq, header
-        transaction.seq = seq
+        self.commit_no += 1
+        transaction.commit_no, transaction.seq = self.commit_no, seq
+        if transaction.metadata is not None:
+            self._metadata_crc = get_row_crc(transaction.metadata)
         may_delete = may_delete and not transaction.transition  # Keep the epoch transition fast.
         if may_delete and not self._truncation_index.is_done:
             transaction.delete_through_seq = self._truncation_index.next_batch(2 * transaction.size)
@@ -158,8 +165,9 @@ class TransactionPlanner:
             chunk = next(iter(self._obsolete_chunks))
             del self._obsolete_chunks[chunk]
             transaction.delete_chunks.append(chunk)
+        count = seq - self._truncation_index.obsolete_seq
         end_marker = LogEndMarker(
-            seq, header, seq - self._truncation_index.obsolete_seq, self.snapshot_slot, self._wall_time_ms
+            seq, header, count, self.snapshot_slot, self._wall_time_ms, self.commit_no, self._metadata_crc
         )
         transaction.end_marker = self.codec.encode_end_marker(end_marker)
         return transaction

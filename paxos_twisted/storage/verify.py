@@ -8,9 +8,10 @@ from typing import NamedTuple
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.storage import database
-from paxos_twisted.storage.checksum import ChecksumCodec, StoreHeader
+from paxos_twisted.storage.checksum import ChecksumCodec, LastCommit, StoreHeader
 from paxos_twisted.storage.directory import DATABASE_FILE, describe_obsolete_format
-from paxos_twisted.storage.errors import StoreMismatchError, StoreMissingError
+from paxos_twisted.storage.errors import REPLACEMENT_ADVICE, StoreMismatchError, StoreMissingError
+from paxos_twisted.storage.last_commit import verify_last_commit
 from paxos_twisted.storage.recovery import RecoveryResult, recover
 
 
@@ -21,27 +22,28 @@ class VerifiedStore(NamedTuple):
     recovered: RecoveryResult
     immutable_settings: dict[str, str] | None
     """The stored immutable settings, or None if they are missing or corrupt."""
+    last_commit: LastCommit
 
 
-def open_log(path: Path, factory: type[sqlite3.Connection] = sqlite3.Connection) -> sqlite3.Connection:
-    """Open the database in the data directory `path`, which must not be in use.
+def open_log(path: Path) -> sqlite3.Connection:
+    """Open the database in the data directory `path` for reading. The directory must not be in use.
 
     Raises:
         StoreMissingError: There is no database.
         StorageCorruptError: The database is corrupt.
-        StoreMismatchError: The database is too old, in which case it is left unchanged, or has a newer schema.
+        StoreMismatchError: The database is too old, or has a newer schema.
         sqlite3.Error: The disk failed.
+        OSError: A file cannot be read.
     """
     if not (path / DATABASE_FILE).exists():
         raise StoreMissingError(
             f"{path} contains no log ({DATABASE_FILE} is missing). If this node has never run, start it once "
-            "with --init. Otherwise its disk is lost: do not initialize it under its old ID, because its "
-            "promises would be lost"
+            f"with --init. Otherwise its disk is lost. {REPLACEMENT_ADVICE}"
         )
-    if problem := describe_obsolete_format(path):  # Closing a writable connection would checkpoint the WAL.
+    if problem := describe_obsolete_format(path):
         raise StoreMismatchError(problem)
     try:
-        return database.connect(path / DATABASE_FILE, factory)
+        return database.connect_read_only(path / DATABASE_FILE)
     # SQLite's message can quote a corrupt schema that is not valid UTF-8.
     except (sqlite3.Error, UnicodeDecodeError) as error:
         raise database.translate_error(error, DATABASE_FILE) from error
@@ -51,25 +53,27 @@ def verify_store(path: Path, connection: sqlite3.Connection, cluster: str, node:
     """Read and verify a store without modifying it.
 
     Args:
-        path: The data directory, for error messages.
+        path: The data directory.
         connection: A connection from `open_log`.
         cluster: The expected cluster name.
         node: The expected node ID.
 
     Returns:
-        The store's codec, recovered contents and immutable settings.
+        The store's codec, recovered contents, immutable settings and last recorded commit.
 
     Raises:
         StoreMismatchError: The store belongs to another cluster or node, or its format is unsupported.
         StorageCorruptError: The node's promises and votes cannot be determined.
         sqlite3.Error: The disk failed.
+        OSError: A file cannot be read.
     """
     try:
         store_header = database.read_store_header(connection, DATABASE_FILE)
         _check_store_header(path, store_header, cluster, node)
         codec = ChecksumCodec(*store_header[1:], store_header.format)
         recovered = recover(database.read_all(connection, codec), codec)
-        return VerifiedStore(codec, recovered, database.read_settings(connection, codec))
+        last_commit = verify_last_commit(path, codec, recovered.end_marker)
+        return VerifiedStore(codec, recovered, database.read_settings(connection, codec), last_commit)
     except sqlite3.Error as error:
         raise database.translate_error(error, DATABASE_FILE) from error
 

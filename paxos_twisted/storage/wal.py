@@ -30,8 +30,11 @@ class _Frame(NamedTuple):
     """The bytes that the checksum covers."""
 
 
-def verify_wal(path: Path, page_bytes: int) -> None:
+def verify_wal(path: Path, page_bytes: int) -> bool:
     """Check that any damage to a WAL could be a torn write. The file may be missing, and is not modified.
+
+    Returns:
+        Whether SQLite will find a transaction in the file.
 
     Raises:
         StorageCorruptError: SQLite would discard transactions that were durable.
@@ -39,41 +42,39 @@ def verify_wal(path: Path, page_bytes: int) -> None:
     """
     try:
         with path.open("rb") as file:
-            damage = _find_damage(file, page_bytes)
+            damage, has_transaction = _scan(file, page_bytes)
     except FileNotFoundError:
-        return
+        return False
     if damage:
-        problem = (
-            f"{damage} of {path.name} is corrupt, and later writes follow: the node's promises and votes are unknown. "
-            "Do not delete that file. Move the whole data directory away, start the node with --init, and readmit it "
-            "with: paxosctl member apply"
-        )
-        raise StorageCorruptError([problem])
+        raise StorageCorruptError([f"{damage} of {path.name} is corrupt, and later writes follow"])
+    return has_transaction
 
 
-def _find_damage(file: BinaryIO, page_bytes: int) -> str:
+def _scan(file: BinaryIO, page_bytes: int) -> tuple[str, bool]:
+    """Return the location of any damage that is not a torn write, and whether a transaction precedes all damage."""
     header = file.read(_HEADER.size).ljust(_HEADER.size, b"\0")
     magic, salts, *header_checksum = _HEADER.unpack(header)
     byte_order, frames = _BYTE_ORDERS.get(magic), _read_frames(file, page_bytes)
     previous = _Frame(False, salts, tuple(header_checksum), b"")
     if byte_order is None or _extend_checksum((0, 0), header[:-8], byte_order) != previous.checksum:
         # The header is synced before the first frame is written.
-        return "the header" if any(any(frame.salts) for frame in frames) else ""
-    first_invalid = 0
+        return "the header" if any(any(frame.salts) for frame in frames) else "", False
+    first_invalid, has_transaction = 0, False
     for number, frame in enumerate(frames, 1):
         is_chained = (
             frame.salts == salts and _extend_checksum(previous.checksum, frame.data, byte_order) == frame.checksum
         )
         # The chain rules out the remains of an earlier torn write. SQLite may repeat a commit frame to fill a sector.
         if first_invalid and is_chained and previous.is_commit and frame.data != previous.data:
-            return f"frame {first_invalid}"
+            return f"frame {first_invalid}", has_transaction
         if not (is_chained or first_invalid):
             first_invalid = number
+        has_transaction |= frame.is_commit and not first_invalid
         # A torn write can split a frame header between sectors, leaving a commit flag from before the last checkpoint.
         offset = file.tell() - page_bytes - _FRAME_HEADER.size
         is_split = offset % _SECTOR_BYTES + _FRAME_HEADER.size > _SECTOR_BYTES
         previous = frame._replace(is_commit=False) if is_split and not is_chained else frame
-    return ""
+    return "", has_transaction
 
 
 def _read_frames(file: BinaryIO, page_bytes: int) -> Iterator[_Frame]:

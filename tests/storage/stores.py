@@ -150,6 +150,11 @@ def create_store(path: Path, node: NodeId = NODE, **options: Any) -> StoreHarnes
     return store
 
 
+def make_small_store(path: Path, node: NodeId = NODE, **options: Any) -> StoreHarness:
+    """Return a store with too little free space to preallocate its files, which makes it cheap to open and copy."""
+    return StoreHarness(path, node, free_bytes=lambda _: 16 << 20, **options)
+
+
 def recover_from(path: Path) -> RecoveryResult:
     """Open and close the store at `path`, and return its recovery result."""
     store = StoreHarness(path)

@@ -14,7 +14,7 @@ import select
 import shutil
 import stat
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -58,9 +58,13 @@ def intercept_syncs() -> int:
 
 
 class SyncRecorder:
-    """The durable state of the directory tree `root`, which is created in `directory`."""
+    """The durable state of the directory tree `root`, which is created in `directory`.
 
-    def __init__(self, directory: Path) -> None:
+    The files in `root` that `written_back` names reach the disk as early as possible, without being synced.
+    """
+
+    def __init__(self, directory: Path, written_back: Sequence[str] = ()) -> None:
+        self._written_back = written_back
         self.root = directory / "live"
         self.root.mkdir()
         self._restored = directory / "restored"
@@ -131,6 +135,9 @@ class SyncRecorder:
 
     def _capture_images(self) -> None:
         """Record the trees in which none, all, or any one of the unsynced directory changes has reached the disk."""
+        for name in self._written_back:
+            if (self.root / name).exists():
+                self._persist(self._open(self.root / name))
         synced = self._directories
         current = {inode: self._list(inode) for inode in map(self._open, self.root.glob("**/"))}
         variants = [synced, current]

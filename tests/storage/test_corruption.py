@@ -3,6 +3,7 @@
 [rules 51 to 53; scenarios 42 to 46, 50, 51]
 """
 
+import os
 import shutil
 import sqlite3
 import struct
@@ -10,17 +11,35 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos_twisted.consensus.records import LogRecord, PromiseRecord, SnapshotChunkRecord, SnapshotCompleteRecord
-from paxos_twisted.storage.directory import DATABASE_FILE, WAL_FILE, read_metadata
+from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.records import (
+    LogRecord,
+    PromiseRecord,
+    Record,
+    SnapshotChunkRecord,
+    SnapshotCompleteRecord,
+)
+from paxos_twisted.storage.checksum import ChecksumCodec
+from paxos_twisted.storage.directory import (
+    BALLAST_FILE,
+    DATABASE_FILE,
+    LAST_COMMIT_FILE,
+    LOCK_FILE,
+    WAL_FILE,
+    create,
+    read_metadata,
+)
 from paxos_twisted.storage.errors import StorageCorruptError
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.verify import open_log, verify_store
-from tests.storage.stores import CLUSTER, NODE, StoreHarness, create_store, make_snapshot, make_vote
+from tests.storage.stores import CLUSTER, NODE, StoreHarness, create_store, make_small_store, make_snapshot, make_vote
 
 RECORDS: list[LogRecord] = [
     PromiseRecord(3001) if number % 5 == 0 else make_vote(number * 10, size=20 + 211 * number % 6000)
@@ -41,6 +60,13 @@ class DiskImage:
     def recover(self) -> RecoveryResult:
         with closing(open_log(self.path)) as connection:
             return verify_store(self.path, connection, CLUSTER, NODE).recovered
+
+    def read_files(self) -> dict[str, bytes]:
+        return {file.name: file.read_bytes() for file in self.path.iterdir() if file.name != LOCK_FILE}
+
+    def execute(self, statement: str, *parameters: object) -> list[tuple[Any, ...]]:
+        with closing(sqlite3.connect(self.path / DATABASE_FILE, isolation_level=None)) as connection:
+            return connection.execute(statement, parameters).fetchall()
 
     def flip(self, name: str, bit: int) -> None:
         data = bytearray((self.path / name).read_bytes())
@@ -63,6 +89,11 @@ class DiskImage:
         return [start for start in range(0, len(database), 4096) if database.count(0, start, start + 4096) < 4080]
 
 
+def copy_directory(source: Path, target: Path) -> DiskImage:
+    """Copy a data directory without its ballast. If the store is open, the copy is what `kill -9` would leave."""
+    return DiskImage(shutil.copytree(source, target, ignore=shutil.ignore_patterns(BALLAST_FILE)))
+
+
 @pytest.fixture(scope="module")
 def killed_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the directory of a node killed after 40 records and a snapshot, all still in the WAL."""
@@ -73,7 +104,7 @@ def killed_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
     store.write(*make_snapshot(55))
     for record in RECORDS[20:]:
         store.write(record)
-    shutil.copytree(base / "data", base / "image")
+    copy_directory(base / "data", base / "image")
     store.close()
     return base / "image"
 
@@ -86,6 +117,7 @@ def stopped_dir(killed_dir: Path, tmp_path_factory: pytest.TempPathFactory) -> P
     store = StoreHarness(path)
     store.open()
     store.close()
+    (path / BALLAST_FILE).unlink()
     return path
 
 
@@ -98,8 +130,7 @@ def image(killed_dir: Path, tmp_path: Path) -> DiskImage:
 @contextmanager
 def copy_image(path: Path) -> Iterator[DiskImage]:
     with TemporaryDirectory() as name:
-        shutil.copytree(path, Path(name) / "data")
-        yield DiskImage(Path(name) / "data")
+        yield copy_directory(path, Path(name) / "data")
 
 
 def group_by_transaction(frames: list[tuple[int, bool]]) -> list[list[int]]:
@@ -122,11 +153,11 @@ def test_killed_node_recovers_all_records(image: DiskImage) -> None:
 
 def assert_rejected_unchanged(image: DiskImage, text: str) -> None:
     """Open the directory as a starting node does, and check that it is rejected and kept for diagnosis."""
-    files = {name: (image.path / name).read_bytes() for name in (DATABASE_FILE, WAL_FILE)}
+    files = image.read_files()
     read_metadata(image.path)
-    with pytest.raises(StorageCorruptError, match=text):
-        image.recover()
-    assert all((image.path / name).read_bytes() == data for name, data in files.items())
+    with pytest.raises(StorageCorruptError, match=f"{text}.*paxosctl member apply"):
+        StoreHarness(image.path).open()
+    assert image.read_files() == files
 
 
 FRAME_OFFSETS = [0, 4, 8, 16, 20, FRAME_HEADER_BYTES, FRAME_HEADER_BYTES + 2000]
@@ -167,14 +198,126 @@ def test_stale_commit_flag_in_torn_frame_header_is_not_a_transaction(tmp_path: P
         store.close()
         start = next(start for start in group_by_transaction(image.frames())[-1] if (start + 8) % 512 == 0)
         image.flip(WAL_FILE, (start + 7) * 8)
+        (image.path / LAST_COMMIT_FILE).unlink()
         assert image.recover().records == RECORDS[:1]
 
 
-@pytest.mark.parametrize("offset", FRAME_OFFSETS[2:])
-def test_torn_last_transaction_is_discarded(image: DiskImage, offset: int) -> None:
-    image.flip(WAL_FILE, (group_by_transaction(image.frames())[-1][0] + offset) * 8)
+LOST_COMMIT = "was durable, but the log ends at commit"
+
+
+@pytest.mark.parametrize(
+    "records",
+    [[make_vote(0)], [NodeMetadata(fence_reason="stale")], make_snapshot(9)],
+    ids=["vote", "metadata", "snapshot"],
+)
+def test_last_transaction_is_torn_only_until_it_is_reported(tmp_path: Path, records: list[Record]) -> None:
+    create(tmp_path / "data", CLUSTER, NODE)
+    images: list[DiskImage] = []
+    store = make_small_store(
+        tmp_path / "data", on_durable=lambda no: images.append(copy_directory(tmp_path / "data", tmp_path / str(no)))
+    )
+    with closing(store):
+        store.open()
+        store.write(PromiseRecord(5))
+        store.write(*records)
+    before, image = images
+    image.flip(WAL_FILE, (image.frames()[-1][0] + 2000) * 8)
+    assert_rejected_unchanged(image, LOST_COMMIT)
+
+    shutil.copy(before.path / LAST_COMMIT_FILE, image.path)
     recovered = image.recover()
-    assert (recovered.records, recovered.findings) == (RECORDS[:-1], [])
+    assert (recovered.end_marker, recovered.findings) == (before.recover().end_marker, [])
+
+
+@pytest.mark.parametrize("size", [None, 0, 32, 32 + FRAME_BYTES // 2, 32 + 30 * FRAME_BYTES])
+def test_missing_or_truncated_wal_is_detected(image: DiskImage, size: int | None) -> None:
+    if size is None:
+        (image.path / WAL_FILE).unlink()
+    else:
+        os.truncate(image.path / WAL_FILE, size)
+    assert_rejected_unchanged(image, LOST_COMMIT)
+
+
+@pytest.mark.parametrize("size", [0, 1, 4096, 5 * 4096])
+def test_truncated_database_keeps_its_wal(image: DiskImage, size: int) -> None:
+    os.truncate(image.path / DATABASE_FILE, size)
+    assert_rejected_unchanged(image, "node.db is corrupt")
+
+
+def write_and_kill(image: DiskImage, *records: Record) -> DiskImage:
+    """Start a store on an image, write the records, and return a copy of the open directory."""
+    with closing(make_small_store(image.path)) as store:
+        store.open()
+        if records:
+            store.write(*records)
+        return copy_directory(image.path, image.path.with_name(f"{image.path.name}+"))
+
+
+@pytest.mark.parametrize("contents", [None, b"", bytes(20), b"\xff" * 20, b"\xff" * 100])
+def test_damaged_last_commit_file_is_ignored_and_rewritten(image: DiskImage, contents: bytes | None) -> None:
+    file = image.path / LAST_COMMIT_FILE
+    intact = file.read_bytes()
+    file.unlink()
+    if contents is not None:
+        file.write_bytes(contents)
+    restarted = write_and_kill(image)
+    assert restarted.recover().records == RECORDS
+    assert file.read_bytes().startswith(intact)
+    restarted = write_and_kill(restarted, NodeMetadata(epoch=0, is_member=True))
+    (restarted.path / WAL_FILE).unlink()
+    assert_rejected_unchanged(restarted, LOST_COMMIT)
+
+
+def rewrite_marker_as_0_3_0(image: DiskImage) -> None:
+    """Commit as 0.3.0 does after a rollback: it writes no commit number, and leaves `last_commit` as it is."""
+    recovered = image.recover()
+    marker = msgspec.structs.replace(recovered.end_marker, commit_no=0, metadata_crc=0)
+    row = ChecksumCodec(CLUSTER, NODE, recovered.storage_id).encode_end_marker(marker)
+    image.execute("UPDATE log SET end_marker = ? WHERE seq = ?", row, marker.seq)
+
+
+@pytest.mark.parametrize("has_last_commit", [False, True], ids=["upgrade", "upgrade after rollback"])
+def test_directory_of_0_3_0_is_protected_from_first_write(image: DiskImage, has_last_commit: bool) -> None:
+    rewrite_marker_as_0_3_0(image)
+    if not has_last_commit:
+        (image.path / LAST_COMMIT_FILE).unlink()
+    old_files = {name: data for name, data in image.read_files().items() if name == LAST_COMMIT_FILE}
+    upgraded = write_and_kill(image, NodeMetadata(is_member=True))
+    for name, data in old_files.items():  # A power loss can bring back the file from before the rollback.
+        (image.path / name).write_bytes(data)
+    assert image.recover().records == upgraded.recover().records == RECORDS
+    (upgraded.path / WAL_FILE).unlink()
+    assert_rejected_unchanged(upgraded, LOST_COMMIT)
+
+
+def test_older_database_without_commit_number_is_detected(image: DiskImage) -> None:
+    rewrite_marker_as_0_3_0(image)
+    older = (image.path / DATABASE_FILE).read_bytes()
+    write_and_kill(image, PromiseRecord(4001))
+    (image.path / DATABASE_FILE).write_bytes(older)
+    assert_rejected_unchanged(image, LOST_COMMIT)
+
+
+def test_stale_metadata_is_detected(image: DiskImage) -> None:
+    """A lost page write leaves an older row with a valid checksum."""
+    ((older,),) = image.execute("SELECT row FROM meta WHERE name = 'metadata'")
+    write_and_kill(image, NodeMetadata(fence_reason="stale"))
+    image.execute("UPDATE meta SET row = ? WHERE name = 'metadata'", older)
+    assert_rejected_unchanged(image, "the node metadata and the log end marker disagree")
+
+
+def test_metadata_under_corrupt_key_is_not_taken_for_new_node(image: DiskImage) -> None:
+    rewrite_marker_as_0_3_0(image)
+    image.execute("UPDATE meta SET name = 'metadatc' WHERE name = 'metadata'")
+    assert_rejected_unchanged(image, "the node metadata has an invalid checksum")
+
+
+def test_corrupt_chunk_index_is_detected(stopped_dir: Path) -> None:
+    """SQLite's quick check does not compare an index with its table, and deleting the chunk would fail later."""
+    with copy_image(stopped_dir) as image:
+        ((page,),) = image.execute("SELECT rootpage FROM sqlite_master WHERE type = 'index'")
+        image.flip(DATABASE_FILE, (page * 4096 - 1) * 8 + 3)  # The slot in the first entry.
+        assert_rejected_unchanged(image, "node.db is corrupt")
 
 
 def corrupt_rows(path: Path, *seqs: int) -> None:
@@ -256,11 +399,11 @@ def test_any_bit_flip_in_database_is_safe(stopped_dir: Path, data: st.DataObject
 @pytest.mark.stage("checks")
 @settings(max_examples=60)
 @given(data=st.data())
-def test_any_bit_flip_before_last_transactions_is_detected(killed_dir: Path, data: st.DataObject) -> None:
+def test_any_bit_flip_in_wal_is_detected(killed_dir: Path, data: st.DataObject) -> None:
     with copy_image(killed_dir) as image:
-        starts = [start for transaction in group_by_transaction(image.frames())[:-3] for start in transaction]
+        starts = [start for start, _ in image.frames()]
         image.flip(WAL_FILE, data.draw(st.sampled_from(starts)) * 8 + data.draw(st.integers(0, FRAME_BYTES * 8 - 1)))
-        assert_rejected_unchanged(image, "node.db-wal is corrupt")
+        assert_rejected_unchanged(image, "node.db-wal")
 
 
 @settings(max_examples=30)

@@ -9,7 +9,7 @@ import pytest
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.node_metadata import NodeMetadata, PeerWatermark
 from paxos_twisted.consensus.records import AduRecord, DecisionRecord, PromiseRecord
-from paxos_twisted.storage.directory import DATABASE_FILE, create
+from paxos_twisted.storage.directory import DATABASE_FILE, WAL_FILE, create
 from paxos_twisted.storage.dump import main
 from tests.storage.stores import CLUSTER, NODE, StoreHarness, create_store, make_snapshot, make_vote
 
@@ -79,6 +79,12 @@ def test_recoverable_corruption_exits_with_1(directory: Path, capsys: pytest.Cap
     corrupt_rows(directory, 2)
     assert main([str(directory)]) == 1
     assert "finding    record 2 has an invalid checksum. It contained a vote in round 3001" in capsys.readouterr().out
+
+
+def test_missing_wal_exits_with_2(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (directory / WAL_FILE).unlink()
+    assert main([str(directory)]) == 2
+    assert "was durable, but the log ends at" in capsys.readouterr().out
 
 
 def test_unrecoverable_log_is_still_listed(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -19,10 +19,18 @@ from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import PromiseRecord, TruncationRecord
 from paxos_twisted.server.web.audit import AuditEntry, AuditLog
 from paxos_twisted.storage.archive import read_segments
-from paxos_twisted.storage.directory import DATABASE_FILE, WAL_FILE, bootstrap, create, enter_epoch, read_metadata
+from paxos_twisted.storage.directory import (
+    DATABASE_FILE,
+    LAST_COMMIT_FILE,
+    WAL_FILE,
+    bootstrap,
+    create,
+    enter_epoch,
+    read_metadata,
+)
 from paxos_twisted.storage.member_cache import load_last_known_members, save_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
-from tests.storage.stores import CHUNKS, CLUSTER, NODE, StoreHarness, make_snapshot, make_vote
+from tests.storage.stores import CHUNKS, CLUSTER, NODE, StoreHarness, make_small_store, make_snapshot, make_vote
 from tests.storage.sync_recorder import SyncRecorder
 from tests.storage.test_archive import FakeNode
 from tests.storage.test_backup import BACKUP_BYTES
@@ -31,12 +39,7 @@ from tests.storage.test_epochs import INITIAL_STATE, TRANSITION
 
 @pytest.fixture
 def disk(tmp_path: Path) -> SyncRecorder:
-    return SyncRecorder(tmp_path)
-
-
-def make_small_store(path: Path) -> StoreHarness:
-    """Return a store with too little free space to preallocate its files, which makes it cheap to open and copy."""
-    return StoreHarness(path, free_bytes=lambda _: 1 << 20)
+    return SyncRecorder(tmp_path, written_back=[LAST_COMMIT_FILE])
 
 
 def recover(path: Path) -> RecoveryResult:
@@ -108,6 +111,7 @@ def test_recovered_records_are_synced(disk: SyncRecorder, tmp_path: Path) -> Non
     """A process that is killed just before a sync leaves a commit that exists only in the page cache."""
     create_killed_store(disk.root, tmp_path / "scratch")
     wal = (disk.root / WAL_FILE).rename(tmp_path / "wal")
+    (disk.root / LAST_COMMIT_FILE).unlink()
 
     def workload() -> None:
         shutil.copy(wal, disk.root / WAL_FILE)
@@ -152,7 +156,7 @@ def test_log_replacement_is_atomic_and_durable(disk: SyncRecorder, tmp_path: Pat
     old, new = (0, [PromiseRecord(5)], None), (1, [], INITIAL_STATE.snapshot)
 
     def workload() -> None:
-        enter_epoch(disk.root, CLUSTER, NODE, storage_id, NodeMetadata(epoch=1), INITIAL_STATE)
+        enter_epoch(disk.root, CLUSTER, NODE, storage_id, NodeMetadata(epoch=1), INITIAL_STATE, last_seq=1)
         disk.acknowledge()
 
     for root, is_done in disk.power_losses(workload):

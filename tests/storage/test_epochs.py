@@ -71,7 +71,7 @@ def create_with_promise(path: Path) -> str:
 def test_new_epoch_starts_with_snapshot_and_empty_log(tmp_path: Path) -> None:
     storage_id = create_with_promise(tmp_path / "data")
     metadata = NodeMetadata(is_member=True, epoch=1, members=MEMBERS)
-    enter_epoch(tmp_path / "data", "demo", TWO, storage_id, metadata, INITIAL_STATE)
+    enter_epoch(tmp_path / "data", "demo", TWO, storage_id, metadata, INITIAL_STATE, last_seq=1)
     stored_metadata = read_metadata(tmp_path / "data")
     assert (stored_metadata.epoch, stored_metadata.members, stored_metadata.file_id) == (
         1,

@@ -26,6 +26,8 @@ from paxos_twisted.storage.checksum import StoreHeader, encode_store_header
 from paxos_twisted.storage.directory import (
     BALLAST_FILE,
     DATABASE_FILE,
+    LAST_COMMIT_FILE,
+    WAL_FILE,
     DirectoryLock,
     create,
     enter_epoch,
@@ -147,7 +149,7 @@ def test_close_commits_submitted_writes(tmp_path: Path) -> None:
     assert recover_from(tmp_path).last_seq == 50
     store.submit(make_vote(500))  # Ignored after close.
     assert recover_from(tmp_path).last_seq == 50
-    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["ballast", "lock", "node.db"]
+    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["ballast", "last_commit", "lock", "node.db"]
 
 
 def test_unstarted_store_can_be_closed(tmp_path: Path) -> None:
@@ -170,7 +172,7 @@ def test_directory_must_be_initialized_exactly_once(tmp_path: Path) -> None:
     assert closed.wait(TIMEOUT_S)
     storage_id = create(tmp_path / "new" / "data", CLUSTER, NODE)
     assert recover_from(tmp_path / "new" / "data").storage_id == storage_id
-    with pytest.raises(StoreNotEmptyError, match=r"is not empty \(it contains ballast, node.db\)"):
+    with pytest.raises(StoreNotEmptyError, match=r"is not empty \(it contains ballast, last_commit, node.db\)"):
         create(tmp_path / "new" / "data", CLUSTER, NODE)
     assert storage_id != create(tmp_path / "other", CLUSTER, NODE)
 
@@ -230,6 +232,25 @@ def test_directory_lock_is_exclusive(tmp_path: Path) -> None:
     assert get_lock_holder(tmp_path) is not None
     lock.release()
     recover_from(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("statement", "message"),
+    [
+        ("read_metadata(path)", "is in use by process"),
+        ("sqlite3.connect(path / DATABASE_FILE, timeout=0).execute('SELECT * FROM log')", "database is locked"),
+    ],
+    ids=["offline tools", "sqlite3"],
+)
+def test_other_process_cannot_open_database_in_use(tmp_path: Path, statement: str, message: str) -> None:
+    """It would delete the WAL on closing, and the store would go on writing to the unlinked file."""
+    store = create_store(tmp_path)
+    script = f"from paxos_twisted.storage.directory import *; path = Path({str(tmp_path)!r}); {statement}"
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
+    has_wal = (tmp_path / WAL_FILE).exists()
+    store.close()
+    assert has_wal
+    assert message in result.stderr
 
 
 # Full disk [rule 54]
@@ -346,6 +367,24 @@ def test_ballast_keeps_log_writable_while_another_process_fills_disk(small_disk:
     assert get_file_size(data / BALLAST_FILE) == BALLAST_BYTES
     store.close()
     assert recover_from(data).records == [*records, make_vote(10_000)]
+
+
+@pytest.mark.requires("mount", root=True)
+def test_store_writes_without_space_for_last_commit_file(small_disk: Path) -> None:
+    store = create_store(small_disk / "live")
+    store.write(make_vote(0))
+    ignore = shutil.ignore_patterns(BALLAST_FILE, LAST_COMMIT_FILE)
+    data = shutil.copytree(small_disk / "live", small_disk / "data", ignore=ignore)
+    store.close()
+    fill_disk(small_disk)
+    store = StoreHarness(data)
+    store.open()
+    store.write(make_vote(10))
+    assert get_file_size(data / LAST_COMMIT_FILE) == 0
+    (small_disk / "filler").unlink()
+    store.write(make_vote(20))
+    assert get_file_size(data / LAST_COMMIT_FILE) > 0
+    store.close()
 
 
 def make_oversized_state(disk: Path) -> InitialState:
@@ -477,7 +516,7 @@ def test_checkpoints_are_staggered_across_nodes(tmp_path: Path) -> None:
         (tmp_path / str(node)).mkdir()
         faults = FaultInjector()
         store = create_store(tmp_path / str(node), NodeId(node), connection_factory=faults.connection)
-        faults.trigger = "PRAGMA wal_checkpoint"
+        faults.trigger, faults.attempts = "PRAGMA wal_checkpoint", 0
         slot = 0
         while not faults.attempts:
             store.write(make_vote(slot, count=1, size=100_000))

@@ -37,7 +37,7 @@ def test_rows_have_consecutive_seqs_and_previous_header() -> None:
     assert CODEC.decode_record(row1[1], 1) == (RecordHeader(), make_vote(0))
     assert CODEC.decode_record(row2[1], 2) == (make_vote(0).header, PromiseRecord(4002))
     assert CODEC.decode_record(row3[1], 3) == (RecordHeader(rnd=4002), make_vote(10))
-    assert CODEC.decode_end_marker(second.end_marker) == LogEndMarker(3, make_vote(10).header, 3)
+    assert CODEC.decode_end_marker(second.end_marker) == LogEndMarker(3, make_vote(10).header, 3, commit_no=2)
 
 
 @pytest.mark.parametrize("initial_ms", [0, 1])
@@ -83,7 +83,9 @@ def test_records_written_with_truncation_are_retained() -> None:
     plan(planner, *make_snapshot(19))
     transaction = plan(planner, PromiseRecord(4002), TruncationRecord(19))
     assert transaction.delete_through_seq == 4
-    assert CODEC.decode_end_marker(transaction.end_marker) == LogEndMarker(5, RecordHeader(rnd=4002), 1, 19)
+    assert CODEC.decode_end_marker(transaction.end_marker) == LogEndMarker(
+        5, RecordHeader(rnd=4002), 1, 19, commit_no=5
+    )
 
 
 def test_superseded_chunks_are_deleted_incrementally() -> None:
