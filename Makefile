@@ -14,6 +14,7 @@ NODES ?= 0
 MEMBERSHIP_CHANGES ?=
 ROUNDS ?= 1000
 LOSSES ?= 100
+FAULTS ?= 5000
 INPUTS ?= 10000000
 BENCH ?=
 ENGINES ?=
@@ -32,7 +33,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test lint sim mutants golden soak power-loss bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
+.PHONY: help setup lock hooks demo test lint sim mutants golden soak power-loss disk-faults bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -163,6 +164,9 @@ soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUND
 
 power-loss: $(READY) ## discard all nodes' unsynced data under load and check every write (needs root; LOSSES=100)
 	@unshare --mount $(BIN)/python -m tests.integration.power_loss $(LOSSES)
+
+disk-faults: $(DEV) ## damage the files of killed nodes and check that no loss goes unnoticed (FAULTS=5000)
+	@$(BIN)/python -m tests.integration.disk_faults $(FAULTS)
 
 bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCDLOAD) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (30 minutes; smoke run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks run $(BENCH)

@@ -1,0 +1,69 @@
+"""Damage to the files of real nodes."""
+
+from pathlib import Path
+
+import pytest
+
+from paxos_twisted.common.types import NodeId
+from paxos_twisted_client import connect
+from paxos_twisted_lab.local import maintenance
+from paxos_twisted_lab.local.cluster import EXITED, LocalCluster
+from tests.cluster_tools import run
+from tests.integration import disk_faults
+from tests.integration.disk_faults import TIMEOUT_S, WAL, read_files
+from tests.relaxed_timeouts import RELAXED_CONFIG
+
+pytestmark = pytest.mark.integration
+
+INTACT, DAMAGED, BEHIND = map(NodeId, (1, 2, 3))
+
+
+@pytest.mark.stage("core")
+def test_single_faults_are_recovered_or_detected() -> None:
+    """A short run of `make disk-faults`."""
+    outcomes = {outcome for _, outcome in disk_faults.main(120, ("multipaxos",))}
+    assert outcomes >= {disk_faults.INTACT, disk_faults.REFUSED}
+
+
+@pytest.mark.parametrize("fault", [pytest.param("bit flip", marks=pytest.mark.stage("core")), "deletion"])
+def test_damaged_node_forms_no_quorum_with_a_node_that_is_behind(tmp_path: Path, fault: str) -> None:
+    """Only the intact node still has the writes, so the cluster must wait for it. Then follow the node's advice."""
+    orders = {f"order/{number}": b"payload-%03d" % number for number in range(40)}
+    with LocalCluster.create(tmp_path, application="kv", extra_config=RELAXED_CONFIG) as cluster:
+
+        def read_orders() -> dict[str, bytes]:
+            with connect(cluster.config_path, timeout=TIMEOUT_S) as kv:
+                return dict(kv.items())
+
+        cluster.start()
+        cluster.wait_ready()
+        cluster.kill(BEHIND)
+        with connect(cluster.config_path, timeout=TIMEOUT_S) as kv:
+            for key, value in orders.items():
+                kv.put(key, value)
+        cluster.kill(INTACT, DAMAGED)
+        path = cluster.config.node(DAMAGED).data_dir
+        if fault == "deletion":
+            (path / WAL).unlink()
+        else:
+            (path / WAL).write_bytes((path / WAL).read_bytes().replace(b"payload-005", b"qayload-005", 1))
+        evidence = read_files(path) | {"lock": b""}
+
+        cluster.start(DAMAGED, BEHIND)
+        cluster.wait_until(lambda: cluster.state(DAMAGED) == EXITED, TIMEOUT_S, "the damaged node is running")
+        assert "start the node with --init" in "".join(cluster.take_failures())
+        maintenance.wait_responsive(cluster, BEHIND)
+        assert cluster.apis[BEHIND].readiness_error() is not None
+        config = f"--config={cluster.config_path}"
+        assert "cannot use --init" in run("paxosnode", config, f"--node-id={DAMAGED}", "--init").stderr
+        cluster.start(INTACT)
+        assert read_orders() == orders
+        assert read_files(path) | {"lock": b""} == evidence
+
+        path.rename(tmp_path / "damaged")
+        cluster.options[DAMAGED] = ["--init"]
+        cluster.start(DAMAGED)
+        maintenance.add_members(cluster)
+        cluster.wait_ready()
+        cluster.kill(INTACT)
+        assert read_orders() == orders
