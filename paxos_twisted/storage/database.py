@@ -27,6 +27,9 @@ PAGE_BYTES = 4096
 _WAL_MODE_HEADER = PAGE_BYTES.to_bytes(2, "big") + b"\2\2"
 """Bytes 16 to 19 of the database: the page size, and the file format versions that select the WAL."""
 
+_CHECKPOINT_SLACK_BYTES = 65536
+"""SQLite refuses a checkpoint that would grow the database by more than the pages in the WAL and this amount."""
+
 WAL_BYTES = (WAL_PAGES + WAL_PAGES // 4) * PAGE_BYTES
 """Preallocated size of the WAL."""
 
@@ -205,10 +208,12 @@ def _open_read_only(path: Path) -> sqlite3.Connection:
     with path.open("rb") as file:
         if file.read(20)[16:] != _WAL_MODE_HEADER:  # SQLite would take an empty file for a new one, and delete the WAL.
             raise StorageCorruptError([f"the header of {path.name} is corrupt"])
+    wal = verify_wal(path.with_name(f"{path.name}-wal"), PAGE_BYTES)
+    if (wal.database_pages - wal.frames) * PAGE_BYTES > path.stat().st_size + _CHECKPOINT_SLACK_BYTES:
+        raise StorageCorruptError([f"{path.name} is truncated"])
     # On closing, SQLite deletes the WAL unless the checkpoint fails. It does fail on a read-only file if there is a
-    # transaction to copy. Otherwise, SQLite must not see the WAL at all.
-    has_transaction = verify_wal(path.with_name(f"{path.name}-wal"), PAGE_BYTES)
-    connection = _open_uri(path, "vfs=unix-none" if has_transaction else "immutable=1")
+    # frame to copy. Otherwise, SQLite must not see the WAL at all.
+    connection = _open_uri(path, "vfs=unix-none" if wal.frames else "immutable=1")
     connection.execute("PRAGMA locking_mode = EXCLUSIVE")  # This mode needs no shared-memory file.
     return connection
 

@@ -20,8 +20,16 @@ _SECTOR_BYTES = 512
 _Checksum = tuple[int, ...]
 
 
+class WalExtent(NamedTuple):
+    """The committed part of a WAL, which is all that SQLite uses."""
+
+    frames: int = 0
+    database_pages: int = 0
+
+
 class _Frame(NamedTuple):
-    is_commit: bool
+    database_pages: int
+    """The size of the database if this frame commits a transaction, and otherwise 0."""
     salts: bytes
     """Equal to the header's salts, unless the frame is left over from before the last checkpoint."""
     checksum: _Checksum
@@ -30,11 +38,8 @@ class _Frame(NamedTuple):
     """The bytes that the checksum covers."""
 
 
-def verify_wal(path: Path, page_bytes: int) -> bool:
+def verify_wal(path: Path, page_bytes: int) -> WalExtent:
     """Check that any damage to a WAL could be a torn write. The file may be missing, and is not modified.
-
-    Returns:
-        Whether SQLite will find a transaction in the file.
 
     Raises:
         StorageCorruptError: SQLite would discard transactions that were durable.
@@ -42,46 +47,47 @@ def verify_wal(path: Path, page_bytes: int) -> bool:
     """
     try:
         with path.open("rb") as file:
-            damage, has_transaction = _scan(file, page_bytes)
+            damage, extent = _scan(file, page_bytes)
     except FileNotFoundError:
-        return False
+        return WalExtent()
     if damage:
         raise StorageCorruptError([f"{damage} of {path.name} is corrupt, and later writes follow"])
-    return has_transaction
+    return extent
 
 
-def _scan(file: BinaryIO, page_bytes: int) -> tuple[str, bool]:
-    """Return the location of any damage that is not a torn write, and whether a transaction precedes all damage."""
+def _scan(file: BinaryIO, page_bytes: int) -> tuple[str, WalExtent]:
+    """Return the location of any damage that is not a torn write, and the transactions that precede all damage."""
     header = file.read(_HEADER.size).ljust(_HEADER.size, b"\0")
     magic, salts, *header_checksum = _HEADER.unpack(header)
     byte_order, frames = _BYTE_ORDERS.get(magic), _read_frames(file, page_bytes)
-    previous = _Frame(False, salts, tuple(header_checksum), b"")
+    previous = _Frame(0, salts, tuple(header_checksum), b"")
     if byte_order is None or _extend_checksum((0, 0), header[:-8], byte_order) != previous.checksum:
         # The header is synced before the first frame is written.
-        return "the header" if any(any(frame.salts) for frame in frames) else "", False
-    first_invalid, has_transaction = 0, False
+        return "the header" if any(any(frame.salts) for frame in frames) else "", WalExtent()
+    first_invalid, extent = 0, WalExtent()
     for number, frame in enumerate(frames, 1):
         is_chained = (
             frame.salts == salts and _extend_checksum(previous.checksum, frame.data, byte_order) == frame.checksum
         )
         # The chain rules out the remains of an earlier torn write. SQLite may repeat a commit frame to fill a sector.
-        if first_invalid and is_chained and previous.is_commit and frame.data != previous.data:
-            return f"frame {first_invalid}", has_transaction
+        if first_invalid and is_chained and previous.database_pages and frame.data != previous.data:
+            return f"frame {first_invalid}", extent
         if not (is_chained or first_invalid):
             first_invalid = number
-        has_transaction |= frame.is_commit and not first_invalid
+        if frame.database_pages and not first_invalid:
+            extent = WalExtent(number, frame.database_pages)
         # A torn write can split a frame header between sectors, leaving a commit flag from before the last checkpoint.
         offset = file.tell() - page_bytes - _FRAME_HEADER.size
         is_split = offset % _SECTOR_BYTES + _FRAME_HEADER.size > _SECTOR_BYTES
-        previous = frame._replace(is_commit=False) if is_split and not is_chained else frame
-    return "", has_transaction
+        previous = frame._replace(database_pages=0) if is_split and not is_chained else frame
+    return "", extent
 
 
 def _read_frames(file: BinaryIO, page_bytes: int) -> Iterator[_Frame]:
     size = _FRAME_HEADER.size + page_bytes
     while len(frame := file.read(size)) == size:
         _, database_pages, salts, *checksum = _FRAME_HEADER.unpack_from(frame)
-        yield _Frame(database_pages > 0, salts, tuple(checksum), frame[:8] + frame[_FRAME_HEADER.size :])
+        yield _Frame(database_pages, salts, tuple(checksum), frame[:8] + frame[_FRAME_HEADER.size :])
 
 
 def _extend_checksum(checksum: _Checksum, data: bytes, byte_order: str) -> _Checksum:

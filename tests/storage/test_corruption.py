@@ -241,7 +241,13 @@ def test_missing_or_truncated_wal_is_detected(image: DiskImage, size: int | None
 @pytest.mark.parametrize("size", [0, 1, 4096, 5 * 4096])
 def test_truncated_database_keeps_its_wal(image: DiskImage, size: int) -> None:
     os.truncate(image.path / DATABASE_FILE, size)
-    assert_rejected_unchanged(image, "node.db is corrupt")
+    assert_rejected_unchanged(image, "node.db is (corrupt|truncated)")
+
+
+def test_truncated_free_pages_are_detected(image: DiskImage) -> None:
+    """Every row is readable, but SQLite would fail at the next checkpoint."""
+    os.truncate(image.path / DATABASE_FILE, 100 * 4096)
+    assert_rejected_unchanged(image, "node.db is truncated")
 
 
 def write_and_kill(image: DiskImage, *records: Record) -> DiskImage:
