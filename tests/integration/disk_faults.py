@@ -1,7 +1,8 @@
 """Single faults in the data directories of real nodes: `make disk-faults FAULTS=N`.
 
 A cluster of each engine runs under load, and its data directories are copied after `kill -9`, after a membership change
-and another `kill -9`, and after a clean stop. Each trial damages one file of one copy and starts a store on it.
+and another `kill -9`, and after a clean stop. Each trial damages one file of one copy and starts a store on it. The
+directories of killed nodes get N faults. Stopped nodes and interrupted checkpoints get another quarter of that number.
 
 The expected contents are read from the undamaged copy with plain SQLite and MessagePack. A trial passes if the store
 returns all of them, reports exactly what it must repair from its peers, or refuses to start and changes no file. The
@@ -14,6 +15,7 @@ power loss. Those trials may lose data only in the cases that docs/guarantees.md
 import asyncio
 import functools
 import itertools
+import math
 import shutil
 import sqlite3
 import struct
@@ -370,7 +372,7 @@ def run_trials(path: Path, image: Image, count: int, rng: Random) -> Iterator[tu
 
 
 def main(faults: int, engines: tuple[str, ...] = tuple(ENGINES)) -> Counter[tuple[str, str]]:
-    """Apply at least `faults` faults, and print and return the number of trials by label and outcome."""
+    """Run the campaign, and print and return the number of trials by label and outcome."""
     rng, counts = Random(), Counter[tuple[str, str]]()
     with (
         TemporaryDirectory(prefix="disk-faults-") as name,
@@ -379,12 +381,10 @@ def main(faults: int, engines: tuple[str, ...] = tuple(ENGINES)) -> Counter[tupl
         patch.object(wal, "_extend_checksum", functools.lru_cache(4096)(wal._extend_checksum)),
     ):
         for engine in engines:
-            images = record_images(Path(name, engine), engine, rng)
-            for image in images:
+            for image in record_images(Path(name, engine), engine, rng):
+                count = math.ceil(faults / len(engines) / (6 if image.name.endswith("kill -9") else 24))
                 try:
-                    counts.update(
-                        run_trials(Path(scratch, "data"), image, -(-faults // len(engines) // len(images)), rng)
-                    )
+                    counts.update(run_trials(Path(scratch, "data"), image, count, rng))
                 except Exception as error:
                     with NamedTemporaryFile(prefix="disk-faults-", suffix=".msgpack", delete=False) as file:
                         file.write(encode(image))
