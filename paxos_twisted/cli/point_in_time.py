@@ -23,6 +23,7 @@ from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotError,
@@ -236,8 +237,8 @@ class ArchiveReplayer:
     def _apply(self, run: DecidedRun, last_slot: Slot | None) -> None:
         state = self.state
         try:
-            replay(state, run.slot, run.count, run.body, last_slot)
-        except UnsupportedCommandError as error:
+            replay(state, run.slot, run.count, run.body, last_slot, run.checksum)
+        except (UnsupportedCommandError, ReplayMismatchError) as error:
             fail(str(error))
         if state.reconfiguration is not None:  # Switch epochs, as a node does after a reconfiguration.
             problem = state.installed_versions.describe_incompatibility(state.reconfiguration.application_version)

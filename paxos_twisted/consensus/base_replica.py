@@ -285,8 +285,12 @@ class LogReplica(BaseReplica):
 
     def persist_adu_if_idle(self) -> None:
         """Persist `adu` if it has advanced and nothing has been written recently."""
-        is_idle = self.now_ms - self.outbox.last_write_ms >= ADU_PERSIST_IDLE_MS
-        if self.adu > self.recorded_adu and is_idle and self.disk is DiskState.GOOD:
+        if self.now_ms - self.outbox.last_write_ms >= ADU_PERSIST_IDLE_MS:
+            self.persist_adu()
+
+    def persist_adu(self) -> None:
+        """Persist `adu` if it has advanced."""
+        if self.adu > self.recorded_adu and self.disk is DiskState.GOOD:
             self.recorded_adu = self.adu
             self.outbox.persist(AduRecord(self.adu))
 

@@ -78,12 +78,14 @@ class Batch(msgspec.Struct, frozen=True, gc=False):
     """Whether to wait until the whole batch fits in the window. A batch larger than the window is still split."""
 
 
-class DecidedRun(msgspec.Struct, frozen=True, gc=False):
+class DecidedRun(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """Commands decided for the `count` consecutive slots starting at `slot`."""
 
     slot: Slot
     count: int
     body: bytes
+    checksum: int | None = None
+    """The checksum of their effects, if a node has applied them. See `paxos_twisted.statemachine.effects`."""
 
     def split(self, boundary: Slot) -> "tuple[DecidedRun, DecidedRun]":
         """Split the run in two.
@@ -195,6 +197,22 @@ class PartialOrderEngine(Protocol):
         Args:
             slot: The snapshot's log position.
             engine_state: The result of the peer's `snapshot_state`.
+        """
+        ...
+
+    def executed_set(self) -> bytes | None:
+        """Serialize the set of executed commands.
+
+        Returns:
+            Opaque bytes that describe the set as of the last `take_output`, or None if they would be too large.
+        """
+        ...
+
+    def execute_only(self, executed_set: bytes) -> None:
+        """Execute a set of commands now, so that they come first in the next output after a restart.
+
+        Args:
+            executed_set: A result of `executed_set` from before the restart.
         """
         ...
 
@@ -315,6 +333,11 @@ class Engine(Protocol):
         ...
 
     @property
+    def recorded_adu(self) -> Slot:
+        """The last position that a restart would deliver again from the records produced so far."""
+        ...
+
+    @property
     def not_ready_reason(self) -> str:
         """The reason this node has not caught up with a quorum, or "" if it has."""
         ...
@@ -344,6 +367,10 @@ class Engine(Protocol):
             cause: "requested", "stopping" or "reconfigured". The last means that the epoch has ended, so the peers do
                 not need to hold an election.
         """
+        ...
+
+    def persist_adu(self) -> None:
+        """Advance `recorded_adu` to `adu` now, unless the disk is full."""
         ...
 
     def on_snapshot(self, slot: Slot) -> None:

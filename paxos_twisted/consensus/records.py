@@ -117,6 +117,21 @@ class EpochTransitionRecord(msgspec.Struct, array_like=True, tag=9, frozen=True,
     """The application version that wrote the snapshot and applied `runs`."""
 
 
+class ReplayChecksum(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The checksum of the effects of the commands between a snapshot and `slot`. It replaces the previous one.
+
+    It is stored in the log end marker. Version 0.3.0 ignores it there, and drops it with its first write.
+    """
+
+    epoch: int
+    snapshot: str
+    """A prefix of the snapshot's digest, or "" if the commands start from the empty state."""
+    slot: Slot
+    checksum: int
+    executed: bytes
+    """The set of applied commands, if `slot` is only a count. See `PartialOrderEngine.executed_set`."""
+
+
 class AppendRecord(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=False):
     """Primary-backup: values appended at `slot` by the primary of view `view_number`."""
 
@@ -283,7 +298,13 @@ LogRecord = (
 """The records that the storage layer numbers and keeps in order."""
 
 Record = (
-    LogRecord | SnapshotChunkRecord | SnapshotCompleteRecord | TruncationRecord | NodeMetadata | EpochTransitionRecord
+    LogRecord
+    | SnapshotChunkRecord
+    | SnapshotCompleteRecord
+    | TruncationRecord
+    | NodeMetadata
+    | EpochTransitionRecord
+    | ReplayChecksum
 )
 
 

@@ -32,10 +32,16 @@ class ApplyQueue:
         limits: Resource limits.
         clock: Returns monotonic time in seconds.
         metrics: Receives the time taken to apply each batch.
+        on_run_applied: Receives each run that has been applied completely, and the checksum of its effects.
     """
 
     def __init__(
-        self, state: ReplicatedState, limits: Limits, clock: Callable[[], float], metrics: LatencyRecorder | None = None
+        self,
+        state: ReplicatedState,
+        limits: Limits,
+        clock: Callable[[], float],
+        metrics: LatencyRecorder | None = None,
+        on_run_applied: Callable[[DecidedRun, int], None] = lambda run, checksum: None,
     ) -> None:
         self.remaining_budget = 0
         """Cost that may still be applied in this reactor turn."""
@@ -49,6 +55,8 @@ class ApplyQueue:
         self._limits = limits
         self._clock = clock
         self._metrics = metrics
+        self._on_run_applied = on_run_applied
+        self._checksum_before_run = 0
         self._runs: deque[tuple[DecidedRun, Commands | None]] = deque()
         self._remainder: tuple[Slot, Commands] | None = None  # Remainder of a partially dequeued run.
         self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()  # (dequeued count, callback)
@@ -83,14 +91,18 @@ class ApplyQueue:
             budget, is_over_limit = self.remaining_budget, self.size_bytes > bytes_max
             if budget <= 0 and not is_over_limit:
                 return
-            start = self._clock()
+            start, run = self._clock(), self._runs[0][0]
             slot, commands, cost = self._dequeue(
                 max(budget, 1), may_exceed_budget=is_over_limit or budget == limits.apply_cost_per_turn
             )
             if not commands:
                 return
             extra_cost = state.application.extra_cost
+            if slot == run.slot:
+                self._checksum_before_run = state.checksum
             results = state.apply(slot, commands)
+            if state.applied == run.slot + run.count - 1:
+                self._on_run_applied(run, state.checksum - self._checksum_before_run)
             self.remaining_budget -= cost + state.application.extra_cost - extra_cost
             if metrics is not None:
                 metrics.on_apply(self._clock() - start)
@@ -118,6 +130,8 @@ class ApplyQueue:
         else:
             slot, commands = self._remainder
         count, cost = self._fit_prefix(commands, max_cost, may_exceed_budget)
+        if self._callbacks:
+            count = min(count, self._callbacks[0][0] - self._dequeued_count)
         if count == len(commands):
             self._remainder = None
             self.size_bytes -= len(self._runs.popleft()[0].body)
@@ -130,7 +144,11 @@ class ApplyQueue:
 
     def call_when_applied(self, callback: Callable[[], None]) -> None:
         """Call `callback` after the currently queued commands are applied, and before any later command."""
-        self._callbacks.append((self._dequeued_count + self.command_count, callback))
+        self.call_after(self.command_count, callback)
+
+    def call_after(self, count: int, callback: Callable[[], None]) -> None:
+        """Call `callback` after exactly `count` more commands. Callbacks must be added in the order of their counts."""
+        self._callbacks.append((self._dequeued_count + count, callback))
         self._run_callbacks()
 
     def _run_callbacks(self) -> None:

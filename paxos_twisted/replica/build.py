@@ -2,6 +2,7 @@
 
 from collections import Counter
 from functools import partial
+from typing import NoReturn
 
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
@@ -10,13 +11,14 @@ from paxos_twisted.replica.driver import Driver, ReplicaComponents
 from paxos_twisted.replica.expediter import DecisionExpediter
 from paxos_twisted.replica.flow_control import FlowControl
 from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
-from paxos_twisted.replica.interfaces import NO_OBSERVERS, ReplicaIO, ReplicaObservers
+from paxos_twisted.replica.interfaces import NO_OBSERVERS, DriverHost, ReplicaIO, ReplicaObservers
 from paxos_twisted.replica.join_guard import JoinGuard
 from paxos_twisted.replica.log_tail import LogTail
 from paxos_twisted.replica.peer_progress import PeerProgress
 from paxos_twisted.replica.proposal_queue import ProposalQueue
 from paxos_twisted.replica.reads import ReadCoordinator
 from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
+from paxos_twisted.replica.replay_check import ChecksumRecorder, ReplayVerifier
 from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.replica.snapshots import (
     SnapshotManager,
@@ -62,8 +64,11 @@ def build_replica(
         bootstrap_blocker=io.bootstrap_blocker,
         on_joined=state.enter_incarnation,
     )
-    apply_queue = ApplyQueue(state, limits, clock, observers.metrics)
     tail = LogTail(engine.adu, join_guard, state)
+    apply_queue = ApplyQueue(state, limits, clock, observers.metrics, tail.on_applied)
+    verifier = ReplayVerifier(recovered, state, apply_queue, partial(_stop, io.host))
+    recorder = ChecksumRecorder(recovered, state, apply_queue)
+    writes.take_checksum = recorder.take_record
     divergence = DivergenceDetector(
         config, state, partial(hash_executed_set, node, recovered.partial_order_engine, apply_queue)
     )
@@ -95,6 +100,7 @@ def build_replica(
         join_guard=join_guard,
         writes=writes,
         apply_queue=apply_queue,
+        verifier=verifier,
         snapshots=snapshots,
         progress=progress,
         cluster_clock=cluster_clock if time is not None and (time.uses_timestamps or time.has_deadlines) else None,
@@ -128,6 +134,8 @@ def build_replica(
         join_guard=join_guard,
         apply_queue=apply_queue,
         tail=tail,
+        verifier=verifier,
+        recorder=recorder,
         divergence=divergence,
         snapshots=snapshots,
         progress=progress,
@@ -144,3 +152,9 @@ def build_replica(
         reconfiguration_proposer=reconfiguration_proposer,
     )
     return Driver(config, recovered, state, io, observers=observers, components=components)
+
+
+def _stop(host: DriverHost, error: Exception) -> NoReturn:
+    """Stop the node, and abandon the rest of the turn."""
+    host.stop(str(error))
+    raise error

@@ -9,7 +9,7 @@ from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import Engine, PartialOrderEngine
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.records import SnapshotCompleteRecord
+from paxos_twisted.consensus.records import ReplayChecksum, SnapshotCompleteRecord
 
 
 class ReplicaConfig(msgspec.Struct, frozen=True):
@@ -45,6 +45,8 @@ class RecoveredState(msgspec.Struct, frozen=True):
     metadata: NodeMetadata = msgspec.field(default_factory=NodeMetadata)
     is_epoch_transition: bool = False
     """True if this process wrote `metadata` while switching epochs, False after a restart."""
+    replay_checksum: ReplayChecksum | None = None
+    """The checksum that replaying the log must reproduce, if one was stored."""
 
     @property
     def partial_order_engine(self) -> PartialOrderEngine | None:

@@ -52,9 +52,10 @@ from paxos_twisted.replica.peer_progress import PeerProgress
 from paxos_twisted.replica.proposal_queue import ProposalQueue
 from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
 from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
+from paxos_twisted.replica.replay_check import ChecksumRecorder, ReplayVerifier
 from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.replica.snapshots import SnapshotManager
-from paxos_twisted.replica.status import ReplicaStatus, StatusReader
+from paxos_twisted.replica.status import REPLAYING_REASON, ReplicaStatus, StatusReader
 from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, UnsupportedCommandError
@@ -78,6 +79,8 @@ class ReplicaComponents(msgspec.Struct, frozen=True, kw_only=True):
     join_guard: JoinGuard
     apply_queue: ApplyQueue
     tail: LogTail
+    verifier: ReplayVerifier
+    recorder: ChecksumRecorder
     divergence: DivergenceDetector
     snapshots: SnapshotManager
     progress: PeerProgress
@@ -133,6 +136,9 @@ class Driver:
         self.forwarder = components.forwarder
         self._forward_receiver = components.forward_receiver
         self.divergence = components.divergence
+        self._verifier = components.verifier
+        self._recorder = components.recorder
+        self._is_stopping = False
         self._progress = components.progress
         self._status_reader = components.status_reader
         self._flow_control = components.flow_control
@@ -227,6 +233,7 @@ class Driver:
         self.expediter.on_tick(now_ms)
         self.join_guard.on_tick(now_ms)
         self._status_reader.on_tick(now_ms)
+        self._recorder.on_tick(now_ms)
         if not self.join_guard.is_participating:
             return
         self._report_disk_state()
@@ -248,7 +255,7 @@ class Driver:
             self._on_throttle(throttle := Throttle(self.node))
             self.join_guard.send(self._peers, throttle)
         self.proposal_queue.propose_barrier_if_due(now_ms)
-        if self.divergence.on_tick(now_ms) and self.accepts_commands:
+        if not self._verifier.is_pending and self.divergence.on_tick(now_ms) and self.accepts_commands:
             self._propose_change(HashCheckpoint(self._make_nonce()))
         self.reads.on_tick()
         spare_bytes = self._disk.free_bytes - self.snapshots.writer.reserve_bytes
@@ -301,6 +308,8 @@ class Driver:
         """The reason the state must not be copied to another node or a backup, or "" if it may."""
         if self.join_guard.metadata.is_diverged:
             return self.join_guard.describe_problem()
+        if self._verifier.is_pending:
+            return REPLAYING_REASON
         for peer in filter(self.join_guard.is_established, self.divergence.disputing_peers):
             return f"the states of nodes {self.node} and {peer} differ and no majority agrees; stop the wrong node"
         return ""
@@ -390,6 +399,8 @@ class Driver:
     def stop(self) -> None:
         """Begin a graceful shutdown by resigning. The host then flushes and waits for pending writes."""
         self.engine.resign("stopping")
+        self._is_stopping = True
+        self._recorder.on_stopping()
         self.host.flush_soon()
 
     def resign(self) -> None:
@@ -445,6 +456,7 @@ class Driver:
         if not self.join_guard.is_participating or self.join_guard.awaits_first_peer:
             self.writes.submit((), 0)
             return
+        self._verifier.start()
         self.apply_queue.begin_turn()
         self.proposal_queue.flush()
         if self.forwarder.pending_cost:
@@ -454,6 +466,8 @@ class Driver:
             expediter.request()
         if expediter.peers:
             expediter.announce()
+        if self._is_stopping:
+            self.engine.persist_adu()  # The next start can verify only the commands that it replays without peers.
         output = self.engine.take_output(urgent_only=True)
         self._process_output(output)
         # If messages are waiting for this write, leave deferred work for the flush that sends them. Doing it now would
@@ -462,11 +476,12 @@ class Driver:
             self._process_output(self.engine.take_output())
         if expediter.peers and expediter.announce():  # Taking the output can decide more slots.
             self.host.flush_soon()
-        if self.state.reconfiguration is None:  # Otherwise, the next epoch may have acknowledged writes [rule 40].
-            self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
-        self._report_failures()
-        if self._subscriptions is not None:
-            self.call_guarded("subscription", self._subscriptions.push)
+        if not self._verifier.is_pending:
+            if self.state.reconfiguration is None:  # Otherwise, the next epoch may have acknowledged writes [rule 40].
+                self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
+            self._report_failures()
+            if self._subscriptions is not None:
+                self.call_guarded("subscription", self._subscriptions.push)
         if self.apply_queue.command_count or self.reads.has_ready_reads:
             self.host.flush_soon()
 
@@ -490,6 +505,10 @@ class Driver:
             apply_queue.add(run, decoded[0])
             if metrics is not None:
                 metrics.on_commit(self._clock() - decoded[1])
+        if output.decided:
+            self._recorder.on_decided()
+            if self._is_stopping:
+                self.host.flush_soon()
         if apply_queue.command_count or output.is_partial:  # Start I/O first, because the remaining work may be slow.
             self.host.flush_io(is_write_awaited=bool(output.sends_after))
             self._apply()
@@ -513,6 +532,8 @@ class Driver:
                     self.call_guarded("log", hook, slot, commands)
                 if subscriptions is not None and subscriptions.has_subscribers:
                     self.call_guarded("subscription", subscriptions.on_applied, commands, results)
+                if self._verifier.is_pending:  # A client's retry gets its result from a later slot.
+                    continue
                 if self.forwarder.pending_cost:
                     self.forwarder.on_applied(commands)
                 self._clients.send_results(commands, results)
@@ -547,6 +568,7 @@ class Driver:
         if self.apply_queue.command_count and not self.is_ordered:
             return  # Clients may be waiting for these results. The engine has paused, so a later tick can install it.
         if self.snapshots.install():
+            self._verifier.on_installed()
             self.forwarder.abandon_all("installed a snapshot")
             # The snapshot may include commands that were waiting to be applied. If they stayed pending until the end of
             # the epoch, the host would report that they were not applied.

@@ -30,6 +30,7 @@ from paxos_twisted.replica.peer_requests import (
     SnapshotDownload,
     merge_peers,
 )
+from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, SnapshotLoader, replay
 from paxos_twisted.statemachine.users import UserTable
 from paxos_twisted.statemachine.versions import ApplicationVersionError
@@ -194,8 +195,10 @@ class Learner:
         state = self.state
         assert state is not None
         while (segment := (yield from self._fetch_next_segment())) is not None:
-            if runs := [run for _, run in segment.runs]:
-                yield Compute(partial(_replay_runs, state, runs))
+            runs = [run for _, run in segment.runs]
+            if runs and (mismatch := (yield Compute(partial(_replay_runs, state, runs)))):
+                yield from self.discard_state(mismatch)
+                return None
             if self._staged is not None and not all(map(self._staged.add, runs)):
                 self.cancel_staging()
             self._position, self.status = segment.end_position, LearnerStatus(state.applied, segment.is_complete)
@@ -285,6 +288,11 @@ def check_epoch(download: SnapshotDownload, epoch: int) -> None:
         raise RequestError(f"it has moved from epoch {epoch} to epoch {download.epoch}")
 
 
-def _replay_runs(state: ReplicatedState, runs: Sequence[DecidedRun]) -> None:
-    for run in runs:
-        replay(state, run.slot, run.count, run.body)
+def _replay_runs(state: ReplicatedState, runs: Sequence[DecidedRun]) -> str:
+    """Apply runs, and return an error message if their effects differ from those on the source."""
+    try:
+        for run in runs:
+            replay(state, run.slot, run.count, run.body, checksum=run.checksum)
+    except ReplayMismatchError as error:
+        return str(error)
+    return ""

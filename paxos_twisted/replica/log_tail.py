@@ -91,6 +91,13 @@ class LogTail:
             self._base_slot = _get_last_slot(self._runs[count - 1])
             del self._runs[:count]
 
+    def on_applied(self, run: DecidedRun, checksum: int) -> None:
+        """Attach the checksum of its effects to a run, so that learners and restores can verify their replay."""
+        runs = self._runs
+        if run.slot > self._base_slot:
+            index = -1 if runs[-1][1] is run else bisect_right(runs, run.slot - 1, key=_get_last_slot)
+            runs[index] = runs[index][0], DecidedRun(run.slot, run.count, run.body, checksum)
+
     def _count_evictable(self) -> int:
         """Return the number of oldest runs to evict, sparing those that a learner needs."""
         count, retain_after = len(self._runs) // EVICTION_DIVISOR + 1, self.learners.retain_after

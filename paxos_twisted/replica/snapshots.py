@@ -282,6 +282,7 @@ class SnapshotWriter:
         self._is_saving = True
         self._store.commit(snapshot)
         self._store.base_slot = snapshot.slot
+        self._state.set_checksum_base(snapshot.slot, snapshot.digest, builder.checksum)
         self._writes.call_when_durable(lambda: self._on_snapshot_durable(snapshot, started_at))
 
     def _on_chunk_durable(self, size: int) -> None:

@@ -12,6 +12,7 @@ from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.join_guard import JoinGuard, JoinState
 from paxos_twisted.replica.peer_progress import PeerProgress
+from paxos_twisted.replica.replay_check import ReplayVerifier
 from paxos_twisted.replica.snapshots import SnapshotManager
 from paxos_twisted.replica.write_barrier import WriteBarrier
 
@@ -20,6 +21,9 @@ RETRY_AFTER_MS = 10
 
 STALL_TIMEOUT_MS = 5000
 """Time without progress on a pending write or proposal after which a node is not ready."""
+
+
+REPLAYING_REASON = "the node is replaying its log"
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,7 +105,7 @@ class StatusReader:
     `cluster_clock` is given only if the application needs the cluster time to serve clients.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one parameter per component
         self,
         config: ReplicaConfig,
         recovered: RecoveredState,
@@ -109,6 +113,7 @@ class StatusReader:
         join_guard: JoinGuard,
         writes: WriteBarrier,
         apply_queue: ApplyQueue,
+        verifier: ReplayVerifier,
         snapshots: SnapshotManager,
         progress: PeerProgress,
         cluster_clock: ClusterClock | None,
@@ -120,6 +125,7 @@ class StatusReader:
         self._join_guard = join_guard
         self._writes = writes
         self._apply_queue = apply_queue
+        self._verifier = verifier
         self._snapshots = snapshots
         self._progress = progress
         self._cluster_clock = cluster_clock
@@ -141,6 +147,8 @@ class StatusReader:
         """The reason this node is not ready, or "" if it is caught up and can serve or redirect clients."""
         if not self._join_guard.is_participating:
             return self._join_guard.describe_problem()
+        if self._verifier.is_pending:
+            return REPLAYING_REASON
         if reason := self._disk_problem or self._engine.not_ready_reason:
             return reason
         if self._engine.leader == NO_NODE:

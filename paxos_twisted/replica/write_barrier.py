@@ -11,6 +11,7 @@ from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import (
     EpochTransitionRecord,
     Record,
+    ReplayChecksum,
     SnapshotChunkRecord,
     SnapshotCompleteRecord,
     TruncationRecord,
@@ -19,7 +20,7 @@ from paxos_twisted.consensus.records import (
 from paxos_twisted.replica.interfaces import Disk, Network
 
 _UNNUMBERED_TYPES = frozenset(
-    {SnapshotChunkRecord, SnapshotCompleteRecord, TruncationRecord, NodeMetadata, EpochTransitionRecord}
+    {SnapshotChunkRecord, SnapshotCompleteRecord, TruncationRecord, NodeMetadata, EpochTransitionRecord, ReplayChecksum}
 )
 """Record types that are stored outside the log and so have no sequence number."""
 
@@ -51,6 +52,8 @@ class WriteBarrier:
         self.queued_bytes = 0
         """Size of the commands that are submitted but not yet durable."""
         self.disk_state = DiskState.GOOD
+        self.take_checksum: Callable[[bool], ReplayChecksum | None] = lambda is_writing: None
+        """Returns a checksum to store now, given whether there are other records to write."""
         self._disk = disk
         self._queued_bytes_max = limits.writes_queued_bytes
         self._last_record = last_record
@@ -85,6 +88,8 @@ class WriteBarrier:
 
     def submit(self, records: Sequence[Record], engine_write_no: int) -> None:
         """Submit the queued records and the engine's `records` as one write."""
+        if (checksum := self.take_checksum(bool(records or self._node_records))) is not None:
+            self._node_records.insert(0, checksum)
         if not (records or self._node_records):
             return
         size = sum(map(payload_size, records))

@@ -36,4 +36,5 @@ def make_recovered_state(
         file_id=file_id,
         metadata=msgspec.structs.replace(recovered.metadata, application_version=state.application_version),
         is_epoch_transition=is_epoch_transition,
+        replay_checksum=recovered.end_marker.replay_checksum,
     )

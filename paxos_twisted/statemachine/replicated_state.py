@@ -28,6 +28,7 @@ from paxos_twisted.protocol.command import (
     wrap_in_array,
 )
 from paxos_twisted.statemachine.application import Application, Message, get_union_members
+from paxos_twisted.statemachine.effects import ChecksumBase, ReplayMismatchError, checksum_effects
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.idempotency import IdempotencyStore, compute_fingerprint
 from paxos_twisted.statemachine.permissions import PermissionFilter
@@ -137,6 +138,9 @@ class ReplicatedState:
         self.quotas = QuotaTracker(self.users.table, self._quota_bytes // 2, is_ordered=is_ordered)
         self.applied: Slot = NO_SLOT
         """The slot up to which all commands have been applied."""
+        self.checksum = 0
+        """The sum of `checksum_effects` over the writes that this process has applied."""
+        self.checksum_base = ChecksumBase()
         self.commands_applied = 0
         self.duplicates = 0
         self.noops = 0
@@ -237,11 +241,12 @@ class ReplicatedState:
                     op_checksum = crc32(_encode(op if normalize_op is None else normalize_op(op)))
                     try:
                         result = execute(op, command.client)
-                        result_cache[command.seq] = op_checksum, result if retain is None else retain(result)
+                        cached = result if retain is None else retain(result)
                     except Exception as error:
                         cached = self._handle_failure(slot, command, error)
-                        result_cache[command.seq] = op_checksum, cached
                         result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
+                    result_cache[command.seq] = op_checksum, cached
+                    self.checksum += checksum_effects(command.client + command.seq, cached, undo_log)
                     if undo_log:
                         undo_log.clear()
                     fast_path_count += 1
@@ -339,9 +344,10 @@ class ReplicatedState:
         except Exception as error:
             cached = self._handle_failure(position, command, error)
             result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
-        self._undo_log.clear()
         if should_cache:
+            self.checksum += checksum_effects(command.client + command.seq, cached, self._undo_log)
             self.sessions.store(position, command, cached)
+        self._undo_log.clear()
         return result
 
     def _apply_batch(self, slot: Slot, op_batch: OpBatch[Any]) -> Any:
@@ -365,6 +371,7 @@ class ReplicatedState:
             except Exception as error:
                 rejection_index = cached = self._handle_failure(slot, op_batch, error)
                 outcome = self._permissions.annotate_rejection(op_batch, CACHED_REJECTIONS[rejection_index])
+            self.checksum += checksum_effects(op_batch.client + op_batch.seq, cached, self._undo_log)
             self._undo_log.clear()
             self.sessions.store(slot, op_batch, cached)
         self._batch_progress = is_new, len(op_batch.ops)
@@ -646,6 +653,10 @@ class ReplicatedState:
         """Start a copy-on-write snapshot of the state as of slot `applied`."""
         return SnapshotBuilder(self, self.applied)
 
+    def set_checksum_base(self, slot: Slot, digest: str, checksum: int) -> None:
+        """Record that a restart begins with a snapshot that was taken when the state had `checksum`."""
+        self.checksum_base = ChecksumBase(slot, digest[:16], checksum)
+
     def install(self, slot: Slot, chunks: Iterable[Chunk], digest: str) -> None:
         """Atomically replace the state with a snapshot.
 
@@ -673,6 +684,7 @@ class ReplicatedState:
         self._batch_progress = None
         self.applied = loader.slot
         self.engine_state = loader.engine_state
+        self.set_checksum_base(loader.slot, loader.digest, self.checksum)
         self._complete_recovery()
 
 
@@ -743,6 +755,7 @@ class SnapshotBuilder:
 
     def __init__(self, state: ReplicatedState, slot: Slot) -> None:
         self.slot = slot
+        self.checksum = state.checksum
         self._chunk_bytes = state.limits.chunk_bytes
         self._tables = [(table_id, table.freeze()) for table_id, table in state.tables().items()]
         self._hasher = StateDigest(self.slot)
@@ -838,14 +851,28 @@ def iter_snapshot_chunks(state: ReplicatedState) -> Iterator[bytes]:
         yield chunk
 
 
-def replay(state: ReplicatedState, slot: Slot, count: int, body: bytes, last_slot: Slot | None = None) -> None:
-    """Apply the unapplied part of a stored run, stopping after a reconfiguration or after `last_slot`."""
-    next_slot = Slot(state.applied + 1)
+def replay(
+    state: ReplicatedState,
+    slot: Slot,
+    count: int,
+    body: bytes,
+    last_slot: Slot | None = None,
+    checksum: int | None = None,
+) -> None:
+    """Apply the unapplied part of a stored run, stopping after a reconfiguration or after `last_slot`.
+
+    Raises:
+        ReplayMismatchError: The whole run was applied, and its effects do not have the given `checksum`.
+    """
+    next_slot, previous_checksum = Slot(state.applied + 1), state.checksum
     if state.reconfiguration is None and slot + count > next_slot:
         assert slot <= next_slot, f"slot {next_slot} is missing"
         stop = None if last_slot is None else last_slot + 1 - slot
         state.apply(next_slot, state.decode_run(slot, count, body)[next_slot - slot : stop])
         state.failures.clear()
+        is_whole = (next_slot, state.applied) == (slot, slot + count - 1)
+        if is_whole and checksum not in (None, state.checksum - previous_checksum):
+            raise ReplayMismatchError(slot, state.applied)
 
 
 def _make_result_decoder(application: Application) -> msgspec.msgpack.Decoder[Any] | None:

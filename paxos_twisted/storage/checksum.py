@@ -15,7 +15,13 @@ import msgspec
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.records import EpochTransitionRecord, LogRecord, RecordHeader, SnapshotCompleteRecord
+from paxos_twisted.consensus.records import (
+    EpochTransitionRecord,
+    LogRecord,
+    RecordHeader,
+    ReplayChecksum,
+    SnapshotCompleteRecord,
+)
 from paxos_twisted.storage.errors import ChecksumError
 
 CRC_BYTES = 4
@@ -43,6 +49,8 @@ class LogEndMarker(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Number of the commit that wrote this marker. It is 0 in a new database, and in any marker written by 0.3.0."""
     metadata_crc: int = 0
     """Checksum of the node metadata as of that commit, which exposes an older row that is otherwise intact."""
+    replay_checksum: ReplayChecksum | None = None
+    """The latest checksum of the applied commands."""
 
     @property
     def first_seq(self) -> int:

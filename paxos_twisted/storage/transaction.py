@@ -12,6 +12,7 @@ from paxos_twisted.consensus.records import (
     EpochTransitionRecord,
     LogRecord,
     Record,
+    ReplayChecksum,
     SnapshotChunkRecord,
     SnapshotCompleteRecord,
     TruncationRecord,
@@ -108,6 +109,7 @@ class TransactionPlanner:
         self._header = recovered.end_marker.header
         self._wall_time_ms = recovered.end_marker.wall_time_ms
         self._metadata_crc = recovered.end_marker.metadata_crc
+        self._replay_checksum = recovered.end_marker.replay_checksum
         self._truncation_index = recovered.truncation_index
         self._chunks: dict[Slot, set[int]] = {}  # Chunk indexes of the durable and staged snapshots.
         for slot, index in stored_chunks:
@@ -136,6 +138,8 @@ class TransactionPlanner:
                     transaction.size += len(row)
                     if payload_size(record):
                         self._wall_time_ms = wall_time_ms
+                elif type(record) is ReplayChecksum:
+                    self._replay_checksum = record
                 elif type(record) is SnapshotChunkRecord:
                     self._add_chunk(transaction, record)
                 elif type(record) is SnapshotCompleteRecord:
@@ -167,7 +171,14 @@ class TransactionPlanner:
             transaction.delete_chunks.append(chunk)
         count = seq - self._truncation_index.obsolete_seq
         end_marker = LogEndMarker(
-            seq, header, count, self.snapshot_slot, self._wall_time_ms, self.commit_no, self._metadata_crc
+            seq=seq,
+            header=header,
+            count=count,
+            snapshot=self.snapshot_slot,
+            wall_time_ms=self._wall_time_ms,
+            commit_no=self.commit_no,
+            metadata_crc=self._metadata_crc,
+            replay_checksum=self._replay_checksum,
         )
         transaction.end_marker = self.codec.encode_end_marker(end_marker)
         return transaction

@@ -19,6 +19,7 @@ from paxos_twisted.replica.flow_control import FlowControl
 from paxos_twisted.replica.join_guard import JoinGuard, JoinState
 from paxos_twisted.replica.peer_progress import PeerProgress
 from paxos_twisted.replica.proposal_queue import ProposalQueue
+from paxos_twisted.replica.replay_check import ReplayVerifier
 from paxos_twisted.replica.request_handler import RequestHandler
 from paxos_twisted.replica.snapshots import (
     SnapshotManager,
@@ -96,6 +97,7 @@ def read_new_node_status() -> ReplicaStatus:
         join_guard=guard,
         writes=node.writes,
         apply_queue=node.apply_queue,
+        verifier=ReplayVerifier(node.recovered, node.state, node.apply_queue, print),
         snapshots=node.manager,
         progress=make_progress(node.io),
         cluster_clock=None,

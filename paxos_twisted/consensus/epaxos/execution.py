@@ -50,14 +50,16 @@ class Executor:
         self._ready = [instance for instance in self.instances if instance.status == COMMITTED]
         self.backlog_size = len(self._ready)
 
-    def run(self, now_ms: int) -> list[Instance]:
-        """Mark all executable instances as executed and return them in order."""
+    def run(self, now_ms: int, is_selected: Callable[[int, Slot], bool] | None = None) -> list[Instance]:
+        """Mark all executable instances, or only the selected ones, as executed and return them in order."""
         executed: list[Instance] = []
         ready, self._ready = self._ready, []
         # Sort so that replicas order independent instances alike whenever they see them together. [rule 73]
         ready.sort(key=_execution_key)
         for root in ready:
-            if root.status == COMMITTED and root.blocked_on is None:
+            if is_selected is not None and not is_selected(*root.id):
+                self._ready.append(root)
+            elif root.status == COMMITTED and root.blocked_on is None:
                 self._explore(root, executed, now_ms)
         return executed
 

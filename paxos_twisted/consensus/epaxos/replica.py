@@ -3,7 +3,7 @@
 The rules cited in comments are listed in `docs/protocol-rules.md`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from hashlib import sha256
 from random import Random
 from typing import Any, assert_never
@@ -80,6 +80,9 @@ SNAPSHOT_REQUEST_INTERVAL_MS = 500
 
 SERVING_LAG_MAX = 256
 """Maximum lag, in executed instances, at which a replica starts to serve clients."""
+
+OUT_OF_ORDER_MAX = 256
+"""Maximum number of instances that `executed_set` lists individually, because it is called in every turn."""
 
 SWEEP_KEYS = 4096
 """Number of conflict index keys scanned per heartbeat interval."""
@@ -229,6 +232,14 @@ class EPaxos(BaseReplica):
     def adu(self) -> Slot:
         """The position of the last executed command."""
         return self.journal.position
+
+    @property
+    def recorded_adu(self) -> Slot:
+        """Always `adu`, because commits are written with the output that executes them."""
+        return self.adu
+
+    def persist_adu(self) -> None:
+        """Do nothing. See `recorded_adu`."""
 
     @property
     def not_ready_reason(self) -> str:
@@ -597,18 +608,28 @@ class EPaxos(BaseReplica):
 
     # Execution
 
+    def executed_set(self) -> bytes | None:
+        """Serialize the set of executed instances, unless a blocked instance has made it expensive to describe."""
+        if sum([len(log.executed_above) for log in self.instances.logs]) > OUT_OF_ORDER_MAX:
+            return None
+        return msgspec.msgpack.encode(get_executed_set(self.instances))
+
+    def execute_only(self, executed_set: bytes) -> None:
+        """Execute the committed instances of a set that was executed before, and so includes their dependencies."""
+        self._execute(msgspec.msgpack.decode(executed_set, type=ExecutedSet).contains)
+
     def executed_set_hash(self) -> str:
         """Return a hash of the set of executed instances."""
         if not self._cached_hash:
             self._cached_hash = sha256(msgspec.msgpack.encode(get_executed_set(self.instances))).hexdigest()[:32]
         return self._cached_hash
 
-    def _execute(self) -> None:
+    def _execute(self, is_selected: Callable[[int, Slot], bool] | None = None) -> None:
         """Append the commands of all executable instances to the output."""
         if self.awaiting_snapshot or self._is_installing:
             return  # Pause until the snapshot arrives, because it must cover everything executed locally.
         executor, journal = self.executor, self.journal
-        executed = executor.run(self.now_ms)
+        executed = executor.run(self.now_ms, is_selected)
         if not executed:
             return
         self._cached_hash = ""

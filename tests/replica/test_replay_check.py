@@ -1,0 +1,171 @@
+"""Tests for the verification of the log replay after a restart, on simulated nodes."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+import pytest
+
+from paxos_twisted.apps.kv.state_machine import KeyValueStore
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.records import ReplayChecksum
+from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.protocol.client import ANY_STALENESS
+from paxos_twisted.replica.replay_check import ReplayVerifier
+from paxos_twisted.statemachine.effects import ReplayMismatchError
+from paxos_twisted.statemachine.table import Table
+from paxos_twisted.storage.checksum import ChecksumCodec
+from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.disk import CLUSTER
+from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
+
+NODE = NodeId(2)
+LOAD = WorkloadProfile(requests=10_000, think_ms=5, restart_share=0, private_key_share=0.5)
+
+
+def apply_edited(store: KeyValueStore, op: Any, client: int) -> Any:
+    """Return the same results, but also count the writes in a row that no client reads."""
+    if not store.is_read(op):
+        store.counts[client] = store.counts.get(client, 0) + 1
+    return KeyValueStore.apply(store, op, client)
+
+
+class Deployment(Workload):
+    def __init__(self) -> None:
+        super().__init__("kv", inject_errors=False)
+        self.is_edited = False
+
+    def make_application(self, version: int = 0) -> KeyValueStore:
+        application = super().make_application()
+        application.counts = Table("counts", int, int)
+        application.tables = lambda: [application.entries, application.counts]
+        if self.is_edited:  # The class stays the same, and so does the fingerprint.
+            application.apply = partial(apply_edited, application)
+        return application
+
+
+def start(engine: str) -> SimCluster:
+    limits = make_reduced_limits(apply_cost_per_turn=8)
+    cluster = SimCluster(1, ClusterSpec(engine=engine, application=Deployment(), limits=limits))
+    cluster.start()
+    cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
+    cluster.add_clients(4, LOAD)
+    run_load(cluster)
+    return cluster
+
+
+def run_load(cluster: SimCluster) -> None:
+    target = cluster.adu(NODE) + 40
+    cluster.run_until(lambda: cluster.adu(NODE) >= target, 5000, "commands are applied")
+
+
+def finish_load(cluster: SimCluster) -> None:
+    for client in cluster.clients:
+        client.stop()
+    cluster.run_until(
+        lambda: all(client.is_done for client in cluster.clients) and cluster.invariants.has_converged(cluster.ids),
+        5000,
+        "all commands are applied",
+    )
+
+
+def read_checksum(cluster: SimCluster) -> ReplayChecksum:
+    image = cluster.disk(NODE).backup()
+    checksum = ChecksumCodec(CLUSTER, NODE, image.storage_id).decode_end_marker(image.end_marker).replay_checksum
+    assert checksum is not None
+    return checksum
+
+
+def snapshot(cluster: SimCluster) -> None:
+    driver = cluster.nodes[NODE].driver
+    driver.request_snapshot()
+    cluster.run_until(lambda: driver.snapshots.latest is not None, 5000, "the snapshot is durable")
+    run_load(cluster)
+
+
+def restart_with_edit(cluster: SimCluster) -> None:
+    cluster.kill(NODE)
+    cluster.workload.is_edited = True
+    cluster.stops.allowed.add(NODE)
+    cluster.restart(NODE)
+    cluster.workload.is_edited = False
+
+
+@pytest.mark.parametrize("prepare", [run_load, snapshot])
+@pytest.mark.parametrize("engine", ENGINES)
+def test_changed_code_is_refused_and_the_old_code_resumes(engine: str, prepare: Callable[[SimCluster], None]) -> None:
+    cluster = start(engine)
+    prepare(cluster)
+    restart_with_edit(cluster)
+    stored, driver = read_checksum(cluster), cluster.nodes[NODE].driver
+    with pytest.raises(ReplayMismatchError):
+        cluster.run(1000)
+    assert "produced other results or rows" in cluster.nodes[NODE].stop_reason
+    assert (read_checksum(cluster), driver.not_ready_reason) == (stored, "the node is replaying its log")
+    cluster.stops.allowed.clear()
+    cluster.finish()
+
+
+@pytest.mark.parametrize("is_graceful", [True, False], ids=["graceful stop", "idle"])
+@pytest.mark.parametrize("engine", ENGINES)
+def test_last_command_is_covered(engine: str, is_graceful: bool) -> None:
+    cluster = start(engine)
+    finish_load(cluster)
+    applied = cluster.adu(NODE)
+    assert read_checksum(cluster).slot < applied
+    if is_graceful:
+        cluster.stop(NODE)
+    cluster.run(50 if is_graceful else 400)
+    assert read_checksum(cluster).slot == applied
+    restart_with_edit(cluster)
+    for peer in cluster.ids:
+        if peer != NODE:
+            cluster.kill(peer)
+    with pytest.raises(ReplayMismatchError):
+        cluster.run(1000)
+
+
+def test_unverified_state_is_not_revealed() -> None:
+    cluster = start("multipaxos")
+    restart_with_edit(cluster)
+    driver, revealed = cluster.nodes[NODE].driver, []
+
+    class StaleRead:
+        reads, cost, max_staleness_ms = (), 1, ANY_STALENESS
+        send_results = revealed.append
+
+    cluster.nodes[NODE].port.pending.send_results = lambda commands, results: revealed.append(results)
+    driver.on_reads(StaleRead())
+    driver.flush()
+    assert 0 < driver.state.applied < read_checksum(cluster).slot
+    assert (revealed, driver.export_blocker) == ([], "the node is replaying its log")
+
+
+def test_checksum_is_invisible_to_version_0_3_0() -> None:
+    class OldEndMarker(msgspec.Struct, array_like=True):
+        seq: int
+        header: Any
+        count: int
+        snapshot: int
+        wall_time_ms: int
+
+    cluster = start("multipaxos")
+    assert read_checksum(cluster).slot > 0
+    assert msgspec.msgpack.decode(cluster.disk(NODE).backup().end_marker[:-4], type=OldEndMarker).seq > 0
+
+
+@pytest.mark.long
+@pytest.mark.simulation
+@pytest.mark.parametrize("engine", ENGINES)
+def test_random_crashes_are_verified_without_false_alarms(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    compare, verified = ReplayVerifier._compare, []
+    monkeypatch.setattr(ReplayVerifier, "_compare", lambda *arguments: verified.append(compare(*arguments)))
+    for seed in range(1, 100):
+        assert run_seed(seed, config=SimConfig(engine, "kv")).error == ""
+        if len(verified) >= 20:
+            return
+    pytest.fail(f"only {len(verified)} replays were verified")
