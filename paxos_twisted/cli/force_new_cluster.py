@@ -23,6 +23,9 @@ from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.config import RecoveredState
+from paxos_twisted.replica.replay_check import ReplayVerifier
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
 from paxos_twisted.statemachine.versions import ApplicationVersionError
 from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_storage_id, read_metadata
@@ -202,10 +205,16 @@ def _replay_as_decided(
         engine = engine_spec.factory(node_id, config.members, shared.settings, Random(0), stored, state.application)
     except LogCorruptError as error:
         fail(f"node {node_id} cannot be recovered: {error}")
+    queue = ApplyQueue(state, state.limits, time.monotonic)
+    # A mismatch is only reported, because this is the last resort if the previous code is lost.
+    log = RecoveredState(engine, replay_checksum=recovered.end_marker.replay_checksum)
+    ReplayVerifier(log, state, queue, lambda error: recovered.findings.append(str(error))).start()
     while runs := engine.take_output().decided:
         for run in runs:
-            if state.reconfiguration is None:
-                state.apply(run.slot, state.decode_run(run.slot, run.count, run.body))
+            queue.add(run, None)
+        while queue.command_count:
+            queue.begin_turn()
+            list(queue.apply())
     if not engine_spec.is_totally_ordered:
         return state, int(engine.status()["log"]["buffered_slots"])
     last_slots = [record.header.slot + record.header.count - 1 for record in recovered.records if payload_size(record)]
@@ -242,7 +251,7 @@ def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingSt
         summary.append(f"Its state is wrong, so use another node if possible: {surviving.metadata.fence_reason}.")
     elif surviving.metadata.fence_reason:
         summary.append(f"Its data directory is stale: {surviving.metadata.fence_reason}.")
-    return [*summary, *(f"Corruption: {finding}." for finding in surviving.findings)]
+    return [*summary, *(f"Warning: {finding}." for finding in surviving.findings)]
 
 
 def _format_time(ms: int) -> str:

@@ -114,3 +114,67 @@ def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
         source.write_text(VERSION_2)
         check_output("paxosctl", "restore", backup, first, env=env)
         assert str(read_metadata(data_dir).application_version).startswith("version 1 ")
+
+
+TALLY_WITH_FEES = """\
+from paxos_twisted.api import Application, Message, Table
+
+class Add(Message):
+    amount: int
+
+class Tally(Application):
+    op_type = result_type = Add
+    fees = {"add": 0}
+
+    def __init__(self):
+        self.totals = Table("totals", str, int)
+
+    def apply(self, op, client):
+        self.totals["all"] = self.totals.get("all", 0) + op.amount - self.fees["add"]
+        return Add(self.totals["all"])
+"""
+
+VERSION_THAT_CHANGES_FEES = """
+class TallyV2(Tally):
+    version = 2
+
+    def __init__(self):
+        super().__init__()
+        self.fees["add"] = 1
+"""
+
+
+@pytest.mark.parametrize("engine", [pytest.param("multipaxos", marks=pytest.mark.stage("core")), "epaxos"])
+def test_new_version_cannot_change_a_constant_of_the_old_one(tmp_path: Path, engine: str) -> None:
+    source = tmp_path / "tally.py"
+    source.write_text(TALLY_WITH_FEES)
+    find_application(str(source))
+    with LocalCluster.create(tmp_path / "cluster", engine=engine, application="tally") as cluster, ExitStack() as stack:
+        stack.callback(APPLICATIONS.pop, "tally")
+        stack.callback(sys.modules.pop, "tally")
+        stack.callback(sys.path.remove, str(tmp_path))
+        tally, config, node = importlib.import_module("tally"), str(cluster.config.path), cluster.config.members[0]
+        cluster.start()
+        cluster.wait_ready()
+        client = stack.enter_context(connect(config, "tally", timeout=120))
+        assert [client.execute(tally.Add(10)).amount for _ in range(10)][-1] == 100
+        wait_for_convergence(cluster)
+
+        cluster.stop(node)
+        source.write_text(TALLY_WITH_FEES + VERSION_THAT_CHANGES_FEES)
+        result = run("paxosnode", "--config", config, "--node-id", node)
+        assert result.returncode == 70
+        assert "produced other results" in result.stdout + result.stderr
+
+        source.write_text(TALLY_WITH_FEES)
+        cluster.start(node)
+        cluster.wait_ready()
+        assert client.execute(tally.Add(0)).amount == 100
+        wait_for_convergence(cluster)
+        check_output("paxosctl", "--config", config, "verify")
+
+        cluster.stop(*cluster.alive())
+        source.write_text(TALLY_WITH_FEES + VERSION_THAT_CHANGES_FEES)
+        assert "produced other results" in check_output(
+            "paxosctl", "--config", config, "force-new-cluster", node, "--yes"
+        )

@@ -276,6 +276,13 @@ def test_learner_discards_state_after_failed_replay() -> None:
     assert (machine.learner.state, machine.learner.status.error) == (None, "failed")
 
 
+def test_learner_whose_replay_differs_is_not_promoted() -> None:
+    machine = start_learner()
+    run_poll(machine, 1200, serve_log(msgspec.structs.replace(PROMOTION, checksum=1)))
+    assert machine.learner.state is None
+    assert "produced other results" in machine.learner.status.error
+
+
 def test_learner_rejects_source_with_different_settings() -> None:
     learner, report = Learner(CONFIG), make_report(1, 20, is_ready=True, settings_mismatch="the engines differ")
     assert run_exchange(learner.select_source([report], "disk 4"), serve([report])) is None

@@ -14,6 +14,7 @@ from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.replica.replay_check import ReplayVerifier
 from paxos_twisted.statemachine.effects import ReplayMismatchError
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, replay
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.storage.checksum import ChecksumCodec
 from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
@@ -143,6 +144,16 @@ def test_unverified_state_is_not_revealed() -> None:
     driver.flush()
     assert 0 < driver.state.applied < read_checksum(cluster).slot
     assert (revealed, driver.export_blocker) == ([], "the node is replaying its log")
+
+
+def test_runs_for_learners_and_archives_have_checksums() -> None:
+    driver = start("multipaxos").nodes[NODE].driver
+    runs = [run for _, run in driver.tail.read_page(driver.tail.log_id, -1).runs]
+    state = ReplicatedState(KeyValueStore(), 10_000_000, limits=driver.limits)
+    for run in runs:
+        assert run.checksum is not None
+        replay(state, run.slot, run.count, run.body, checksum=run.checksum)
+    assert state.checksum
 
 
 def test_checksum_is_invisible_to_version_0_3_0() -> None:

@@ -58,8 +58,10 @@ class FakeNode:
         op = self.state.application.op_type
         commands = [Command(ClientId(5), Slot(0), slot + 1, 1, op(1, 7, 1)) for slot in range(first, first + count)]
         body = b"".join(map(msgspec.msgpack.encode, commands))
-        self.tail.add((first + count) * 1000, DecidedRun(first, count, body))
+        run, checksum = DecidedRun(first, count, body), self.state.checksum
+        self.tail.add((first + count) * 1000, run)
         self.state.apply(first, commands)
+        self.tail.on_applied(run, self.state.checksum - checksum)
 
     def back_up(self, archive_dir: Path) -> ArchiveLogWriter:
         """Write a base backup to the archive, and return the writer for its log."""
@@ -158,6 +160,15 @@ def test_unavailable_target_is_reported(
     with pytest.raises(SystemExit):
         read_archive(archive_dir, until)
     assert re.search(message, capsys.readouterr().err)
+
+
+def test_restore_with_changed_behavior_is_refused(
+    archive_dir: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("paxos_twisted.apps.bank.state_machine.BANK_AMOUNT_MAX", 0)
+    with pytest.raises(SystemExit):
+        restore_balance(archive_dir)
+    assert "produced other results" in capsys.readouterr().err
 
 
 def test_verification_replays_archive_and_finds_gap(archive_dir: Path) -> None:
