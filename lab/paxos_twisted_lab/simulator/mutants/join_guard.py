@@ -8,6 +8,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata, PeerWatermark
 from paxos_twisted.replica import join_guard, reconfiguration
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
+from paxos_twisted.replica.divergence import DivergenceDetector
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.join_guard import JoinGuard, PeerJoinState
 from paxos_twisted.replica.write_barrier import WriteBarrier
@@ -207,3 +208,25 @@ def _progress_before_durable(patch: Any) -> None:
         self.durable_record_no = self._last_record
 
     patch(WriteBarrier, "submit", mutated)
+
+
+@mutant(
+    "outvoted-node-serves",
+    "A node whose state differs from that of a majority is fenced.",
+    scenario="wrong-state",
+    consequence="The node keeps returning wrong results.",
+    caught_by={"liveness"},
+)
+def _outvoted_node_serves(patch: Any) -> None:
+    patch(DivergenceDetector, "is_outvoted", property(lambda self: False))
+
+
+@mutant(
+    "any-mismatch-fences",
+    "Only a majority can show that a node's state is wrong.",
+    scenario="wrong-state",
+    consequence="One wrong node stops the correct ones.",
+    caught_by={"state-equality"},
+)
+def _any_mismatch_fences(patch: Any) -> None:
+    patch(DivergenceDetector, "is_outvoted", property(lambda self: True))

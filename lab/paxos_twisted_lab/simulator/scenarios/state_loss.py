@@ -235,3 +235,22 @@ def rollback_outgrown(harness: Harness) -> None:
     cluster.restart(node)
     cluster.run_until(lambda: cluster.stops.rejections[node] > 0, 3000, "the node is rejected")
     cluster.finish()
+
+
+@scenario(75, "wrong-state", "only the wrong node stops")
+def wrong_state(harness: Harness) -> None:
+    """Corrupt a row in the leader's memory while the cluster is idle."""
+    cluster = harness.start_cluster(3)
+    (client,) = cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster, 5)
+    client.stop()
+    cluster.run(200)
+    wrong = cluster.nodes[cluster.wait_for_leader()]
+    assert wrong.state is not None
+    next(iter(wrong.state.application.tables()))[10**9] = 1
+    cluster.stops.allowed.add(wrong.node)
+    cluster.run_until(lambda: not wrong.is_running, 4000, "the node with the wrong state stops")
+    cluster.restart(wrong.node)
+    cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster, 5)
+    harness.check(wrong.driver is not None and not wrong.driver.status.is_participating, "the node stays fenced")
