@@ -184,7 +184,7 @@ EVENT_TEMPLATES: Final = {
     "joined": "joins the cluster, confirmed by all peers",
     "reconfigured": "enters the next epoch after a reconfiguration",
     "peer_fenced": "rejects node {peer}, which has lost durable state",
-    "fenced": "is fenced because it has lost durable state",
+    "fenced": "is fenced and stops voting",
     "diverged": "detects a STATE MISMATCH with node {peer}",
 }
 """Templates by event name, as used in /events. `describe_event` handles "leader" separately."""

@@ -94,7 +94,7 @@ class LogTail:
     def on_applied(self, run: DecidedRun, checksum: int) -> None:
         """Attach the checksum of its effects to a run, so that learners and restores can verify their replay."""
         runs = self._runs
-        if run.slot > self._base_slot:
+        if runs and run.slot > self._base_slot:  # Otherwise it has been evicted.
             index = -1 if runs[-1][1] is run else bisect_right(runs, run.slot - 1, key=_get_last_slot)
             runs[index] = runs[index][0], DecidedRun(run.slot, run.count, run.body, checksum)
 
