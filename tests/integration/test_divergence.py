@@ -8,15 +8,18 @@ from types import ModuleType
 
 import pytest
 
-from paxos_twisted.admin.admin_client import make_admin_clients
+from paxos_twisted.admin.admin_client import NodeError, make_admin_clients
 from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.cluster_tools import check_output, run
+from tests.relaxed_timeouts import wait_for_convergence
 
 pytestmark = pytest.mark.integration
 
 APPLICATION = """\
+import os
 import random
 import sys
 
@@ -33,6 +36,7 @@ if "pytest" not in sys.modules:  # Make the nodes use frequent checkpoints, and 
 
 class Roll(Message):
     sides: int
+    wrong_pid: int = 0
 
 
 class Dice(Application):
@@ -42,7 +46,7 @@ class Dice(Application):
         self.rolls = Table("rolls", int, int)
 
     def apply(self, op, client):
-        self.rolls[len(self.rolls)] = random.randrange(op.sides)
+        self.rolls[len(self.rolls)] = random.randrange(op.sides) + (op.wrong_pid == os.getpid())
         return op
 """
 
@@ -79,3 +83,23 @@ def test_nondeterminism_is_logged_and_exported(dice: ModuleType, tmp_path: Path,
             write_until("mismatches")
         for node in cluster.stop(*cluster.alive()):
             assert "state hash mismatch with node" in cluster.log_path(node).read_text()
+
+
+def test_outvoted_node_exits_and_is_repaired_by_readmission(dice: ModuleType, tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path / "cluster", application="dice") as cluster:
+        cluster.start()
+        cluster.wait_ready()
+        wrong, env = cluster.config.members[0], {"PAXOS_CONFIG": str(cluster.config_path)}
+        api = make_admin_clients(cluster.config)[wrong]
+        with connect(cluster.config_path, "dice", timeout=120) as client:
+            client.execute(dice.Roll(1, api.status().pid))
+            cluster.wait_until(lambda: client.execute(dice.Roll(1)) and wrong not in cluster.alive(), 90, "no exit")
+        assert "its state differs from that of a majority" in cluster.log_path(wrong).read_text()
+        cluster.start(wrong)
+        cluster.wait_until(lambda: "fenced:" in run("paxosctl", "status", env=env).stdout, 90, "not fenced")
+        with pytest.raises(NodeError, match="state differs"):
+            api.post("backup", {"stale": True})
+        check_output("paxosctl", "member", "apply", env=env)
+        cluster.wait_ready()
+        wait_for_convergence(cluster)
+        check_output("paxosctl", "verify", env=env)
