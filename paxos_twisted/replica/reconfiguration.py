@@ -306,28 +306,31 @@ class Reconfigurator:
         if newest is not None and newest.epoch.admits(storage_id):
             yield from self._transition_from_peer(newest)
         elif newest is not None:
-            removal = newest.epoch
+            removal = newest
         if metadata.has_participated:
             # All known members may have been replaced. Another configured node is trusted only if it lists this data
             # directory, because it could belong to a different cluster with the same name.
             others = [peer for peer in config.configured_peers if peer.node != config.node and peer not in peers]
             reports = yield from self._query(others)
             trusted = [report for report in reports if report.epoch.admits(storage_id)]
-            if newest := self._find_newest(trusted, metadata.epoch if removal is None else removal.number):
+            if newest := self._find_newest(trusted, metadata.epoch if removal is None else removal.epoch.number):
                 yield from self._transition_from_peer(newest)
         elif not self._has_joined:
             source = yield from self.learner.select_source(reports, storage_id)
             if source is not None and self._now_ms >= self._next_fetch_ms:
                 yield from self.learner.fetch_state(source, self._peers)
                 self._next_fetch_ms = self._now_ms + config.refetch_interval_ms
-        if removal is not None and not (yield from self._is_vote_needed(removal)):
-            yield from self._fence(removal)
+        if removal is not None and (yield from self._is_needed_by(removal.epoch)):
+            yield from self._transition_from_peer(removal)
+        elif removal is not None:
+            yield from self._fence(removal.epoch)
 
-    def _is_vote_needed(self, epoch: EpochInfo) -> Exchange[bool]:
-        """Return whether this node must keep voting although `epoch` has removed it [rule 38].
+    def _is_needed_by(self, epoch: EpochInfo) -> Exchange[bool]:
+        """Return whether this node must keep voting until it has the state of `epoch`, which removed it [rule 38].
 
-        Until a quorum has entered the next epoch, all nodes with its state may fail. The other members can then learn
-        of the reconfiguration only by completing the old log.
+        Until a quorum has entered that epoch, all nodes with its state may fail. The other members then need either
+        this node's vote to complete the old log, or its copy of the state. A node that is further behind can be fenced,
+        because it still enters any epoch in between that lists it.
         """
         join_guard = self._driver.join_guard
         if not join_guard.is_participating or epoch.number > join_guard.metadata.epoch + 1:

@@ -9,14 +9,19 @@ from paxos_twisted.storage.recovery import RecoveryResult
 
 
 def make_stored_state(recovered: RecoveryResult, state: ReplicatedState) -> StoredState:
-    """Return the input of an engine, given the `state` that was restored from `recovered`."""
+    """Return the input of an engine, given the `state` that was restored from `recovered`.
+
+    A removed node keeps the engine state of a snapshot only for the members, since its own engine has other peers.
+    """
+    members = recovered.metadata.members
+    is_removed = bool(members) and all(member.storage_id != recovered.storage_id for member in members)
     return StoredState(
         recovered.records,
         recovered.lost_headers,
         recovered.floor,
         state.applied,
-        engine_state=state.engine_state,
-        member_order=[member.node for member in recovered.metadata.members],
+        engine_state=b"" if is_removed else state.engine_state,
+        member_order=[member.node for member in members],
     )
 
 

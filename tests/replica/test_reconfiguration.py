@@ -334,13 +334,22 @@ def test_initial_quorum_uses_fewest_learners(old_members: dict[int, str], expect
     assert select_initial_quorum(list(old_members.items()), MEMBERS) == expected_quorum  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize(("second_epoch", "expected"), [(0, []), (1, [SaveLastKnown, AnnounceMembers])])
+@pytest.mark.parametrize(
+    ("has_quorum", "backup_slot", "expected"),
+    [
+        pytest.param(False, 20, [SuspendDriver, LeaveEpoch, ReplaceLog], id="takes the state"),
+        pytest.param(False, NO_SLOT, [LogMessage], id="votes until it has the state"),
+        pytest.param(True, 20, [SaveLastKnown, AnnounceMembers], id="a quorum has the state"),
+    ],
+)
 @pytest.mark.parametrize("successor", [3, 7])
-def test_removed_member_votes_until_quorum_has_entered_next_epoch(
-    successor: int, second_epoch: int, expected: list[type]
+def test_removed_member_leaves_only_if_the_new_state_is_safe(
+    successor: int, has_quorum: bool, backup_slot: int, expected: list[type]
 ) -> None:
     cluster, _, _ = start_cluster()
     machine = Reconfigurator(CONFIG, cluster.drivers[CONFIG.node], PEERS, NodeMetadata(), 0)
     members = (*MEMBERS[:2], MemberInfo(NodeId(successor), "db7:7101", "", "disk 7"))
-    reports = [make_report(1, 20, 1, members), make_report(successor, 20, second_epoch, members)]
-    assert types_of(run_poll(machine, 1000, serve(reports))) == expected
+    reports = [make_report(1, 20, 1, members), make_report(successor, 20, int(has_quorum), members)]
+    outputs = run_poll(machine, 1000, serve(reports, slot=backup_slot))
+    assert types_of(outputs) == expected
+    assert all(output.metadata.fence_reason for output in outputs if isinstance(output, ReplaceLog))

@@ -534,12 +534,12 @@ def _unknown_format_ignored(patch: Any) -> None:
 
 @mutant(
     "removed-node-fenced-early",
-    "A removed node that missed the reconfiguration keeps voting until a quorum has entered the next epoch.",
+    "A removed node that missed the reconfiguration keeps voting until it or a quorum has the next epoch's state.",
     scenario="removed-member-needed-multipaxos",
     caught_by={"liveness"},
 )
 def _removed_node_fenced_early(patch: Any) -> None:
-    patch(Reconfigurator, "_is_vote_needed", lambda self, epoch: iter(()))
+    patch(Reconfigurator, "_is_needed_by", lambda self, epoch: iter(()))
 
 
 @mutant(

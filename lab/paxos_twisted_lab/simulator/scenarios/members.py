@@ -289,8 +289,8 @@ def request_pending_in_missed_epoch(harness: Harness) -> None:
     cluster.finish()
 
 
-def removed_member_needed(harness: Harness) -> None:
-    """Let only a departing member see the new epoch before the one node that has entered it fails."""
+def start_with_learner(harness: Harness) -> tuple[SimCluster, NodeId]:
+    """Start a cluster that has three members in epoch 1, and return it with a learner that has caught up."""
     cluster = harness.start_cluster(5)
     cluster.operator.set_members(cluster.ids[:3])
     wait_for_epoch(cluster, 1)
@@ -298,6 +298,12 @@ def removed_member_needed(harness: Harness) -> None:
     cluster.lose_disk(learner)
     cluster.restart(learner)
     cluster.run(1000)
+    return cluster, learner
+
+
+def removed_member_needed(harness: Harness) -> None:
+    """Let only a departing member see the new epoch before the one node that has entered it fails."""
+    cluster, learner = start_with_learner(harness)
     leader = cluster.wait_for_leader() if cluster.adapter.has_leader else cluster.members[0]
     retained, removed = (node for node in cluster.members if node != leader)
     cluster.operator.set_members(sorted([leader, retained, learner]))
@@ -307,6 +313,8 @@ def removed_member_needed(harness: Harness) -> None:
     cluster.run(100)
     cluster.heal_both(leader, removed)
     cluster.run(2000)
+    is_fenced = bool(cluster.disk(removed).read_metadata().fence_reason)
+    harness.check(is_fenced, "the removed node is fenced, although it reaches no quorum")
     cluster.cut_power(leader)
     for node in cluster.ids:
         cluster.rejoin(node)
