@@ -74,6 +74,8 @@ class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):
     """ID of the forced recovery that created this cluster, or "" if there was none."""
     application_version: ApplicationVersion = ApplicationVersion(1, "")
     """The application version that the sender runs in this epoch."""
+    http: str = ""
+    """The address of the sender's admin API, from which a node in an older epoch can fetch the state."""
 
 
 class PeerWelcome(msgspec.Struct, array_like=True, tag=103, frozen=True):

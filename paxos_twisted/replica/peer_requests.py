@@ -131,7 +131,8 @@ Exchange: TypeAlias = Generator[Request | LogMessage, Any, _Result]
 
 
 def merge_peers(node: NodeId, peers: Iterable[Peer], members: Iterable[MemberInfo]) -> list[Peer]:
-    """Combine `peers` with `members`, whose addresses take precedence, and exclude `node` itself."""
-    addresses = {peer.node: peer.http for peer in peers}
-    addresses |= {member.node: member.http for member in members if member.http}
+    """Combine `peers` with `members`, and exclude `node` itself. The last nonempty address of a node is used."""
+    addresses: dict[NodeId, str] = {}
+    for other, http in (*peers, *((member.node, member.http) for member in members if member.http)):
+        addresses[other] = http or addresses.get(other, "")
     return [Peer(other, http) for other, http in addresses.items() if other != node]

@@ -173,6 +173,7 @@ class Reconfigurator:
         self._next_fetch_ms = now_ms
         self._highest_epoch = driver.state.epoch
         self._has_epoch_hint = False  # A peer reported a newer epoch, and may need this node for a quorum.
+        self._dialer: Peer | None = None  # A node that has dialed from a newer epoch since the last poll.
         # Supplied by the operator, since an empty node's configuration may be stale.
         self._seed_members: tuple[MemberInfo, ...] = ()
         self._is_writing_chunks = False
@@ -216,8 +217,15 @@ class Reconfigurator:
         """Begin the transition after the driver has applied a reconfiguration."""
         self._run(self._transition_as_member(command))
 
-    def on_peer_epoch(self, epoch: int) -> None:
-        """Poll early if a peer's handshake has revealed an epoch newer than any seen so far."""
+    def on_peer_epoch(self, epoch: int, peer: Peer) -> None:
+        """Have the next poll query a node that has dialed from `epoch`, and poll early if that epoch is news.
+
+        The node may be a new member that is the only reachable source of the state, and whose address is unknown here.
+        """
+        state = self._driver.state
+        if epoch <= state.epoch or peer.node in state.users.revoked_nodes():
+            return
+        self._dialer = peer
         if epoch <= self._highest_epoch:
             return
         self._highest_epoch, self._has_epoch_hint = epoch, True
@@ -229,9 +237,9 @@ class Reconfigurator:
         self._now_ms = now_ms
         if now_ms < self._next_poll_ms or self._procedure is not None:
             return
-        if self._has_epoch_hint or has_epoch_mismatch or not self._driver.join_guard.is_participating:
-            self._has_epoch_hint = False
-            self._run(self._poll())
+        if self._dialer is not None or has_epoch_mismatch or not self._driver.join_guard.is_participating:
+            self._run(self._poll([] if self._dialer is None else [self._dialer]))
+            self._has_epoch_hint, self._dialer = False, None
         else:
             self._next_poll_ms = now_ms + self._config.poll_interval_ms
 
@@ -251,7 +259,7 @@ class Reconfigurator:
         assert handover is not None
         self._run(None)
         self._driver, self._peers, self._now_ms = driver, peers, now_ms
-        self._highest_epoch, self._has_epoch_hint = driver.state.epoch, False
+        self._highest_epoch, self._has_epoch_hint, self._dialer = driver.state.epoch, False, None
         self._next_poll_ms = now_ms + self._config.fast_poll_interval_ms
         driver.tail.closed_logs = handover.closed_logs
         start_epoch(driver, handover.old_metadata, handover.leader, now_ms)
@@ -275,14 +283,14 @@ class Reconfigurator:
 
     # Polling
 
-    def _poll(self) -> Procedure:
+    def _poll(self, dialers: Sequence[Peer]) -> Procedure:
         learner, started_ms = self.learner, self._now_ms
         if self._has_joined:
             yield from learner.discard_state()
         if started_ms >= self._staged_until_ms:
             learner.cancel_staging()
         try:
-            yield from self._discover_epoch() if learner.state is None else self._advance_learner(learner.state)
+            yield from self._discover_epoch(dialers) if learner.state is None else self._advance_learner(learner.state)
         except RequestError as error:  # The state may be partially updated.
             yield from learner.discard_state(str(error))
         if self._has_epoch_hint:
@@ -294,7 +302,7 @@ class Reconfigurator:
             # make it discard its state. The first handshake from the new epoch ends this wait early.
             self._next_poll_ms = self._now_ms + self._config.poll_interval_ms
 
-    def _discover_epoch(self) -> Procedure:
+    def _discover_epoch(self, dialers: Sequence[Peer]) -> Procedure:
         """Query other nodes for a newer epoch, and start replicating as a learner if this node is new."""
         config, join_guard = self._config, self._driver.join_guard
         metadata, storage_id = join_guard.metadata, join_guard.storage_id
@@ -308,10 +316,10 @@ class Reconfigurator:
         elif newest is not None:
             removal = newest
         if metadata.has_participated:
-            # All known members may have been replaced. Another configured node is trusted only if it lists this data
-            # directory, because it could belong to a different cluster with the same name.
-            others = [peer for peer in config.configured_peers if peer.node != config.node and peer not in peers]
-            reports = yield from self._query(others)
+            # All known members may have been replaced. Any other node is trusted only if it lists this data directory,
+            # because it could belong to a different cluster with the same name.
+            others = merge_peers(config.node, [*config.configured_peers, *dialers], ())
+            reports = yield from self._query([peer for peer in others if peer not in peers])
             trusted = [report for report in reports if report.epoch.admits(storage_id)]
             if newest := self._find_newest(trusted, metadata.epoch if removal is None else removal.epoch.number):
                 yield from self._transition_from_peer(newest)

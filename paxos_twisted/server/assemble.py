@@ -127,6 +127,7 @@ class ComponentFactory:
             format_version=application.format,
             application_version=state.application_version,
             leader_timeout_ms=shared.settings.delay_ms if engine_spec.is_totally_ordered else 0,
+            http=str(config.node(self.node).http or ""),
             identity=self.network.identity,
         )
         links = PeerManager(

@@ -45,6 +45,8 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     application_version: ApplicationVersion = ApplicationVersion(1, "")
     leader_timeout_ms: int = 0
     """The failure detector's timeout, or 0 if the engine has no leader."""
+    http: str = ""
+    """The address of the admin API, or an empty string."""
     identity: Identity | None = None
     """The TLS identity for mutual authentication, or None if TLS is disabled."""
 
@@ -59,6 +61,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             epoch=self.epoch,
             forced_recovery_id=self.forced_recovery_id,
             application_version=self.application_version,
+            http=self.http,
         )
 
     def check_peer(self, hello: PeerHello, principal: Principal | None = None) -> HandshakeRejected | None:

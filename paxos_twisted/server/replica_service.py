@@ -22,7 +22,7 @@ from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.learner import ReconfigurationConfig
-from paxos_twisted.replica.peer_requests import LogMessage, RequestError
+from paxos_twisted.replica.peer_requests import LogMessage, Peer, RequestError
 from paxos_twisted.replica.reconfiguration import (
     AnnounceMembers,
     FinishTurn,
@@ -167,7 +167,8 @@ class ReplicaService(Service):
         self.inputs.on_tick(now_ms)
         self.flush_soon()  # Keep turns running between epochs, so that the request pause can time out.
         if not self._lifecycle.is_terminating:
-            self.reconfigurator.on_peer_epoch(self.components.links.highest_epoch_seen)
+            if (hello := self.components.links.take_newer_hello()) is not None:
+                self.reconfigurator.on_peer_epoch(hello.epoch, Peer(hello.sender, hello.http))
             self.reconfigurator.on_tick(now_ms, has_epoch_mismatch=self.components.links.has_epoch_mismatch)
             self._run_reconfigurator()
         self._storage.record_join_times(self.components.driver.status.metadata)

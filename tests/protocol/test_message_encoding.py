@@ -160,7 +160,7 @@ GOLDEN = [
     pytest.param(
         PeerHello(1, "demo", 1, 2, {"k": "v"}),  # type: ignore[arg-type]
         Hello,
-        "99 66 01 a464656d6f 01 02 81a16ba176 00 a0 82 a66e756d626572 01 ab66696e6765727072696e74 a0",
+        "9a 66 01 a464656d6f 01 02 81a16ba176 00 a0 82 a66e756d626572 01 ab66696e6765727072696e74 a0 a0",
         id="PeerHello",
     ),
     pytest.param(PeerWelcome(1, 2), PeerHandshakeReply, "93 67 01 02", id="PeerWelcome"),  # type: ignore[arg-type]

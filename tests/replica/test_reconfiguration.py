@@ -15,7 +15,7 @@ from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment, make_initial_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata, select_initial_quorum
 from paxos_twisted.consensus.records import EpochTransitionRecord
-from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
+from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration, UserChange
 from paxos_twisted.replica.learner import LOG_BUDGET_FACTOR, Learner, ReconfigurationConfig, StagedSnapshot
 from paxos_twisted.replica.log_tail import TailPage
 from paxos_twisted.replica.peer_requests import (
@@ -216,20 +216,41 @@ def test_applied_reconfiguration_cancels_poll_and_waits_for_durability() -> None
     assert types_of(drain(machine)) == [StartEpoch]
 
 
-def test_member_polls_once_for_each_newer_epoch() -> None:
+def poll_after_dial(machine: Reconfigurator, now_ms: int, epoch: int, dialer: Peer | None) -> list[Peer]:
+    """Return the nodes that a participating member queries, none of which responds."""
+    if dialer is not None:
+        machine.on_peer_epoch(epoch, dialer)
+    machine.on_tick(now_ms, has_epoch_mismatch=False)
+    queried = []
+    while (query := machine.next_output()) is not None:
+        queried += query.peers
+        machine.on_response(query, [])
+    return queried
+
+
+def test_member_queries_a_node_for_as_long_as_it_dials_from_a_newer_epoch() -> None:
     _, driver, _ = start_cluster()
-    machine, polled_epochs = (
-        Reconfigurator(ReconfigurationConfig(driver.node, "demo"), driver, PEERS, NodeMetadata(), 0),
-        [],
-    )
-    for step, epoch in enumerate([0, 1, 1, 2], 1):
-        machine.on_peer_epoch(epoch)
-        machine.on_tick(step * 5000, has_epoch_mismatch=False)
-        for query in drain(machine):
-            polled_epochs.append(epoch)
-            machine.on_response(query, [])
-            assert drain(machine) == []
-    assert polled_epochs == [1, 2]
+    machine = Reconfigurator(CONFIG._replace(node=driver.node), driver, PEERS, NodeMetadata(), 0)
+    dialer = Peer(NodeId(7), "db7:7201")
+    assert poll_after_dial(machine, 5000, 0, dialer) == []
+    assert dialer in poll_after_dial(machine, 10_000, 1, dialer)
+    assert dialer in poll_after_dial(machine, 15_000, 1, dialer)
+    assert poll_after_dial(machine, 20_000, 1, None) == []
+
+
+def test_dialer_without_an_address_does_not_hide_the_configured_one() -> None:
+    _, driver, _ = start_cluster()
+    configured = Peer(NodeId(7), "db7:7201")
+    machine = Reconfigurator(ReconfigurationConfig(driver.node, "demo", [configured]), driver, [], NodeMetadata(), 0)
+    assert poll_after_dial(machine, 5000, 1, Peer(NodeId(7))) == [configured]
+
+
+def test_revoked_dialer_is_not_queried() -> None:
+    _, driver, _ = start_cluster()
+    driver.state.users.apply(UserChange("nonce", 1, "revoke", "node-8"))
+    assert driver.state.users.revoked_nodes() == (8,)
+    machine = Reconfigurator(CONFIG._replace(node=driver.node), driver, PEERS, NodeMetadata(), 0)
+    assert poll_after_dial(machine, 5000, 1, Peer(NodeId(8), "attacker:7201")) == []
 
 
 def test_removed_node_announces_the_newest_members_that_it_has_seen() -> None:

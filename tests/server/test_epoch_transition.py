@@ -62,14 +62,6 @@ def test_messages_do_not_cross_epochs() -> None:
     assert server.received == [(NODE_2, heartbeat(stamp=2))]
 
 
-def test_handshake_from_newer_epoch_is_recorded() -> None:
-    server, _, _ = make_linked_server()
-    assert server.links.highest_epoch_seen == 0
-    for peer in NODE_2, NODE_3:
-        assert rejection_reason(server.accept_peer(peer, epoch=1)) == "epoch"
-    assert server.links.highest_epoch_seen == 1
-
-
 def test_epoch_mismatch_is_retried_quickly_and_reported_if_it_persists() -> None:
     server, _, _ = make_linked_server()
     for attempt in range(EPOCH_RETRIES + 1):

@@ -143,7 +143,9 @@ class SimNode:
         """The identity that the most recently started process presents in handshakes."""
         self.reconfigurator: Reconfigurator | None = None
         self.has_epoch_mismatch = False
-        """Whether a handshake has revealed a peer in a different epoch."""
+        """Whether a peer has rejected this node because it is in a different epoch."""
+        self.configured_nodes = spec.ids
+        """The nodes in the configuration file, which is read at each start."""
         self.state_fetches = 0
         """The number of snapshots that this host has requested as a learner or lagging member."""
         self._fetcher = SimPeerFetcher(spec.name, self._reach, lambda: self._make_state(self.version))
@@ -179,6 +181,7 @@ class SimNode:
         config = ReconfigurationConfig(
             self.node,
             env.spec.name,
+            [Peer(node) for node in self.configured_nodes],
             newest_format=self.version,
             limits=env.spec.limits,
             poll_interval_ms=POLL_INTERVAL_MS,
@@ -248,7 +251,7 @@ class SimNode:
                 limits=spec.limits,
             ),
             local_node=self.local_node,
-            peers=[Peer(node) for node in spec.ids],
+            peers=[Peer(member) for member in members],
             engine=engine,
             file_id=self.disk.file_id,
             supports_read_index=self._tuning.uses_read_index,
@@ -456,13 +459,13 @@ class SimNode:
         )
 
     def accepts_peer(self, peer: "SimNode") -> bool:
-        """Return whether a handshake from `peer` succeeds, and flag an epoch mismatch on both nodes."""
-        if self.driver is None:
+        """Return whether `peer` dials this node and its handshake succeeds. Both learn of an epoch mismatch."""
+        if self.driver is None or self.node not in peer.local_node.members:
             return False
         rejection = self.local_node.check_peer(peer.local_node.make_peer_hello(self.node))
         if rejection is not None and rejection.reason == "epoch":
-            self.on_epoch_mismatch(peer.epoch)
-            peer.on_epoch_mismatch(self.epoch)
+            self._host.reconfigurator.on_peer_epoch(peer.epoch, Peer(peer.node))
+            peer.has_epoch_mismatch = True
         return rejection is None
 
     # disk.DiskObserver interface
@@ -589,12 +592,6 @@ class SimNode:
     def _reach(self, node: NodeId) -> Driver | None:
         peer = self._env.hosts[node]
         return peer.driver if self.can_reach(peer) else None
-
-    def on_epoch_mismatch(self, peer_epoch: int) -> None:
-        """Record a failed handshake with a peer in another epoch."""
-        if self.reconfigurator is not None:
-            self.reconfigurator.on_peer_epoch(peer_epoch)
-        self.has_epoch_mismatch = True
 
     def _resume(self, deliver: Action) -> None:
         """Deliver the result of an output. During shutdown it is dropped, and the next start repeats the work."""

@@ -62,8 +62,7 @@ class PeerManager:
         rng: random.Random,
     ) -> None:
         self.local_node = local_node
-        self.highest_epoch_seen = local_node.epoch
-        """The highest epoch of this node or any peer that has attempted a handshake."""
+        self._newer_hello: PeerHello | None = None
         self._unknown_peer = NO_NODE, 0.0  # (node, expiry) for a non-member that dialed from a later epoch.
         self._bootstrap_after_s = connections.clock.seconds() + BOOTSTRAP_WAIT_S
         self._is_stopped = False
@@ -174,14 +173,10 @@ class PeerManager:
             return None
         if rejection is not None:
             self._reject(connection, node, rejection)
-            if rejection.reason == "epoch":
-                self._observe_epoch(hello.epoch)
+            if rejection.reason == "epoch" and hello.epoch > self.local_node.epoch:
+                self._newer_hello = hello
                 (tracked_node, expires_s), now_s = self._unknown_peer, self.connections.clock.seconds()
-                if (
-                    node not in self.links
-                    and hello.epoch > self.local_node.epoch
-                    and (node == tracked_node or now_s >= expires_s)
-                ):
+                if node not in self.links and (node == tracked_node or now_s >= expires_s):
                     self._unknown_peer = node, now_s + 3 * REDIAL_MAX_S
             return None
         self._inbound_rejections.pop(node, None)
@@ -202,8 +197,10 @@ class PeerManager:
         self.links[node].redial_now()
         return stream
 
-    def _observe_epoch(self, epoch: int) -> None:
-        self.highest_epoch_seen = max(self.highest_epoch_seen, epoch)
+    def take_newer_hello(self) -> PeerHello | None:
+        """Return the latest authenticated handshake from a newer epoch since the last call, if any."""
+        hello, self._newer_hello = self._newer_hello, None
+        return hello
 
     def bytes_received(self, node: NodeId) -> int:
         """Return the total bytes received from a peer on inbound connections."""

@@ -24,6 +24,7 @@ from tests.server.helpers import (
     encode,
     heartbeat,
     learn,
+    local_node,
     peer_hello,
     read_handshake,
     rejection_reason,
@@ -322,7 +323,8 @@ def test_single_message_type_is_supported() -> None:
 
 def test_newer_epoch_is_reported_immediately() -> None:
     server = ServerHarness()
-    assert server.links.highest_epoch_seen == 0
+    hello = local_node(node=NODE_2, epoch=1, http="db2:7201").make_peer_hello(server.links.local_node.node)
     for _ in range(2):
-        server.accept().feed_frames(encode(peer_hello(epoch=1)))
-    assert server.links.highest_epoch_seen == 1
+        assert server.links.take_newer_hello() is None
+        server.accept().feed_frames(encode(hello))
+        assert server.links.take_newer_hello().http == "db2:7201"

@@ -18,7 +18,7 @@ from paxos_twisted.replica import epoch_transition, reconfiguration
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.learner import ReconfigurationConfig
-from paxos_twisted.replica.peer_requests import EpochInfo
+from paxos_twisted.replica.peer_requests import EpochInfo, Peer
 from paxos_twisted.replica.reconfiguration import (
     FinishTurn,
     LeaveEpoch,
@@ -236,7 +236,7 @@ def _keep_old_quorum_size(patch: Any, get_role: Callable[[Any], Any]) -> None:
     """Make one Multi-Paxos role compute its quorum from the configured nodes after a restart."""
 
     def set_quorum_size(self: Reconfigurator) -> None:
-        get_role(self._driver.engine).quorum_size = len(self._peers) // 2 + 1
+        get_role(self._driver.engine).quorum_size = len(self._config.configured_peers) // 2 + 1
 
     _after_startup(patch, set_quorum_size)
 
@@ -473,6 +473,37 @@ def _removed_node_participates(patch: Any) -> None:
 def _newer_epoch_ignored(patch: Any) -> None:
     """Never check for membership changes that happened while the node was down."""
     patch(Reconfigurator, "_find_newest", lambda self, reports, after_epoch: None)
+
+
+@mutant(
+    "new-member-not-queried",
+    "A node that missed a reconfiguration can fetch the state from a new member that dials it.",
+    scenario="only-new-member-reachable-multipaxos",
+    consequence="Two of three members are running, but one does not know the other's address.",
+    caught_by={"liveness"},
+)
+def _new_member_not_queried(patch: Any) -> None:
+    """Query only the former members and the nodes in the configuration file."""
+    poll = Reconfigurator._poll
+    patch(Reconfigurator, "_poll", lambda self, dialers: poll(self, ()))
+
+
+@mutant(
+    "newer-epoch-polled-once",
+    "A node keeps trying to enter a newer epoch for as long as one of its members dials it.",
+    scenario="only-new-member-reachable-multipaxos",
+    consequence="Two of three members are running, but one stays in the old epoch after a single failed attempt.",
+    caught_by={"liveness"},
+)
+def _newer_epoch_polled_once(patch: Any) -> None:
+    """React only to the first handshake from each newer epoch."""
+    on_peer_epoch = Reconfigurator.on_peer_epoch
+
+    def mutated(self: Reconfigurator, epoch: int, peer: Peer) -> None:
+        if epoch > self._highest_epoch:
+            on_peer_epoch(self, epoch, peer)
+
+    patch(Reconfigurator, "on_peer_epoch", mutated)
 
 
 @mutant(

@@ -324,8 +324,32 @@ def removed_member_needed(harness: Harness) -> None:
     cluster.finish()
 
 
+def only_new_member_reachable(harness: Harness) -> None:
+    """Leave a member that missed a change with only the new member, which its configuration file does not list."""
+    cluster, learner = start_with_learner(harness)
+    lagging = next(node for node in cluster.members if node != cluster.leader())
+    retained, removed = (node for node in cluster.members if node != lagging)
+    cluster.kill(lagging)
+    cluster.nodes[lagging].configured_nodes = cluster.members
+    cluster.isolate(lagging)
+    cluster.restart(lagging)
+    cluster.operator.set_members(sorted([retained, lagging, learner]))
+    cluster.run_until(lambda: cluster.nodes[learner].epoch == cluster.nodes[retained].epoch == 2, 5000, "it is added")
+    for node in retained, removed, cluster.ids[4]:
+        cluster.cut_power(node)
+    cluster.heal_both(lagging, learner)
+    cluster.run(50)
+    cluster.cut_both(lagging, learner)  # The first attempt to fetch the state fails.
+    cluster.run(500)
+    cluster.heal_both(lagging, learner)
+    cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster, 5, 2 * cluster.liveness_timeout_ms())
+    cluster.finish()
+
+
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     scenario(35, f"removed-member-needed-{engine}", "liveness", engine=engine)(removed_member_needed)
+    scenario(35, f"only-new-member-reachable-{engine}", "liveness", engine=engine)(only_new_member_reachable)
     scenario(33, f"lost-disk-replaced-{engine}", "agreement, durability", engine=engine)(lost_disk_replaced)
     scenario(33, f"learner-joins-{engine}", "agreement, state-equality", engine=engine)(learner_joins)
     scenario(34, f"two-operators-{engine}", "agreement", engine=engine)(two_operators)
