@@ -167,7 +167,7 @@ def _members_not_persisted(patch: Any) -> None:
     "A new epoch discards the previous engine's snapshot state.",
     scenario="lost-disk-replaced-epaxos",
     engine="epaxos",
-    caught_by={"instance-agreement", "liveness", "promise-integrity"},
+    caught_by={"instance-agreement", "liveness", "promise-integrity", "validity"},
 )
 def _epaxos_old_index_retained(patch: Any) -> None:
     engine_states: dict[NodeId, bytes] = {}
@@ -199,7 +199,7 @@ def _epaxos_old_index_retained(patch: Any) -> None:
     60,
     scenario="members-change-epaxos",
     engine="epaxos",
-    caught_by={"instance-agreement", "unexpected-stop"},
+    caught_by={"execution-order", "instance-agreement", "unexpected-stop"},
 )
 def _epochs_mixed(patch: Any) -> None:
     """Let nodes from before and after a membership change exchange messages."""
