@@ -284,14 +284,14 @@ def _disable_transition_records(patch: Any) -> None:
 @mutant(
     "epaxos-old-votes-retained",
     "An epoch begins without instances.",
-    scenario="lost-disk-replaced-epaxos",
+    scenario="power-loss-during-change-epaxos",
     engine="epaxos",
     caught_by={"execution-order", "instance-agreement", "promise-integrity"},
 )
 @mutant(
     "old-votes-retained",
     "An epoch begins without votes.",
-    scenario="lost-disk-replaced-multipaxos",
+    scenario="power-loss-during-change-multipaxos",
     consequence="A node reports votes from the old epoch in the new one, which could revive discarded commands.",
     caught_by={"agreement", "promise-integrity"},
 )

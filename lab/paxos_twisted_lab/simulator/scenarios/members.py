@@ -1,5 +1,6 @@
 """Scenarios with membership changes and upgrades."""
 
+from collections.abc import Sequence
 from functools import partial
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
@@ -7,6 +8,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.messages import Commit, Heartbeat, HeartbeatReply
 from paxos_twisted.protocol.command import NOOP, MemberInfo
 from paxos_twisted.replica.driver import Driver
+from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, VersionedStoreWorkload, WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_invariants
@@ -27,6 +29,14 @@ def wait_for_epoch(cluster: SimCluster, epoch: int) -> None:
         2 * cluster.liveness_timeout_ms(),
         f"all members are in epoch {epoch}",
     )
+
+
+def propose_without_pause(cluster: SimCluster, proposer: NodeId, members: Sequence[NodeId]) -> None:
+    """Propose a reconfiguration once, and let client commands follow it in the log."""
+    member_infos = tuple(
+        MemberInfo(node, cluster.spec.addresses[node], "", cluster.disk(node).storage_id) for node in members
+    )
+    cluster.nodes[proposer].run_admin_request(partial(Driver.propose_reconfiguration, members=member_infos))
 
 
 def lost_disk_replaced(harness: Harness) -> None:
@@ -73,11 +83,8 @@ def two_operators(harness: Harness) -> None:
     cluster.add_clients(3, PIPELINED)
     harness.wait_for_replies(cluster, 10)
     for members in cluster.ids[:3], cluster.ids[2:]:
-        member_infos = tuple(
-            MemberInfo(node, cluster.spec.addresses[node], "", cluster.disk(node).storage_id) for node in members
-        )
         proposer = cluster.wait_for_leader() if cluster.adapter.has_leader else members[1]
-        cluster.nodes[proposer].run_admin_request(partial(Driver.propose_reconfiguration, members=member_infos))
+        propose_without_pause(cluster, proposer, members)
     wait_for_epoch(cluster, 1)
     harness.wait_for_replies(cluster, 10)
     cluster.finish()
@@ -94,6 +101,31 @@ def members_change_under_faults(harness: Harness) -> None:
     cluster.run(2500)
     cluster.finish(2 * cluster.liveness_timeout_ms())
     harness.add_note(f"membership changes: {cluster.membership.epoch}")
+
+
+def power_loss_during_change(harness: Harness) -> None:
+    """Cut power to all nodes just after they have entered an epoch, and then at earlier points of the transition."""
+    cluster = harness.start_cluster(3)
+    cluster.add_clients(3, PIPELINED)
+    for epoch in 1, 2, 3:
+        harness.wait_for_replies(cluster, 20)
+        if epoch == 1:
+            proposer = cluster.wait_for_leader() if cluster.adapter.has_leader else cluster.ids[0]
+            propose_without_pause(cluster, proposer, cluster.ids)
+            cluster.add_rule(delay := FaultRule(dst=proposer, delay_ms=60))  # Votes accumulate after the change.
+            cluster.run_until(lambda: bool(cluster.membership.epoch), 5000, "the change is decided")
+            cluster.remove_rule(delay)
+            wait_for_epoch(cluster, epoch)
+        else:
+            cluster.operator.set_members(cluster.ids)
+            cluster.run_until(lambda: not all(host.driver for host in cluster.nodes.values()), 5000, "a node leaves")
+            cluster.run(harness.rng.randrange(30))
+        for node in cluster.ids:
+            cluster.cut_power(node)
+        for node in cluster.ids:
+            cluster.restart(node)
+        wait_for_epoch(cluster, epoch)
+    cluster.finish()
 
 
 def removed_members_erased(harness: Harness) -> None:
@@ -354,6 +386,7 @@ for engine in ("multipaxos", "epaxos", "primary-backup"):
     scenario(33, f"learner-joins-{engine}", "agreement, state-equality", engine=engine)(learner_joins)
     scenario(34, f"two-operators-{engine}", "agreement", engine=engine)(two_operators)
     scenario(34, f"members-change-{engine}", "agreement, durability", engine=engine)(members_change_under_faults)
+    scenario(34, f"power-loss-during-change-{engine}", "agreement, durability", engine=engine)(power_loss_during_change)
     scenario(35, f"removed-members-erased-{engine}", "durability, liveness", engine=engine)(removed_members_erased)
     scenario(34, f"versions-change-{engine}", "agreement, durability, state-equality", engine=engine)(
         versions_change_under_faults
