@@ -13,11 +13,12 @@ from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment, make_initial_state
-from paxos_twisted.consensus.node_metadata import NodeMetadata, select_initial_quorum
+from paxos_twisted.consensus.node_metadata import LearnerStatus, NodeMetadata, select_initial_quorum
 from paxos_twisted.consensus.records import EpochTransitionRecord
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration, UserChange
+from paxos_twisted.replica.epoch_transition import switch_epoch
 from paxos_twisted.replica.learner import LOG_BUDGET_FACTOR, Learner, ReconfigurationConfig, StagedSnapshot
-from paxos_twisted.replica.log_tail import TailPage
+from paxos_twisted.replica.log_tail import LogTail, TailPage
 from paxos_twisted.replica.peer_requests import (
     Compute,
     EpochInfo,
@@ -88,13 +89,13 @@ def serve(reports: Sequence[PeerReport], **backup_overrides: Any) -> Callable[[R
     return execute
 
 
-def make_machine(*, is_member: bool = True) -> Reconfigurator:
+def make_machine(config: ReconfigurationConfig = CONFIG, *, is_member: bool = True) -> Reconfigurator:
     """Build the state machine of node 3, which is either a member of epoch 0 or a new node."""
     driver = InMemoryCluster().drivers[CONFIG.node]
     driver.join_guard.storage_id = "disk 3"
     initial_members = ((CONFIG.node, "disk 3"),) if is_member else ()
     driver.join_guard.metadata = NodeMetadata(initial_members=initial_members, is_member=is_member)
-    return Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
+    return Reconfigurator(config, driver, PEERS, NodeMetadata(), 0)
 
 
 def run_poll(machine: Reconfigurator, now_ms: int, execute: Callable[[Request], object]) -> list[Any]:
@@ -113,9 +114,9 @@ def poll(*reports: PeerReport, **backup_overrides: Any) -> list[Any]:
     return run_poll(make_machine(), 1000, serve(reports, **backup_overrides))
 
 
-def start_learner() -> Reconfigurator:
+def start_learner(config: ReconfigurationConfig = CONFIG) -> Reconfigurator:
     """Build a new node that has loaded the snapshot at slot 20 of epoch 0."""
-    machine = make_machine(is_member=False)
+    machine = make_machine(config, is_member=False)
     run_poll(machine, 1000, serve([make_report(1, 20, 0, MEMBERS[:1], is_ready=True)]))
     assert machine.learner.state is not None
     return machine
@@ -374,3 +375,135 @@ def test_removed_member_leaves_only_if_the_new_state_is_safe(
     outputs = run_poll(machine, 1000, serve(reports, slot=backup_slot))
     assert types_of(outputs) == expected
     assert all(output.metadata.fence_reason for output in outputs if isinstance(output, ReplaceLog))
+
+
+def test_failed_snapshot_download_is_not_repeated_at_once() -> None:
+    machine, fetches = make_machine(is_member=False), []
+
+    def execute(request: Request) -> object:
+        fetches.append(isinstance(request, FetchState))
+        return serve([make_report(1, 20, 0, MEMBERS[:1], is_ready=True)], get_digest=lambda: "wrong")(request)
+
+    for now_ms, expected in (1000, 1), (2000, 1), (1000 + CONFIG.refetch_interval_ms, 2):
+        run_poll(machine, now_ms, execute)
+        assert sum(fetches) == expected
+    assert "does not match digest" in machine.learner_status.error
+
+
+def test_new_node_finds_a_source_among_the_members_that_the_operator_names() -> None:
+    machine, member = make_machine(is_member=False), MemberInfo(NodeId(9), "db9:7101", "db9:7201", "disk 9")
+    execute = serve([make_report(9, 20, 0, (member,), peer=Peer(member.node, member.http), is_ready=True)])
+    run_poll(machine, 1000, execute)
+    assert machine.learner_status.needs_source
+    assert machine.prepare((member,))
+    run_poll(machine, 2000, execute)
+    assert machine.learner_status == LearnerStatus(applied=20)
+
+
+def test_initial_member_does_not_become_a_learner() -> None:
+    machine = make_machine(is_member=False)
+    assert run_poll(machine, 1000, serve([make_report(1, 20, 0, is_ready=True)])) == []
+    assert machine.learner.state is None
+
+
+def test_only_a_participating_member_prepares_a_snapshot() -> None:
+    _, driver, _ = start_cluster()
+    driver.state.applied, driver.tail = Slot(5), LogTail(Slot(5), driver.join_guard, driver.state)
+    machine = Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
+    assert (machine.prepare(MEMBERS), machine.learner_status) == (False, None)
+    driver.join_guard.leave("it was removed")
+    assert machine.prepare(MEMBERS)
+
+
+def test_learner_rejects_snapshot_in_unknown_format() -> None:
+    learner, report = Learner(CONFIG), make_report(1, 20)
+    run_exchange(learner.fetch_state(report, PEERS), serve([report], format=LATEST_FORMAT + 1))
+    assert learner.state is None
+    assert "format" in learner.status.error
+
+
+@pytest.mark.parametrize("upgrade", [{"format": LATEST_FORMAT + 1}, {"application_version": ApplicationVersion(2, "")}])
+def test_learner_is_not_promoted_by_an_upgrade_that_it_does_not_support(upgrade: dict[str, Any]) -> None:
+    command = msgspec.structs.replace(Reconfiguration(0, MEMBERS, Slot(21), LATEST_FORMAT), **upgrade)
+    machine = start_learner()
+    outputs = run_poll(machine, 1200, serve_log(DecidedRun(Slot(21), 1, msgspec.msgpack.encode(command))))
+    assert (types_of(outputs), machine.learner.state) == ([LogMessage], None)
+
+
+def test_learner_follows_the_cluster_through_a_change_that_does_not_add_it() -> None:
+    machine = start_learner()
+    change = msgspec.msgpack.encode(Reconfiguration(0, MEMBERS[:2], Slot(21), LATEST_FORMAT))
+    assert types_of(run_poll(machine, 1200, serve_log(DecidedRun(Slot(21), 1, change)))) == [AnnounceMembers]
+    promotion = msgspec.msgpack.encode(Reconfiguration(1, MEMBERS, Slot(22), LATEST_FORMAT))
+    metadata = run_poll(machine, 1400, serve_log(DecidedRun(Slot(22), 1, promotion)))[-1].metadata
+    assert (metadata.epoch, metadata.is_member, metadata.fence_reason) == (2, True, "")
+
+
+def test_staged_snapshot_is_dropped_once_the_log_after_it_is_too_long() -> None:
+    machine = start_learner(CONFIG._replace(limits=Limits(log_retention_bytes=10)))
+    machine.prepare(MEMBERS)
+    run_poll(machine, 1200, serve_log())
+    assert types_of(run_poll(machine, 1400, serve_log(PROMOTION)))[-1] is ReplaceLog
+
+
+def test_node_that_bootstraps_while_it_stages_a_snapshot_writes_no_chunks() -> None:
+    driver = InMemoryCluster().drivers[CONFIG.node]
+    machine = Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
+    run_poll(machine, 1000, serve([make_report(1, 20, 0, MEMBERS[:1], is_ready=True)]))
+    machine.learner.state.users.apply(UserChange("nonce", 1, "set", "ann"))  # An empty state has no chunks.
+    machine.prepare(MEMBERS)
+
+    def bootstrap_and_serve(request: Request) -> object:
+        driver.join_guard.metadata = NodeMetadata(initial_members=((CONFIG.node, "disk 3"),))
+        return serve_log()(request)
+
+    run_poll(machine, 1200, bootstrap_and_serve)
+    driver.flush()
+    assert not driver.writes.last_write_no
+
+
+def test_handshake_during_a_poll_causes_another_poll_at_once() -> None:
+    machine = make_machine()
+
+    def dial_during_query(request: Request) -> object:
+        machine.on_peer_epoch(1, PEERS[0])
+        return []
+
+    run_poll(machine, 1000, dial_during_query)
+    assert types_of(run_poll(machine, 1000, serve([make_report(1, 20)])))[-1] is ReplaceLog
+
+
+@pytest.mark.parametrize(("has_ended", "expected_slots"), [(True, [[0, 1]]), (False, [])])
+def test_missed_log_is_inherited_without_duplicates_and_only_if_it_has_ended(
+    has_ended: bool, expected_slots: list[list[int]]
+) -> None:
+    driver, runs = InMemoryCluster().drivers[CONFIG.node], [(0, DecidedRun(Slot(slot), 1, b"x")) for slot in (0, 1)]
+    driver.join_guard.storage_id = "disk 3"
+    machine = Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
+
+    def execute(request: Request) -> object:
+        if not isinstance(request, FetchLog):
+            return serve([make_report(1, 20)])(request)
+        driver.tail.add(*runs[0])  # The node keeps running during the request.
+        return LogSegment(*request.position, 0, runs, not has_ended, ("next", Slot(1)) if has_ended else None)
+
+    run_poll(machine, 1000, execute)
+    next_driver = InMemoryCluster().drivers[CONFIG.node]
+    machine.on_driver_started(next_driver, PEERS, 1000)
+    assert [[run.slot for _, run in log.runs] for log in next_driver.tail.closed_logs] == expected_slots
+
+
+def test_whole_state_is_written_if_the_tail_no_longer_reaches_the_snapshot() -> None:
+    _, driver, _ = start_cluster()
+    driver.state.applied = Slot(9)
+    driver.tail.reset(Slot(5))
+    assert switch_epoch(driver, NodeMetadata(epoch=1)) is None
+
+
+def test_leader_that_resigns_does_not_propose_a_queued_reconfiguration() -> None:
+    cluster, driver, _ = start_cluster()
+    driver.propose_reconfiguration(MEMBERS, LATEST_FORMAT, on_proposed=pytest.fail)
+    driver.resign()
+    driver.proposal_queue.propose()
+    cluster.settle()
+    assert not any(other.state.reconfiguration for other in cluster.drivers.values())
