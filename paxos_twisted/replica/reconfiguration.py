@@ -10,6 +10,7 @@ executes each output before it takes the next.
 
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -310,28 +311,27 @@ class Reconfigurator:
             config.node, self._peers, [*metadata.members, *self.last_known_members] or self._seed_members
         )
         reports = yield from self._query(peers)
-        newest, removal = self._find_newest(reports, metadata.epoch), None
-        if newest is not None and newest.epoch.admits(storage_id):
-            yield from self._transition_from_peer(newest)
-        elif newest is not None:
-            removal = newest
+        sources = self._rank_sources(reports, metadata.epoch)
+        removal = sources[0].epoch if sources and not sources[0].epoch.admits(storage_id) else None
+        if removal is None:
+            yield from self._transition_from_peers([source for source in sources if source.epoch.admits(storage_id)])
         if metadata.has_participated:
             # All known members may have been replaced. Any other node is trusted only if it lists this data directory,
             # because it could belong to a different cluster with the same name.
             others = merge_peers(config.node, [*config.configured_peers, *dialers], ())
             reports = yield from self._query([peer for peer in others if peer not in peers])
             trusted = [report for report in reports if report.epoch.admits(storage_id)]
-            if newest := self._find_newest(trusted, metadata.epoch if removal is None else removal.epoch.number):
-                yield from self._transition_from_peer(newest)
+            after_epoch = metadata.epoch if removal is None else removal.number
+            yield from self._transition_from_peers(self._rank_sources(trusted, after_epoch))
         elif not self._has_joined:
             source = yield from self.learner.select_source(reports, storage_id)
             if source is not None and self._now_ms >= self._next_fetch_ms:
                 yield from self.learner.fetch_state(source, self._peers)
                 self._next_fetch_ms = self._now_ms + config.refetch_interval_ms
-        if removal is not None and (yield from self._is_needed_by(removal.epoch)):
-            yield from self._transition_from_peer(removal)
+        if removal is not None and (yield from self._is_needed_by(removal)):
+            yield from self._transition_from_peers(sources)
         elif removal is not None:
-            yield from self._fence(removal.epoch)
+            yield from self._fence(removal)
 
     def _is_needed_by(self, epoch: EpochInfo) -> Exchange[bool]:
         """Return whether this node must keep voting until it has the state of `epoch`, which removed it [rule 38].
@@ -354,8 +354,8 @@ class Reconfigurator:
         reports = (yield QueryPeers(peers)) if peers else []
         return [report for report in reports if report.cluster == self._config.cluster]
 
-    def _find_newest(self, reports: Sequence[PeerReport], after_epoch: int) -> PeerReport | None:
-        """Return the best source in the newest epoch after `after_epoch`, if any.
+    def _rank_sources(self, reports: Sequence[PeerReport], after_epoch: int) -> list[PeerReport]:
+        """Return the nodes in epochs after `after_epoch`, starting with the best source in the newest epoch.
 
         Nodes with a different forced recovery ID are ignored, unless this node is new or they list it as a member.
         """
@@ -371,7 +371,7 @@ class Reconfigurator:
                 or report.epoch.admits(join_guard.storage_id)
             )
         ]
-        return max(candidates, key=lambda report: (report.epoch.number, report.is_ready, report.applied), default=None)
+        return sorted(candidates, key=attrgetter("epoch.number", "is_ready", "applied"), reverse=True)
 
     def _advance_learner(self, state: ReplicatedState) -> Procedure:
         if (epoch_end := (yield from self.learner.catch_up(self._peers))) is not None:
@@ -438,6 +438,11 @@ class Reconfigurator:
                 self._driver, snapshot, staged.runs, metadata, formats, staged.application_version
             )
             yield from self._start_when_durable(written, state)
+
+    def _transition_from_peers(self, sources: Sequence[PeerReport]) -> Procedure:
+        """Try each source in turn, because even the best one may never provide its state, as when it is fenced."""
+        for source in sources:
+            yield from self._transition_from_peer(source)
 
     def _transition_from_peer(self, source: PeerReport) -> Procedure:
         """Enter a peer's epoch with its snapshot. This returns only if the download fails."""

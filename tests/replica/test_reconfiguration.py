@@ -163,6 +163,16 @@ def test_source_without_snapshot_is_ignored() -> None:
     assert types_of(poll(make_report(1, NO_SLOT))) == [LogMessage]
 
 
+@pytest.mark.parametrize("best_epoch", [1, 2])
+def test_next_source_is_tried_if_the_best_one_refuses(best_epoch: int) -> None:
+    execute = serve([make_report(1, 30, best_epoch), make_report(2, 20)])
+
+    def refuse(request: Request) -> object:
+        return RequestError("fenced") if getattr(request, "source", None) == PEERS[0] else execute(request)
+
+    assert run_poll(make_machine(), 1000, refuse)[-1].build_state().snapshot.slot == 20
+
+
 def test_snapshot_in_unknown_format_is_not_installed() -> None:
     assert types_of(poll(make_report(1, 20), format=LATEST_FORMAT + 1)) == [StopForUpgrade]
 

@@ -66,6 +66,8 @@ class SimPeerFetcher:
                 respond(LogSegment(log_id, slot, source.now_ms, *page))
         elif source.export_blocker:
             respond(RequestError(source.export_blocker))
+        elif source.status.metadata.fence_reason and source.status.metadata.is_member:
+            respond(RequestError("the node is no longer a member"))  # As with TLS, since it misses revocations.
         elif request.learner == NO_NODE:
             source.begin_snapshot(partial(self._download, request, respond, source))
         else:

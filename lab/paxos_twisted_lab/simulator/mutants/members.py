@@ -472,7 +472,7 @@ def _removed_node_participates(patch: Any) -> None:
 )
 def _newer_epoch_ignored(patch: Any) -> None:
     """Never check for membership changes that happened while the node was down."""
-    patch(Reconfigurator, "_find_newest", lambda self, reports, after_epoch: None)
+    patch(Reconfigurator, "_rank_sources", lambda self, reports, after_epoch: [])
 
 
 @mutant(
@@ -504,6 +504,19 @@ def _newer_epoch_polled_once(patch: Any) -> None:
             on_peer_epoch(self, epoch, peer)
 
     patch(Reconfigurator, "on_peer_epoch", mutated)
+
+
+@mutant(
+    "only-best-source-tried",
+    "A node that missed a reconfiguration tries every peer that has the new state.",
+    scenario="best-source-fenced",
+    consequence="Two of three members are healthy, but one keeps asking the fenced third for the state.",
+    caught_by={"liveness"},
+)
+def _only_best_source_tried(patch: Any) -> None:
+    """Request the state only from the peer that has applied the most commands."""
+    transition = Reconfigurator._transition_from_peers
+    patch(Reconfigurator, "_transition_from_peers", lambda self, sources: transition(self, sources[:1]))
 
 
 @mutant(

@@ -356,6 +356,27 @@ def removed_member_needed(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(35, "best-source-fenced", "liveness")
+def best_source_fenced(harness: Harness) -> None:
+    """Fence one of the two members that have entered an epoch, and then start the third."""
+    cluster = harness.start_cluster(3)
+    cluster.add_clients(1, WorkloadProfile(requests=3, reads=False, restart_share=0))
+    harness.wait_for_replies(cluster, 3)
+    fenced, healthy, lagging = cluster.ids
+    cluster.kill(lagging)
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: cluster.nodes[fenced].epoch == cluster.nodes[healthy].epoch == 1, 5000, "both enter it")
+    cluster.run(500)
+    cluster.ban(fenced)
+    cluster.nodes[fenced].run_admin_request(lambda driver: driver.join_guard.leave("it has lost durable state"))
+    cluster.run(2000)
+    for node in fenced, lagging:
+        cluster.restart(node)
+    cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster, 5, 2 * cluster.liveness_timeout_ms())
+    cluster.finish()
+
+
 def only_new_member_reachable(harness: Harness) -> None:
     """Leave a member that missed a change with only the new member, which its configuration file does not list."""
     cluster, learner = start_with_learner(harness)
