@@ -365,6 +365,25 @@ def test_member_discovers_replaced_peers_from_config(tmp_path: Path) -> None:
         assert check_output("bankclient", "--config", path, "balance", 17) == "account 17: balance 100\n"
 
 
+def test_member_fetches_state_from_new_member_that_its_config_does_not_list(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path, nodes=4) as cluster:
+        path, node_4 = cluster.config.path, NodeId(4)
+        cluster.start()
+        cluster.wait_ready()
+        maintenance.decommission(cluster, [node_4])
+        cluster.wait_until(lambda: getattr(cluster.statuses()[NODE_1], "epoch", 0) == 1, 60, "node 1 missed the change")
+        cluster.kill(NODE_1)
+        maintenance.wipe_data(cluster, node_4)
+        cluster.start(node_4)
+        maintenance.wait_responsive(cluster, node_4)
+        maintenance.paxosctl(path, "member", "replace", 3, 4, "--wait=100s")
+        cluster.kill(NodeId(2), NODE_3)
+        document = yaml.safe_load(path.read_text())
+        path.write_text(yaml.safe_dump(document | {"nodes": document["nodes"][:3]}))
+        cluster.start(NODE_1)
+        cluster.wait_ready(NODE_1)
+
+
 def test_removed_node_tracks_later_members_and_rejects_forced_recovery(tmp_path: Path) -> None:
     """Use a configuration that names only node 1, which never shared an epoch with the final member."""
     with LocalCluster.create(tmp_path, nodes=3, engine="primary-backup") as cluster:
