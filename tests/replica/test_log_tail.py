@@ -46,3 +46,9 @@ def test_run_that_the_snapshot_covers_is_ignored() -> None:
     assert tail.get_runs_after(Slot(0)) == []
     assert tail.last_slot == 0
     assert tail.close_epoch(Slot(0), Slot(0))[-1].runs == []
+
+
+def test_run_is_served_only_once_it_is_applied() -> None:
+    tail, _ = run_epochs(1)
+    tail.add(0, DecidedRun(Slot(1), 1, b""))
+    assert tail.read_page(tail.log_id, Slot(0)).runs == []

@@ -7,17 +7,23 @@ from typing import Any
 import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import Limits
-from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment, make_initial_state
 from paxos_twisted.consensus.node_metadata import LearnerStatus, NodeMetadata, select_initial_quorum
 from paxos_twisted.consensus.records import EpochTransitionRecord
-from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration, UserChange
+from paxos_twisted.protocol.command import NOOP, ApplicationVersion, Command, MemberInfo, Reconfiguration, UserChange
 from paxos_twisted.replica.epoch_transition import switch_epoch
-from paxos_twisted.replica.learner import LOG_BUDGET_FACTOR, Learner, ReconfigurationConfig, StagedSnapshot
+from paxos_twisted.replica.learner import (
+    LOG_BUDGET_FACTOR,
+    MIN_CHUNKS_PER_BATCH,
+    Learner,
+    ReconfigurationConfig,
+    StagedSnapshot,
+)
 from paxos_twisted.replica.log_tail import LogTail, TailPage
 from paxos_twisted.replica.peer_requests import (
     Compute,
@@ -503,11 +509,45 @@ def test_missed_log_is_inherited_without_duplicates_and_only_if_it_has_ended(
     assert [[run.slot for _, run in log.runs] for log in next_driver.tail.closed_logs] == expected_slots
 
 
-def test_whole_state_is_written_if_the_tail_no_longer_reaches_the_snapshot() -> None:
+@pytest.mark.parametrize("applied", [NO_SLOT, 9], ids=["the snapshot is not older", "the tail has a gap"])
+def test_whole_state_is_written_if_the_tail_cannot_extend_the_snapshot(applied: int) -> None:
     _, driver, _ = start_cluster()
-    driver.state.applied = Slot(9)
+    driver.state.applied = Slot(applied)
     driver.tail.reset(Slot(5))
     assert switch_epoch(driver, NodeMetadata(epoch=1)) is None
+
+
+def test_member_without_a_usable_snapshot_replaces_its_log() -> None:
+    cluster, driver, _ = start_cluster()
+    machine = Reconfigurator(CONFIG._replace(node=driver.node), driver, PEERS, NodeMetadata(), 0)
+    driver.propose_reconfiguration(MEMBERS, LATEST_FORMAT)
+    cluster.settle()
+    driver.tail.reset(driver.state.applied)
+    machine.on_reconfiguration(driver.state.reconfiguration)
+    machine.on_response(drain(machine)[-1])
+    assert drain(machine)[-1].build_state() == make_initial_state(driver.state)
+
+
+def test_learner_fetches_segments_until_it_has_caught_up() -> None:
+    machine = start_learner()
+    segments = iter(
+        LogSegment("log", Slot(slot - 1), 0, [(0, DecidedRun(Slot(slot), 1, NOOP))], slot == 22) for slot in (21, 22)
+    )
+    run_poll(machine, 1200, lambda request: request.function() if isinstance(request, Compute) else next(segments))
+    assert machine.learner_status == LearnerStatus(22, is_caught_up=True)
+
+
+def test_large_snapshot_is_staged_in_batches() -> None:
+    learner = Learner(CONFIG)
+    learner.state = ReplicatedState(Bank(), 10**6, limits=Limits(chunk_bytes=1, shard_rows=8))
+    deposits = [Command(ClientId(7), 0, seq, seq, BankOp(DEPOSIT, seq, 1)) for seq in range(1, 200)]
+    learner.state.apply(Slot(0), deposits)
+    learner.start_staging()
+    batches = []
+    while learner.has_more_chunks:
+        batches.append(run_exchange(learner.next_chunks(), serve_log()))
+    assert len(batches[0]) == MIN_CHUNKS_PER_BATCH
+    assert [chunk.data for batch in batches for chunk in batch] == make_initial_state(learner.state).chunks
 
 
 def test_leader_that_resigns_does_not_propose_a_queued_reconfiguration() -> None:
