@@ -66,8 +66,8 @@ RETRY_DELAY_S = 0.5
 def backup(options: GlobalOptions, file: Path, node: int | None, stale: bool, verify: bool) -> None:
     """Back up a running cluster to FILE.
 
-    The backup includes every write acknowledged before it started (with EPaxos, at least one second before). The
-    cluster stays available. Use `paxosctl restore` to create a new cluster from the backup.
+    The backup includes every write acknowledged before it started. The cluster stays available. Use
+    `paxosctl restore` to create a new cluster from the backup.
     """
     if verify:
         with open_backup(file) as reader:

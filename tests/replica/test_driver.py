@@ -115,6 +115,8 @@ class InMemoryCluster:
         snapshot_interval_slots: int = 10**9,
         limits: Limits = LIMITS,
         observers: ReplicaObservers = NO_OBSERVERS,
+        *,
+        is_ordered: bool = True,
         **settings: Any,
     ) -> None:
         self.messages: list[tuple[NodeId, NodeId, Any]] = []
@@ -133,8 +135,10 @@ class InMemoryCluster:
                 ),
                 RecoveredState(
                     engine=MultiPaxos(node, MEMBERS, Settings(limits=limits, **settings), random.Random(node))
+                    if is_ordered
+                    else EPaxos(node, MEMBERS, EPaxosSettings(limits=limits), random.Random(node), application=Bank())
                 ),
-                ReplicatedState(Bank(), 10**6),
+                ReplicatedState(Bank(), 10**6, is_ordered=is_ordered),
                 ReplicaIO(host, host, host, host, lambda: self.now_ms / 1000, enqueue_forwarded=host.forwarded.append),
                 observers,
             )

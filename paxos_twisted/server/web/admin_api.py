@@ -35,7 +35,7 @@ from paxos_twisted.config.validation import check_session_ttl
 from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.observability.event_log import EventLog
 from paxos_twisted.observability.trace_types import TraceBatch
-from paxos_twisted.protocol.client import NoLeader
+from paxos_twisted.protocol.client import ANY_STALENESS, NoLeader
 from paxos_twisted.protocol.client import Reply as ClientReply
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, SettingsChange, UserChange
 from paxos_twisted.replica.cluster_clock import ClusterClock
@@ -60,6 +60,9 @@ log = Logger()
 
 PROPOSAL_TIMEOUT_S: Final = 1.5
 """Maximum time to wait for a proposal to be decided. It is shorter than the admin client's timeout."""
+
+BACKUP_BARRIER_TIMEOUT_S: Final = 10.0
+"""Maximum time to wait for the command that precedes an EPaxos backup. It is shorter than the download timeout."""
 
 USER_CHANGE_ERRORS: Final = {
     "unknown": "user {name} does not exist",
@@ -114,7 +117,7 @@ class AdminApi:
     def backup(self, params: dict[str, Any]) -> "Deferred[HttpResponse]":
         """Stream a backup of the replicated state (see `paxos_twisted.storage.backup`).
 
-        By default, the backup contains every write acknowledged before the request. With EPaxos it can lag by a second.
+        By default, the backup contains every write acknowledged before the request.
 
         Args:
             params: Optional settings. `stale` accepts the local state, even without a quorum. `whole` includes the
@@ -133,7 +136,9 @@ class AdminApi:
         result: Deferred[HttpResponse] = Deferred()
 
         def start_backup(_: object = None) -> None:
-            if include_engine_state:
+            if driver.state.reconfiguration is not None:  # The backup would not record that its epoch has ended.
+                result.errback(AdminRequestError(f"node {driver.node} is entering the next epoch; retry"))
+            elif include_engine_state:
                 driver.begin_snapshot(lambda builder: result.callback(self._make_backup_response(driver, builder)))
             else:
                 result.callback(self._make_backup_response(driver, driver.state.begin_snapshot(), learner))
@@ -144,13 +149,25 @@ class AdminApi:
             raise AdminRequestError(driver.export_blocker)
         if not (allow_stale or driver.is_ordered) and driver.not_ready_reason:
             raise AdminRequestError(f"{driver.not_ready_reason}; cannot confirm that this node's state is current")
-        if allow_stale or not driver.is_ordered:  # A leaderless engine can only confirm that it is not far behind.
+        if allow_stale:
             self._inputs.call(start_backup)
         else:
-            barrier = _ReadBarrier()
-            barrier.passed.addCallbacks(start_backup, result.errback)
-            self._inputs.on_reads(barrier)
+            self._await_acknowledged_writes(driver).addCallbacks(start_backup, result.errback)
         return result
+
+    def _await_acknowledged_writes(self, driver: Driver) -> "Deferred[None]":
+        """Fire between two applied runs, once the state includes every write that has been acknowledged so far."""
+        if driver.is_ordered:
+            barrier = _ReadBarrier(max_staleness_ms=0)
+            self._inputs.on_reads(barrier)
+            return barrier.passed
+        # Without a leader there is no read index. An empty settings change is ordered after every committed command.
+        # Its callback runs partway through a run, so a stale read waits for the end.
+        barrier, change = _ReadBarrier(ANY_STALENESS), SettingsChange(secrets.token_hex(8), 0, 0)
+        self._inputs.call(driver.change_settings, change, partial(driver.on_reads, barrier))
+        stop_waiting = partial(driver.state.settings.pending_changes.pop, change.nonce, None)
+        self._add_proposal_timeout(barrier.passed, driver.node, stop_waiting, BACKUP_BARRIER_TIMEOUT_S)
+        return barrier.passed
 
     def _make_backup_response(
         self, driver: Driver, builder: SnapshotBuilder, learner: NodeId = NO_NODE
@@ -370,12 +387,18 @@ class AdminApi:
         self._add_proposal_timeout(result, driver.node, lambda: settings.pending_changes.pop(change.nonce, None))
         return result
 
-    def _add_proposal_timeout(self, result: "Deferred[Any]", node: NodeId, stop_waiting: Callable[[], object]) -> None:
+    def _add_proposal_timeout(
+        self,
+        result: "Deferred[Any]",
+        node: NodeId,
+        stop_waiting: Callable[[], object],
+        timeout_s: float = PROPOSAL_TIMEOUT_S,
+    ) -> None:
         def on_timeout(*_: object) -> NoReturn:
             stop_waiting()
             raise ProposalTimeoutError(f"proposal timed out on node {node} and may still be decided; retry", 503)
 
-        result.addTimeout(PROPOSAL_TIMEOUT_S, cast(Any, self._clock), on_timeout)
+        result.addTimeout(timeout_s, cast(Any, self._clock), on_timeout)
 
     def _require_running(self, params: dict[str, Any], *, allow_stale: bool = False) -> NodeComponents:
         if params:
@@ -485,12 +508,13 @@ def _parse_user_change(params: dict[str, Any], cluster_clock: ClusterClock, memb
 
 
 class _ReadBarrier:
-    """An empty `ReadBatch` that completes once the state includes all previously acknowledged writes."""
+    """An empty `ReadBatch` that completes once the state is within its staleness bound."""
 
     reads = ()
-    cost = max_staleness_ms = 0
+    cost = 0
 
-    def __init__(self) -> None:
+    def __init__(self, max_staleness_ms: int) -> None:
+        self.max_staleness_ms = max_staleness_ms
         self.passed: Deferred[None] = Deferred()
 
     def send_results(self, results: Sequence[Any]) -> None:

@@ -4,10 +4,16 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from twisted.internet.task import Clock
 
+from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.types import NO_SLOT
+from paxos_twisted.protocol.client import OpReply
+from paxos_twisted.replica.driver import Driver
+from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.server.web.admin_api import AdminApi
-from paxos_twisted.server.web.http import AdminRequestError
+from paxos_twisted.server.web.http import AdminRequestError, ProposalTimeoutError
+from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_command, start_cluster
 
 
 @pytest.mark.parametrize(
@@ -20,7 +26,7 @@ from paxos_twisted.server.web.http import AdminRequestError
             id="new node",
         ),
         pytest.param(
-            {"is_ordered": False, "not_ready_reason": "no quorum"},
+            {"is_ordered": False, "export_blocker": "", "not_ready_reason": "no quorum"},
             False,
             "cannot confirm that this node's state is current",
             id="partitioned EPaxos replica",
@@ -32,3 +38,60 @@ def test_unreliable_backup_is_rejected(driver: dict[str, Any], allow_stale: bool
     admin_api = AdminApi(Mock(), Mock(), Mock(is_stopped=False), lambda: components, Mock(), Mock())
     with pytest.raises(AdminRequestError, match=message):
         admin_api.backup({"stale": allow_stale})
+
+
+def request_backup(driver: Driver, clock: Clock) -> list[Any]:
+    """Request a backup, and return a list that receives the slot of its state or the error."""
+    inputs = FailStopDriver(pytest.fail)
+    inputs.driver = driver
+    components = Mock(driver=driver, clients=Mock(availability=Mock(cluster_conflict="")))
+    admin_api = AdminApi(Mock(), clock, inputs, lambda: components, Mock(), Mock())
+    outcomes: list[Any] = []
+    admin_api.backup({}).addCallbacks(lambda _: driver.state.applied, lambda error: error.value).addCallback(
+        outcomes.append
+    )
+    return outcomes
+
+
+@pytest.mark.parametrize("is_ordered", [True, False])
+def test_backup_from_paused_node_includes_acknowledged_writes(is_ordered: bool) -> None:
+    cluster = InMemoryCluster(is_ordered=is_ordered)
+    cluster.run(1000)
+    writer = cluster.drivers[cluster.drivers[MEMBERS[0]].leader]
+    paused = cluster.drivers.pop(next(node for node in MEMBERS if node != writer.node))
+    cluster.isolated = {paused.node}
+    writer.on_request(*make_command(1))
+    cluster.run(2000)
+    assert [type(reply) for reply in cluster.hosts[writer.node].replies] == [OpReply]
+    cluster.drivers[paused.node], cluster.isolated = paused, set()
+    outcomes = request_backup(paused, Clock())
+    cluster.run(2000)
+    (slot,) = outcomes
+    assert slot >= 0
+    assert paused.state.read(BankOp(BALANCE, 1), 0, int).balance == 10
+
+
+def test_epaxos_backup_times_out_without_quorum() -> None:
+    cluster, clock = InMemoryCluster(is_ordered=False), Clock()
+    cluster.run(1000)
+    cluster.isolated = {MEMBERS[0]}
+    driver = cluster.drivers[MEMBERS[0]]
+    outcomes = request_backup(driver, clock)
+    cluster.run(100)
+    clock.advance(3600)
+    assert [type(outcome) for outcome in outcomes] == [ProposalTimeoutError]
+    assert not driver.state.settings.pending_changes
+
+
+def test_backup_never_ends_at_a_reconfiguration() -> None:
+    """An archive that started from it would replay the next epoch with the old epoch and application version."""
+    cluster, driver, _ = start_cluster()
+    driver.propose_reconfiguration(())
+    outcomes = request_backup(driver, Clock())
+    driver.flush()  # The read index precedes the reconfiguration.
+    driver.on_request(*make_command(1))
+    for _ in range(2):
+        driver.flush()
+    cluster.settle()
+    assert driver.state.reconfiguration is not None
+    assert [type(outcome) for outcome in outcomes] == [AdminRequestError]
