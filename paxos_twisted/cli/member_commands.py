@@ -199,9 +199,12 @@ def _latest_status(statuses: Statuses) -> NodeStatus:
             "no node is reachable: " + "; ".join(f"node {node}: {error}" for node, error in statuses.items()),
             EXIT_UNKNOWN,
         )
+    # The nodes that a forced recovery has excluded can be in a later epoch than the recovered cluster.
+    recovery_id = max((status.recovery_id for status in reachable if status.ready), default="")
     return max(
         reachable,
         key=lambda status: (
+            status.recovery_id >= recovery_id,
             status.epoch,
             status.ready,
             status.applied,
@@ -438,6 +441,12 @@ def _apply_membership(
         status = statuses[node.id]
         if isinstance(status, NodeStatus):
             storage_id = status.storage_id
+            if status.epoch > latest.epoch:  # It would not recognize the next epoch as newer.
+                fail(
+                    f"node {node_id} has data from epoch {status.epoch} of the old cluster, which is newer than the "
+                    "recovered state. To discard it, empty the node's data directory and start it with --init. "
+                    "Nothing was changed"
+                )
             for reported_address, address in ((status.address, node.address), (status.http, node.http)):
                 if reported_address not in ("", str(address)):  # A starting node reports no address.
                     fail(

@@ -22,6 +22,7 @@ from paxos_twisted.cli.command_line import fail
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
+from paxos_twisted.consensus.exported_state import UNKNOWN_TIME_MS
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import (
@@ -221,6 +222,12 @@ class ArchiveReplayer:
         for entry in read_segments(path):
             for decided_ms, run in entry.segment.runs:
                 time_ms = entry.to_wall_time_ms(decided_ms)
+                if decided_ms == UNKNOWN_TIME_MS and until is not None and self.time_ms < until.time_ms < time_ms:
+                    fail(
+                        f"{path} has no times for the commands after slot {self.state.applied}, because their source "
+                        f"had restarted. Choose a slot, or a time before {format_time(self.time_ms)} or after "
+                        f"{format_time(time_ms)}"
+                    )
                 if until is not None and (time_ms > until.time_ms if until.slot is None else self._has_reached(until)):
                     return True
                 self._apply(run, until.slot if until is not None and self.state.epoch >= until.epoch else None)

@@ -1,7 +1,7 @@
 """Snapshots and log segments in the form in which they move between logs, nodes and archives."""
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -11,6 +11,9 @@ from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+
+UNKNOWN_TIME_MS: Final = 0
+"""The decision time of the runs that a node replays from its disk, which it does before its first tick."""
 
 
 class InitialState(NamedTuple):
@@ -52,7 +55,10 @@ class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="segment"):
     now_ms: int
     """Time at which the node produced the segment, on its monotonic clock."""
     runs: list[tuple[int, DecidedRun]]
-    """The runs with their decision times, on the clock of `now_ms`. The first may start at or before `slot`."""
+    """The runs with their decision times, on the clock of `now_ms` or `UNKNOWN_TIME_MS`.
+
+    The first may start at or before `slot`.
+    """
     is_complete: bool
     """Whether the segment reaches the end of the applied log."""
     next_position: tuple[str, Slot] | None = None

@@ -17,7 +17,7 @@ import msgspec
 
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
-from paxos_twisted.consensus.exported_state import InitialState, LogSegment, make_initial_state
+from paxos_twisted.consensus.exported_state import UNKNOWN_TIME_MS, InitialState, LogSegment, make_initial_state
 from paxos_twisted.consensus.node_metadata import (
     LearnerStatus,
     NodeMetadata,
@@ -357,7 +357,8 @@ class Reconfigurator:
     def _rank_sources(self, reports: Sequence[PeerReport], after_epoch: int) -> list[PeerReport]:
         """Return the nodes in epochs after `after_epoch`, starting with the best source in the newest epoch.
 
-        Nodes with a different forced recovery ID are ignored, unless this node is new or they list it as a member.
+        Nodes from before or after a restore or forced recovery are ignored, unless this node is new or they list it as
+        a member.
         """
         join_guard = self._driver.join_guard
         candidates = [
@@ -367,7 +368,7 @@ class Reconfigurator:
             and not report.is_diverged
             and (
                 not self._has_joined
-                or report.epoch.forced_recovery_id == join_guard.metadata.forced_recovery_id
+                or _has_same_history(report.epoch, join_guard.metadata)
                 or report.epoch.admits(join_guard.storage_id)
             )
         ]
@@ -495,6 +496,12 @@ def may_be_outdated(driver: Driver, page: TailPage | None) -> bool:
     return bool(driver.not_ready_reason) and driver.state.reconfiguration is None and (page is None or page.is_complete)
 
 
+def _has_same_history(epoch: EpochInfo, metadata: NodeMetadata) -> bool:
+    """Return whether `epoch` can belong to this node's cluster. A node that missed the bootstrap has no incarnation."""
+    incarnations = {epoch.incarnation, metadata.cluster_incarnation} - {""}
+    return epoch.forced_recovery_id == metadata.forced_recovery_id and len(incarnations) <= 1
+
+
 def _read_initial_state(epoch: int, download: SnapshotDownload) -> InitialState:
     check_epoch(download, epoch)
     if download.slot == NO_SLOT:
@@ -528,6 +535,6 @@ def _complete_log_tail(tail: LogTail, segments: Sequence[LogSegment], now_ms: in
     for segment in segments:
         for decided_ms, run in segment.runs:
             if run.slot + run.count - 1 > last_slot:
-                tail.add(now_ms - (segment.now_ms - decided_ms), run)
+                tail.add(decided_ms if decided_ms == UNKNOWN_TIME_MS else now_ms - (segment.now_ms - decided_ms), run)
     _, end = segments[-1].end_position
     return tail.close_epoch(end, end)

@@ -21,7 +21,7 @@ import msgspec
 
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import Slot
-from paxos_twisted.consensus.exported_state import LogSegment
+from paxos_twisted.consensus.exported_state import UNKNOWN_TIME_MS, LogSegment
 from paxos_twisted.storage.directory import sync_directory
 
 HTTP_GONE: Final = 410
@@ -89,8 +89,8 @@ class ArchivedSegment(msgspec.Struct, frozen=True):
     """File offset just past the segment."""
 
     def to_wall_time_ms(self, decided_ms: int) -> int:
-        """Convert a time on the node's monotonic clock to Unix milliseconds."""
-        return self.wall_time_ms - (self.segment.now_ms - decided_ms)
+        """Convert a run's decision time to Unix milliseconds, or return an upper bound if it is unknown."""
+        return self.wall_time_ms - (0 if decided_ms == UNKNOWN_TIME_MS else self.segment.now_ms - decided_ms)
 
 
 def read_segments(path: Path) -> Iterator[ArchivedSegment]:

@@ -24,7 +24,7 @@ from paxos_twisted.cli import archive, backup_commands, main
 from paxos_twisted.cli.command_line import GlobalOptions
 from paxos_twisted.cli.point_in_time import read_backup
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.consensus.node_metadata import LearnerStatus
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -284,6 +284,21 @@ def test_backup_with_stale_config_discovers_current_member(
     cluster.statuses[member(1).http] = make_status(1, ready=False, epoch=1, members=[member(4)])
     monkeypatch.setattr(backup_commands, "download_backup", download_backup)
     assert "from node 4" in cluster.invoke(f"backup {cluster.config.with_name('one.backup')}").stdout
+
+
+@pytest.mark.parametrize(("old_epoch", "message"), [(1, ""), (2, "node 1 has data from epoch 2 of the old cluster")])
+def test_old_node_rejoins_recovered_cluster_only_if_next_epoch_is_newer(
+    cluster: FakeCluster, old_epoch: int, message: str
+) -> None:
+    cluster.statuses[member(3).http] = make_status(
+        3, storage_id="disk 3", members=[member(3)], epoch=1, recovery_id="2026", leader=3
+    )
+    cluster.statuses[member(1).http] = make_status(
+        1, storage_id="disk 1", members=[member(1), member(2), member(4)], epoch=old_epoch, ready=False, leader=NO_NODE
+    )
+    cluster.add_learner(2, leader=NO_NODE)
+    assert message in cluster.change_members("apply").stderr
+    assert bool(cluster.reconfigurations) == (not message)
 
 
 def test_forced_recovery_is_rejected_while_a_peer_starts(cluster: FakeCluster) -> None:

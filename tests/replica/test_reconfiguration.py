@@ -192,6 +192,10 @@ def test_snapshot_of_unknown_application_version_is_not_installed() -> None:
     [
         pytest.param(make_report(1, 20, members=MEMBERS[:1], cluster="other"), id="another cluster"),
         pytest.param(make_report(1, 20)._replace(epoch=EpochInfo(1, MEMBERS[:1], "forced")), id="forced recovery"),
+        pytest.param(
+            make_report(1, 20)._replace(epoch=EpochInfo(5, MEMBERS[:1], incarnation="1-old")),
+            id="survivor of the cluster that was backed up",
+        ),
         pytest.param(make_report(7, 20, members=MEMBERS[:1]), id="unknown node does not list this one"),
         pytest.param(make_report(1, 20, epoch=0), id="same epoch"),
     ],

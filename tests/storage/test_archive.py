@@ -25,7 +25,7 @@ from paxos_twisted.cli.point_in_time import (
     verify_archive,
 )
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.types import ClientId, Slot
+from paxos_twisted.common.types import ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.protocol.command import Command, Reconfiguration
@@ -33,6 +33,7 @@ from paxos_twisted.replica.log_tail import LogTail
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.archive import ArchiveLogWriter, encode_segment, list_logs, open_latest_log
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
+from tests.replica.test_driver import InMemoryCluster
 
 START_MS = 1_800_000_000_000
 """Wall-clock time at which the node's monotonic clock reads 0. One command is decided per second."""
@@ -169,6 +170,23 @@ def test_restore_with_changed_behavior_is_refused(
     with pytest.raises(SystemExit):
         restore_balance(archive_dir)
     assert "produced other results" in capsys.readouterr().err
+
+
+def test_time_target_among_commands_replayed_by_restarted_node_is_rejected(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The archiver is down from second 5 to second 10, and its source restarts meanwhile."""
+    node = FakeNode()
+    node.decide(5)
+    log = node.back_up(tmp_path)
+    node.decide(5)
+    (run,) = node.tail.get_runs_after(log.slot) or ()
+    driver = InMemoryCluster().drivers[NodeId(1)]  # A node replays its log before its first tick.
+    log.add(START_MS + 10_000, encode_segment(LogSegment(log.log_id, log.slot, 10**6, [(driver.now_ms, run)], True)))
+    assert [restore_balance(tmp_path, RecoveryTarget(None, START_MS + ms)) for ms in (5000, 10_000)] == [5, 10]
+    with pytest.raises(SystemExit):
+        read_archive(tmp_path, RecoveryTarget(None, START_MS + 7000))
+    assert "has no times for the commands after slot 4" in capsys.readouterr().err
 
 
 def test_verification_replays_archive_and_finds_gap(archive_dir: Path) -> None:
