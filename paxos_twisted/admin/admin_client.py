@@ -55,6 +55,10 @@ class NodeNotListeningError(NodeUnreachableError):
     """The connection was refused: the node is down or has not opened its port yet."""
 
 
+class NodeTlsError(NodeUnreachableError):
+    """A process accepted the connection, but TLS or the verification of a certificate failed."""
+
+
 class NodeRejectedError(NodeError):
     """The node responded with an HTTP error status."""
 
@@ -371,9 +375,9 @@ class AdminClient:
         except ConnectionRefusedError as error:
             raise NodeNotListeningError(f"{address}: connection refused") from error
         except ssl.SSLError as error:
-            raise NodeUnreachableError(f"{address}: {describe_tls_error(error.reason or str(error))}") from error
+            raise NodeTlsError(f"{address}: {describe_tls_error(error.reason or str(error))}") from error
         except AuthenticationError as error:
-            raise NodeUnreachableError(f"{address}: {error}") from error
+            raise NodeTlsError(f"{address}: {error}") from error
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
             raise NodeUnreachableError(f"{address}: {reason}") from error

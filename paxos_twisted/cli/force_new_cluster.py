@@ -5,22 +5,30 @@ import os
 import secrets
 import sqlite3
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
 import click
 
-from paxos_twisted.admin.admin_client import MemberStatus, NodeStatus, fetch_statuses
+from paxos_twisted.admin.admin_client import (
+    MemberStatus,
+    NodeError,
+    NodeStatus,
+    NodeTlsError,
+    NodeUnreachableError,
+    fetch_statuses,
+)
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
-from paxos_twisted.common.incarnation import extract_start_ms
-from paxos_twisted.common.types import NO_SLOT, NodeId
+from paxos_twisted.common.incarnation import derive_incarnation, extract_start_ms
+from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.engine import LogCorruptError, StoredState
+from paxos_twisted.consensus.engine import DecidedRun, Engine, LogCorruptError, StoredState
 from paxos_twisted.consensus.exported_state import make_recovery_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.records import payload_size
+from paxos_twisted.consensus.records import LogRecord, payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.apply_queue import ApplyQueue
@@ -39,6 +47,8 @@ class SurvivingState(NamedTuple):
     """The state recovered from one node's log, including undecided commands."""
 
     state: ReplicatedState
+    decided_slot: Slot
+    """The last slot that the node knew to be decided. The later ones are its votes."""
     metadata: NodeMetadata
     last_write_ms: int
     """The node's Unix time when it last stored a command, or 0 if it has only received a snapshot."""
@@ -70,20 +80,26 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
         fail(f"node {node_id}: {error}")
     member_infos = config.resolve_members(node_id, metadata, load_initial_members(path))
     last_config = config.with_members(node_id, member_infos)
-    _check_cluster_unavailable(
-        options,
-        config,
-        node_id,
-        [*member_infos, *load_last_known_members(path).get_members_if_newer(metadata), *config.member_infos],
-    )
-    _check_quorum_lost(options, last_config, node_id, dict(metadata.initial_members))
+    known_members = [*member_infos, *load_last_known_members(path).get_members_if_newer(metadata), *config.member_infos]
+
+    def check_peers() -> list[str]:
+        warnings = _check_cluster_unavailable(options, config, node_id, known_members)
+        _check_quorum_lost(options, last_config, node_id, dict(metadata.initial_members))
+        return warnings
+
+    warnings = check_peers()
+    if warnings and yes:
+        fail(f"{warnings[0]} Correct this, or omit --yes to confirm that the cluster is down")
     try:
-        surviving = read_surviving_state(last_config, node_id, path)
-        summary = _summarize_data_loss(last_config, node_id, surviving)
-        click.echo("\n".join(summary), err=options.is_json)
-        if not yes:
-            click.confirm("\nCreate a new cluster from this state and remove all other members?", abort=True, err=True)
-        old_log_path = _create_single_member_cluster(config, node_id, path, surviving)
+        with _lock_directory(node_id, path):
+            surviving = read_surviving_state(last_config, node_id, path)
+            summary = [*_summarize_data_loss(last_config, node_id, surviving), *warnings]
+            click.echo("\n".join(summary), err=options.is_json)
+            if not yes:
+                question = "\nCreate a new cluster from this state and remove all other members?"
+                click.confirm(question, abort=True, err=True)
+            check_peers()  # They may have returned during the replay or the prompt.
+            old_log_path = _create_single_member_cluster(config, node_id, path, surviving)
     except StoreError as error:
         fail(f"node {node_id}: {error}")
     except (OSError, sqlite3.Error) as error:
@@ -118,8 +134,8 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
 
 def _check_cluster_unavailable(
     options: GlobalOptions, config: Config, node_id: NodeId, member_infos: list[MemberInfo]
-) -> None:
-    """Exit if any node of the cluster is serving clients.
+) -> list[str]:
+    """Exit if any node of the cluster is serving clients, and return a warning for each that could not be checked.
 
     The membership may have changed without this node, so members reported by other nodes are queried too. One node ID
     may therefore have several addresses.
@@ -128,6 +144,7 @@ def _check_cluster_unavailable(
         {(member.node, member.http) for member in member_infos if member.node != node_id},
         set[tuple[NodeId, str]](),
     )
+    warnings = []
     while unqueried := dict(discovered - queried):
         queried |= unqueried.items()
         apis = {node: options.api(config, MemberStatus(node, "", http)) for node, http in unqueried.items()}
@@ -138,6 +155,14 @@ def _check_cluster_unavailable(
                     fail(f"node {node} is serving clients, so forced recovery is not needed; {advice}")
                 reported_members = status.last_known_members or status.members
                 discovered |= {(NodeId(other.node), other.http) for other in reported_members if other.node != node_id}
+            elif isinstance(status, NodeError) and not _is_down(status):
+                warnings.append(f"Node {node} may be serving clients, because it could not be checked: {status}.")
+    return warnings
+
+
+def _is_down(error: NodeError) -> bool:
+    """Return whether a request failed for lack of a response, rather than, for example, of valid credentials."""
+    return isinstance(error, NodeUnreachableError) and not isinstance(error, NodeTlsError)
 
 
 def _check_quorum_lost(options: GlobalOptions, config: Config, node_id: NodeId, storage_ids: dict[NodeId, str]) -> None:
@@ -156,38 +181,44 @@ def _check_quorum_lost(options: GlobalOptions, config: Config, node_id: NodeId, 
         )
 
 
-def read_surviving_state(config: Config, node_id: NodeId, path: Path) -> SurvivingState:
-    """Recover the state from a node's snapshot and log, up to the first gap.
-
-    Raises:
-        StoreError: The data directory is invalid or locked.
-        OSError: A file operation failed.
-        sqlite3.Error: The database cannot be read.
-    """
+def _lock_directory(node_id: NodeId, path: Path) -> DirectoryLock:
+    """Keep the node from starting, because the recovery would discard the writes that it then acknowledged."""
     if not path.is_dir():
         fail(f"node {node_id}: the data directory {path} does not exist")
     if path.stat().st_uid != os.geteuid():  # The node could not read files written by another user.
         fail(f"the data directory {path} belongs to {path.owner()}; run this as that user (sudo -u {path.owner()} …)")
-    with DirectoryLock(path), contextlib.closing(open_log(path)) as connection:
+    return DirectoryLock(path)
+
+
+def read_surviving_state(config: Config, node_id: NodeId, path: Path) -> SurvivingState:
+    """Recover the state from the snapshot and log of a stopped node, up to the first gap.
+
+    Raises:
+        StoreError: The data directory is invalid.
+        OSError: A file operation failed.
+        sqlite3.Error: The database cannot be read.
+    """
+    with contextlib.closing(open_log(path)) as connection:
         codec, recovered, *_ = verified = verify_store(path, connection, config.shared.cluster, node_id)
     check_immutable_settings(path, verified, config.shared.immutable_settings)
     if recovered.lost_snapshot_slot is not None:
         fail(f"node {node_id} cannot be recovered: " + "; ".join(recovered.findings))
     try:
-        state, unusable_commands = _replay_as_decided(config, node_id, recovered, codec.store_header.format)
-    except (SnapshotError, UnsupportedCommandError, ApplicationVersionError) as error:
+        surviving = _replay_as_decided(config, node_id, recovered, codec.store_header.format)
+    except (LogCorruptError, SnapshotError, UnsupportedCommandError, ApplicationVersionError) as error:
         fail(f"node {node_id} cannot be recovered: {error}")
-    if state.applied == NO_SLOT:
+    if surviving.state.applied == NO_SLOT:
         fail(f"node {node_id} has no data to recover")
-    return SurvivingState(
-        state, recovered.metadata, recovered.end_marker.wall_time_ms, unusable_commands, recovered.findings
-    )
+    return surviving
 
 
 def _replay_as_decided(
     config: Config, node_id: NodeId, recovered: RecoveryResult, format_version: int
-) -> tuple[ReplicatedState, int]:
-    """Apply all logged values as if decided. Return the state and the number of unusable commands."""
+) -> SurvivingState:
+    """Apply all logged values as if decided.
+
+    Even a vote from an old round may have been decided and acknowledged, and only the lost nodes could tell.
+    """
     shared = config.shared
     engine_spec = ENGINES[shared.engine]
     application = APPLICATIONS[shared.application].state_machine()
@@ -199,26 +230,41 @@ def _replay_as_decided(
         state_quota_mib=shared.state_quota_mib,
     )
     recovered.restore_state(state)
-    records = [*recovered.records, engine_spec.force_commit_record(recovered.records)]
-    stored = StoredState(records, recovered.lost_headers, recovered.floor, state.applied, state.engine_state)
-    try:
-        engine = engine_spec.factory(node_id, config.members, shared.settings, Random(0), stored, state.application)
-    except LogCorruptError as error:
-        fail(f"node {node_id} cannot be recovered: {error}")
+
+    def make_engine(*extra_records: LogRecord) -> Engine:
+        records = [*recovered.records, *extra_records]
+        stored = StoredState(records, recovered.lost_headers, recovered.floor, state.applied, state.engine_state)
+        return engine_spec.factory(node_id, config.members, shared.settings, Random(0), stored, state.application)
+
+    decided_slot = max((run.slot + run.count - 1 for run in _take_decided(make_engine())), default=state.applied)
+    engine = make_engine(engine_spec.force_commit_record(recovered.records))
     queue = ApplyQueue(state, state.limits, time.monotonic)
     # A mismatch is only reported, because this is the last resort if the previous code is lost.
     log = RecoveredState(engine, replay_checksum=recovered.end_marker.replay_checksum)
     ReplayVerifier(log, state, queue, lambda error: recovered.findings.append(str(error))).start()
-    while runs := engine.take_output().decided:
-        for run in runs:
-            queue.add(run, None)
+    for run in _take_decided(engine):
+        queue.add(run, None)
         while queue.command_count:
             queue.begin_turn()
             list(queue.apply())
-    if not engine_spec.is_totally_ordered:
-        return state, int(engine.status()["log"]["buffered_slots"])
-    last_slots = [record.header.slot + record.header.count - 1 for record in recovered.records if payload_size(record)]
-    return state, max([0, *(end - state.applied for end in last_slots)])
+    if engine_spec.is_totally_ordered:
+        headers = [record.header for record in recovered.records if payload_size(record)]
+        unusable_commands = max([0, *(header.slot + header.count - 1 - state.applied for header in headers)])
+    else:
+        unusable_commands = int(engine.status()["log"]["buffered_slots"])
+    return SurvivingState(
+        state,
+        min(decided_slot, state.applied),
+        recovered.metadata,
+        recovered.end_marker.wall_time_ms,
+        unusable_commands,
+        recovered.findings,
+    )
+
+
+def _take_decided(engine: Engine) -> Iterator[DecidedRun]:
+    while runs := engine.take_output().decided:
+        yield from runs
 
 
 def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingState) -> list[str]:
@@ -235,10 +281,13 @@ def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingSt
         last_write = "The state came from a snapshot of unknown age"
     summary = [
         f"Cluster {config.shared.cluster}, epoch {state.epoch}, nodes {members}.",
-        f"Node {node_id} has all commands up to slot {state.applied}. {last_write}.",
+        f"Node {node_id} has commands up to slot {state.applied}, which are known to be decided up to slot "
+        f"{surviving.decided_slot}. {last_write}.",
         "Writes acknowledged after that time are lost, as may be some from the preceding second.",
         "If the node was lagging at that time, more writes are lost.",
     ]
+    if undecided := state.applied - surviving.decided_slot:
+        summary.append(f"The last {undecided} will be applied, although the cluster may have decided others instead.")
     if surviving.unusable_commands:
         summary.append(f"{surviving.unusable_commands} later commands follow a gap in the log and will be discarded.")
     if state.reconfiguration is not None:
@@ -262,15 +311,15 @@ def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, s
     """Replace the log with that of a new one-member cluster, and return the path of the old log.
 
     Raises:
-        StoreError: The data directory is invalid or locked.
         OSError: A file operation failed.
         sqlite3.Error: The database cannot be written.
     """
     node, state = config.node(node_id), surviving.state
-    now = time.gmtime()
-    old_log_path = path / time.strftime("before-recovery-%Y%m%d-%H%M%S.db", now)
+    old_log_path = path / time.strftime("before-recovery-%Y%m%d-%H%M%S.db", time.gmtime())
     os.link(path / DATABASE_FILE, old_log_path)
-    storage_id = make_storage_id(extract_start_ms(state.incarnation))
+    # Recovery IDs are ordered by their time in seconds, so this must exceed that of any earlier recovery.
+    storage_id = make_storage_id(after_ms=extract_start_ms(state.incarnation) + 1000)
+    started = time.gmtime(extract_start_ms(derive_incarnation([storage_id])) // 1000)
     member = node.to_member_info(storage_id)
     metadata = NodeMetadata(
         initial_members=((node_id, storage_id),),
@@ -278,7 +327,7 @@ def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, s
         epoch=state.epoch + 1,
         members=(member,),
         application_version=state.application_version,
-        forced_recovery_id=f"{time.strftime('%Y-%m-%d %H:%M:%S UTC', now)} {secrets.token_hex(4)}",
+        forced_recovery_id=f"{time.strftime('%Y-%m-%d %H:%M:%S UTC', started)} {secrets.token_hex(4)}",
     )
     enter_epoch(path, config.shared.cluster, node_id, storage_id, metadata, make_recovery_state(state))
     return old_log_path

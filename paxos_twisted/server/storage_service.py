@@ -20,7 +20,7 @@ from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
-from paxos_twisted.storage.directory import enter_epoch, is_disk_full_error, read_format_and_metadata
+from paxos_twisted.storage.directory import DirectoryLock, enter_epoch, is_disk_full_error, read_format_and_metadata
 from paxos_twisted.storage.member_cache import (
     MemberJoinTimes,
     load_initial_members,
@@ -95,15 +95,19 @@ class StorageService(Service):
         self, storage_id: str, metadata: NodeMetadata, initial_state: InitialState
     ) -> RecoveryResult | None:
         """Replace the log with that of a new epoch, waiting for space if necessary, and return it like `recover`."""
+
+        def write_log(last_seq: int) -> None:
+            with DirectoryLock(self._path):
+                enter_epoch(
+                    self._path, self._settings.cluster, self._node, storage_id, metadata, initial_state, last_seq
+                )
+
         async with self._lock:
             await self._close()
-            write_log = partial(enter_epoch, self._path, self._settings.cluster, self._node, storage_id)
             has_warned = False
             while not self._lifecycle.is_terminating:
                 try:
-                    await run_in_thread(
-                        self._reactor, partial(write_log, metadata, initial_state, self.store.durable_seq)
-                    )
+                    await run_in_thread(self._reactor, partial(write_log, self.store.durable_seq))
                 except (OSError, sqlite3.Error) as error:
                     if not is_disk_full_error(error):
                         raise

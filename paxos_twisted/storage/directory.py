@@ -133,7 +133,7 @@ def enter_epoch(
     initial_state: InitialState,
     last_seq: int = 0,
 ) -> None:
-    """Atomically replace the database of an unused data directory with one for a new epoch.
+    """Atomically replace the database of a data directory with one for a new epoch. The caller holds the lock.
 
     Args:
         path: The data directory.
@@ -145,11 +145,9 @@ def enter_epoch(
         last_seq: The sequence number to continue from, since peers track this node's log progress.
 
     Raises:
-        StoreLockedError: Another process is using the directory.
         OSError: The disk failed.
         sqlite3.Error: A database could not be written.
     """
-    lock = DirectoryLock(path)
     try:
         codec = ChecksumCodec(cluster, node, storage_id, initial_state.format)
         _remove_temp_files(path)
@@ -169,7 +167,6 @@ def enter_epoch(
     finally:
         with suppress(OSError):
             _remove_temp_files(path)
-        lock.release()
 
 
 def _remove_temp_files(path: Path) -> None:

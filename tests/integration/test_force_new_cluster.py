@@ -36,7 +36,7 @@ def test_recovery_from_one_disk_fences_old_members(tmp_path: Path) -> None:
         cluster.wait_until(lambda: isinstance(cluster.statuses()[NODE_2], NodeStatus), 60, "node 2 is unreachable")
 
         result = run("paxosctl", "force-new-cluster", 3, text="n\n", env=env)
-        assert (result.returncode, f"all commands up to slot {last_slot}" in result.stdout) == (1, True), result
+        assert (result.returncode, f"has commands up to slot {last_slot}," in result.stdout) == (1, True), result
         check_output("paxosctl", "force-new-cluster", 3, "--yes", env=env)
         cluster.kill(NODE_2)
         (tmp_path / "data/2").rename(tmp_path / "new")
@@ -85,4 +85,4 @@ def test_recovery_reports_join_date_of_member_without_commands(tmp_path: Path) -
         )
         cluster.kill_all()
         output = run("paxosctl", "force-new-cluster", 2, text="n\n", env=env).stdout
-        assert re.search(r"Node 2 has all commands up to slot \d+\. .* on \d{4}-", output), output
+        assert re.search(r"Node 2 has commands up to slot \d+, .* on \d{4}-", output), output

@@ -1,0 +1,125 @@
+"""Tests for forced recovery from a real data directory, with peers that return or cannot be checked."""
+
+import ssl
+import time
+from collections.abc import Callable
+from pathlib import Path
+from time import gmtime
+from unittest.mock import Mock
+
+import pytest
+from click.testing import CliRunner, Result
+
+from paxos_twisted.admin.admin_client import AdminClient, NodeStatus
+from paxos_twisted.cli import main
+from paxos_twisted.common.incarnation import extract_start_ms
+from paxos_twisted.common.types import NodeId, Slot
+from paxos_twisted.config.config import load, make_config
+from paxos_twisted.consensus.exported_state import make_initial_state
+from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
+from paxos_twisted.consensus.records import VoteRecord
+from paxos_twisted.storage.directory import bootstrap, create, enter_epoch, get_lock_holder, read_metadata
+from tests.admin.statuses import UNREACHABLE, make_status
+from tests.replica.fakes import make_deposit
+from tests.replica.test_reconfiguration import make_state
+from tests.storage.stores import CLUSTER, NODE, StoreHarness
+
+
+class Survivor:
+    """Node 1 of three, which has voted in slots 0 to 4 and knows that slot 1 is decided."""
+
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        (file := directory / "cluster.yml").write_text(make_config(1, cluster=CLUSTER))
+        self.config = load(file)
+        self.path = self.config.node(NODE).data_dir
+        self.peers: dict[NodeId, NodeStatus] = {}
+        """The statuses of the peers that are running."""
+        self.on_prompt: Callable[[], object] = lambda: None
+        nodes = {node.id: (node.data_dir, create(node.data_dir, CLUSTER, node.id)) for node in self.config.nodes}
+        bootstrap(nodes, CLUSTER)
+        store = StoreHarness(self.path)
+        store.open()
+        store.write(
+            *(VoteRecord(1001, Slot(slot), 1, make_deposit(slot + 1)[0], min(slot - 1, 1)) for slot in range(5))
+        )
+        store.close()
+        monkeypatch.setattr("click.confirm", lambda *_, **__: self.on_prompt())
+
+    def get_status(self, api: AdminClient) -> NodeStatus:
+        if api.node not in self.peers:
+            raise UNREACHABLE
+        return self.peers[api.node]
+
+    def recover(self, *args: str) -> Result:
+        return CliRunner().invoke(main.cli, ["--config", str(self.config.path), "force-new-cluster", "1", *args])
+
+    @property
+    def recovery_id(self) -> str:
+        return read_metadata(self.path).forced_recovery_id
+
+
+@pytest.fixture
+def survivor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Survivor:
+    survivor = Survivor(tmp_path, monkeypatch)
+    monkeypatch.setattr(AdminClient, "status", lambda api: survivor.get_status(api))  # noqa: PLW0108
+    return survivor
+
+
+def test_node_cannot_start_during_prompt(survivor: Survivor) -> None:
+    """The recovery would replace the writes that it acknowledged meanwhile with the state from before the prompt."""
+    holders = []
+    survivor.on_prompt = lambda: holders.append(get_lock_holder(survivor.path))
+    assert survivor.recover().exit_code == 0
+    assert holders != [None]
+
+
+def test_quorum_that_returns_during_prompt_cancels_recovery(survivor: Survivor) -> None:
+    survivor.on_prompt = lambda: survivor.peers.update({NodeId(2): make_status(2, cluster=CLUSTER)})
+    assert "node 2 is serving clients" in survivor.recover().stderr
+    assert not survivor.recovery_id
+
+
+@pytest.mark.parametrize("has_credentials", [False, True])
+def test_peer_that_cannot_be_checked_does_not_count_as_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_credentials: bool
+) -> None:
+    survivor = Survivor(tmp_path, monkeypatch)
+    if has_credentials:
+        error = ssl.SSLError()
+        error.reason = "SSLV3_ALERT_CERTIFICATE_EXPIRED"
+        monkeypatch.setattr(AdminClient, "_connect", Mock(side_effect=error))
+    assert "Node 2 may be serving clients" in survivor.recover("--yes").stderr
+    assert not survivor.recovery_id
+    assert "Node 3 may be serving clients" in survivor.recover().stdout
+    assert survivor.recovery_id
+
+
+def test_summary_separates_decided_commands_from_votes(survivor: Survivor) -> None:
+    """A deposed leader can have the longest log, although it lacks writes that another survivor has."""
+    output = survivor.recover().stdout
+    assert "Node 1 has commands up to slot 4, which are known to be decided up to slot 1." in output
+    assert "The last 3 will be applied" in output
+
+
+def test_second_recovery_supersedes_first_despite_slow_clock(
+    survivor: Survivor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Of two nodes with different recovery IDs, the one with the lower ID stops serving."""
+    for _ in range(3):
+        previous = read_metadata(survivor.path)
+        assert survivor.recover().exit_code == 0
+        metadata = read_metadata(survivor.path)
+        assert metadata.forced_recovery_id.rpartition(" ")[0] > previous.forced_recovery_id.rpartition(" ")[0]
+        assert extract_start_ms(metadata.cluster_incarnation) > extract_start_ms(previous.cluster_incarnation)
+        grow_to_three_members(survivor, metadata)
+        next(survivor.path.glob("before-recovery-*.db")).unlink()
+        monkeypatch.setattr(time, "time_ns", lambda: 10**18)
+        monkeypatch.setattr(time, "gmtime", lambda seconds=10**9: gmtime(seconds))
+
+
+def grow_to_three_members(survivor: Survivor, previous: NodeMetadata) -> None:
+    members = tuple(node.to_member_info(f"disk {node.id}") for node in survivor.config.nodes)
+    metadata = metadata_for_epoch(previous.epoch + 1, members, NODE, "disk 1", previous, previous.file_id)
+    state = make_state()
+    state.applied = Slot(4)
+    enter_epoch(survivor.path, CLUSTER, NODE, "disk 1", metadata, make_initial_state(state))
