@@ -136,9 +136,7 @@ class AdminApi:
         result: Deferred[HttpResponse] = Deferred()
 
         def start_backup(_: object = None) -> None:
-            if driver.state.reconfiguration is not None:  # The backup would not record that its epoch has ended.
-                result.errback(AdminRequestError(f"node {driver.node} is entering the next epoch; retry"))
-            elif include_engine_state:
+            if include_engine_state:
                 driver.begin_snapshot(lambda builder: result.callback(self._make_backup_response(driver, builder)))
             else:
                 result.callback(self._make_backup_response(driver, driver.state.begin_snapshot(), learner))

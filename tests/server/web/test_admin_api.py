@@ -94,4 +94,5 @@ def test_backup_never_ends_at_a_reconfiguration() -> None:
         driver.flush()
     cluster.settle()
     assert driver.state.reconfiguration is not None
+    driver.reads.abort_pending()
     assert [type(outcome) for outcome in outcomes] == [AdminRequestError]
