@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata, PeerWatermark
+from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata, PeerWatermark, metadata_for_epoch
 from paxos_twisted.replica import join_guard, reconfiguration
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.divergence import DivergenceDetector
@@ -176,8 +176,11 @@ def _starting_length_unchecked(patch: Any) -> None:
     caught_by={"agreement", "promise-integrity"},
 )
 def _copied_learner_admitted(patch: Any) -> None:
-    derive = reconfiguration.metadata_for_epoch  # type: ignore[attr-defined]
-    patch(reconfiguration, "metadata_for_epoch", lambda *args: derive(*args[:-1], args[-2].file_id))
+    def mutated(*args: Any) -> NodeMetadata:
+        epoch, members, node, storage_id, previous, _ = args
+        return metadata_for_epoch(epoch, members, node, storage_id, previous, previous.file_id)
+
+    patch(reconfiguration, "metadata_for_epoch", mutated)
 
 
 @mutant(
