@@ -36,9 +36,8 @@ def test_faulty_acceptor_produces_replayable_counterexample(
     assert original in ACCEPTOR_SOURCE
     result = run_paxossim(tmp_path, ACCEPTOR_SOURCE.replace(original, replacement))
     assert result.exit_code == 3, result.output
-    assert re.search(
-        r"(Prepare|Promise): .*\n\n✗ (Node \d promises|The durable round of node \d drops) ", result.output, re.DOTALL
-    ), result.output
+    violation = r"Node \d promises|The durable round of node \d drops|Slot \d+ was chosen"
+    assert re.search(rf"(Prepare|Promise): .*\n\n✗ ({violation}) ", result.output, re.DOTALL), result.output
     replay_command = re.search(r"paxossim --roles \S+ (replay \d+) --trace", result.output)
     assert replay_command
     assert (

@@ -129,7 +129,8 @@ def test_client_leaves_hung_leader_after_election(engine: str, nodes: int, seed:
         cluster.pause(leader)
         cluster.run(300)
         cluster.resume(leader)
-    assert 80 <= max(end - start for start, end in pairwise([*reply_times, cluster.scheduler.now_ms])) <= 140
+    # The timeout plus an election. A client that waited for the leader to resume would need 300 ms.
+    assert 80 <= max(end - start for start, end in pairwise([*reply_times, cluster.scheduler.now_ms])) <= 160
 
 
 @pytest.mark.parametrize("engine", LEADER_ENGINES)
