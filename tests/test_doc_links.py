@@ -63,3 +63,14 @@ def test_documented_mutants_exist() -> None:
     mutant_names = {name for cell in cells for name in re.findall(r"`(.+?)`", cell)}
     assert len(mutant_names) > 50
     assert mutant_names <= set(MUTANTS)
+
+
+def test_guarantees_cite_existing_tests_and_mutants() -> None:
+    section = (ROOT / "docs" / "guarantees.md").read_text().partition("## How the guarantees are tested")[2]
+    tests = re.findall(r"\[`(test_\w+)`\]\((.+?)\)", section)
+    assert len(tests) > 15
+    assert [name for name, path in tests if f"def {name}(" not in (ROOT / "docs" / path).read_text()] == []
+    rows = [line.split("|") for line in section.splitlines() if line.startswith("| ")][1:]
+    for _, guarantee, invariants, mutants, *_ in rows:
+        for name in re.findall(r"`(.+?)`", mutants):
+            assert MUTANTS[name].caught_by & set(re.findall(r"`(.+?)`", invariants)), f"{guarantee}: {name}"
