@@ -12,6 +12,7 @@
   hosts: all
   gather_facts: false
   become: true
+  tags: [always]
   tasks:
     - name: Run host preflight checks
       ansible.builtin.include_role:

@@ -188,6 +188,24 @@ def test_deploy_documents_all_tags() -> None:
     assert tags - set(re.findall(r"\w+", " ".join(re.findall(r"--tags .*", texts[0])))) == {"always"}
 
 
+def list_plays(name: str) -> list[dict[str, Any]]:
+    """Return the plays of a playbook in order, including those that it imports."""
+    key = "ansible.builtin.import_playbook"
+    return [
+        play for entry in read_yaml(ANSIBLE / name) for play in (list_plays(entry[key]) if key in entry else [entry])
+    ]
+
+
+@pytest.mark.parametrize("name", PLAYBOOKS)
+def test_tags_cannot_select_a_play_without_the_ownership_check(name: str) -> None:
+    is_checked = False
+    for play in list_plays(name):
+        if play.get("tags") == ["always"]:
+            is_checked |= bool(re.search("preflight_(owner|hosts)'", str(play)))
+        else:
+            assert is_checked or "'tags':" not in str(play), play["name"]
+
+
 @pytest.mark.ansible
 @pytest.mark.parametrize("tag", ["nodes", "clients"])
 def test_tools_are_activated_only_after_compatibility_check(tag: str) -> None:
