@@ -230,10 +230,11 @@ def _replay_as_decided(
         state_quota_mib=shared.state_quota_mib,
     )
     recovered.restore_state(state)
+    engine_state = b"" if recovered.is_removed else state.engine_state
 
     def make_engine(*extra_records: LogRecord) -> Engine:
         records = [*recovered.records, *extra_records]
-        stored = StoredState(records, recovered.lost_headers, recovered.floor, state.applied, state.engine_state)
+        stored = StoredState(records, recovered.lost_headers, recovered.floor, state.applied, engine_state)
         return engine_spec.factory(node_id, config.members, shared.settings, Random(0), stored, state.application)
 
     decided_slot = max((run.slot + run.count - 1 for run in _take_decided(make_engine())), default=state.applied)

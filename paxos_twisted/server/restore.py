@@ -13,15 +13,13 @@ def make_stored_state(recovered: RecoveryResult, state: ReplicatedState) -> Stor
 
     A removed node keeps the engine state of a snapshot only for the members, since its own engine has other peers.
     """
-    members = recovered.metadata.members
-    is_removed = bool(members) and all(member.storage_id != recovered.storage_id for member in members)
     return StoredState(
         recovered.records,
         recovered.lost_headers,
         recovered.floor,
         state.applied,
-        engine_state=b"" if is_removed else state.engine_state,
-        member_order=[member.node for member in members],
+        engine_state=b"" if recovered.is_removed else state.engine_state,
+        member_order=[member.node for member in recovered.metadata.members],
     )
 
 

@@ -114,6 +114,12 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
         """The snapshot if it belongs to the current epoch, and otherwise None."""
         return self.snapshot if self.transition is None else None
 
+    @property
+    def is_removed(self) -> bool:
+        """Whether the epoch excludes this data directory. Engine state in its snapshot is then only for the members."""
+        members = self.metadata.members
+        return bool(members) and all(member.storage_id != self.storage_id for member in members)
+
     def restore_state(self, state: ReplicatedState) -> None:
         """Load the snapshot and any epoch transition into `state`, so that `records` can be replayed on it.
 

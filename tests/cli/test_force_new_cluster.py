@@ -7,17 +7,21 @@ from pathlib import Path
 from time import gmtime
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeStatus
+from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.cli import main
 from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.config.config import load, make_config
-from paxos_twisted.consensus.exported_state import make_initial_state
+from paxos_twisted.consensus.epaxos.snapshot_state import inherited_snapshot_state
+from paxos_twisted.consensus.exported_state import InitialState, make_initial_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epoch
-from paxos_twisted.consensus.records import VoteRecord
+from paxos_twisted.consensus.records import SnapshotCompleteRecord, VoteRecord
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.directory import bootstrap, create, enter_epoch, get_lock_holder, read_metadata
 from tests.admin.statuses import UNREACHABLE, make_status
 from tests.replica.fakes import make_deposit
@@ -115,6 +119,29 @@ def test_second_recovery_supersedes_first_despite_slow_clock(
         next(survivor.path.glob("before-recovery-*.db")).unlink()
         monkeypatch.setattr(time, "time_ns", lambda: 10**18)
         monkeypatch.setattr(time, "gmtime", lambda seconds=10**9: gmtime(seconds))
+
+
+def test_removed_epaxos_node_is_recovered_from_snapshot_of_smaller_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It missed its removal and fetched the state of the only remaining member, which was then lost."""
+    monkeypatch.setattr(AdminClient, "status", Mock(side_effect=UNREACHABLE))
+    (file := tmp_path / "cluster.yml").write_text(make_config(1, cluster=CLUSTER, engine="epaxos"))
+    config = load(file)
+    path = config.node(NODE).data_dir
+    storage_id = create(path, CLUSTER, NODE)
+    members = (config.node(NodeId(2)).to_member_info("disk 2"),)
+    state = ReplicatedState(Bank(), config.shared.session_ttl_slots, is_ordered=False)
+    state.applied = Slot(4)
+    builder = state.begin_snapshot()
+    builder.set_engine_state(msgspec.msgpack.encode(inherited_snapshot_state(len(members))))
+    chunks = list(iter(builder.next_chunk, None))
+    snapshot = InitialState(SnapshotCompleteRecord(state.applied, len(chunks), builder.digest()), chunks)
+    metadata = metadata_for_epoch(1, members, NODE, storage_id, NodeMetadata(), "")
+    enter_epoch(path, CLUSTER, NODE, storage_id, metadata, snapshot)
+    arguments = ["--config", str(file), "force-new-cluster", "1", "--yes"]
+    assert "has commands up to slot 4" in CliRunner().invoke(main.cli, arguments, catch_exceptions=False).stdout
+    assert read_metadata(path).forced_recovery_id
 
 
 def grow_to_three_members(survivor: Survivor, previous: NodeMetadata) -> None:
