@@ -217,8 +217,11 @@ class _TeeReader:
 @click.option(
     "--exact", is_flag=True, help="Do not advance etcd revisions or other fencing tokens, which may then be reissued."
 )
+@click.option("--ignore-mismatch", is_flag=True, help="Continue if archived commands replay with different results.")
 @pass_options
-def restore(options: GlobalOptions, file: Path, node: str, until: RecoveryTarget | None, exact: bool) -> None:
+def restore(
+    options: GlobalOptions, file: Path, node: str, *, until: RecoveryTarget | None, exact: bool, ignore_mismatch: bool
+) -> None:
     """Create a new cluster's data directories from a backup.
 
     NODE is a node ID, or "all" if all nodes run on this host. Restore the same FILE on every node, then start the
@@ -236,7 +239,7 @@ def restore(options: GlobalOptions, file: Path, node: str, until: RecoveryTarget
     if file.suffix == JSONL_SUFFIX and not file.is_dir():
         restored = import_rows(file, config)
     else:
-        restored = read_archive(file, until) if file.is_dir() else read_backup(file)
+        restored = read_archive(file, until, ignore_mismatch=ignore_mismatch) if file.is_dir() else read_backup(file)
     initial_state = (make_initial_state if exact else make_recovery_state)(_load_state(config, restored, file))
     created: dict[NodeId, tuple[Path, str]] = {}
     for node_id in nodes:

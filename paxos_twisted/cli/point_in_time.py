@@ -131,7 +131,7 @@ def _check_files(directory: Path) -> None:
         )
 
 
-def read_archive(directory: Path, until: RecoveryTarget | None) -> RestoredState:
+def read_archive(directory: Path, until: RecoveryTarget | None, *, ignore_mismatch: bool = False) -> RestoredState:
     """Recover the state at `until`, or the latest state if it is None."""
     logs = _usable_logs(directory)
     candidates = [path for path, first_entry in logs if until is None or _starts_before(first_entry, until)]
@@ -159,7 +159,7 @@ def read_archive(directory: Path, until: RecoveryTarget | None) -> RestoredState
                     "restore from that file, pass a time to --until"
                 )
                 click.echo(f"slot {slot} is taken from {path.name}; {hint}", err=True)
-    replayer = ArchiveReplayer(read_backup(path.with_suffix(BACKUP_SUFFIX)))
+    replayer = ArchiveReplayer(read_backup(path.with_suffix(BACKUP_SUFFIX)), ignore_mismatch=ignore_mismatch)
     reached_target = replayer.replay_log(path, until)
     if until is None:  # With a target, failure to reach it is reported below.
         for problem in find_problems(directory, path.stem):
@@ -195,9 +195,14 @@ def _load_application(name: str) -> App:
 
 
 class ArchiveReplayer:
-    """A state machine that starts from a base backup and replays archived commands."""
+    """A state machine that starts from a base backup and replays archived commands.
 
-    def __init__(self, backup: RestoredState) -> None:
+    It exits if their effects differ from those on the archive's source. With `ignore_mismatch`, it only warns.
+    """
+
+    def __init__(self, backup: RestoredState, *, ignore_mismatch: bool = False) -> None:
+        self._ignore_mismatch = ignore_mismatch
+        self._has_mismatch = False
         self.time_ms = backup.header.wall_time_ms
         """The Unix time up to which the state is known to be complete."""
         self._header = header = backup.header
@@ -245,8 +250,14 @@ class ArchiveReplayer:
         state = self.state
         try:
             replay(state, run.slot, run.count, run.body, last_slot, run.checksum)
-        except (UnsupportedCommandError, ReplayMismatchError) as error:
+        except UnsupportedCommandError as error:
             fail(str(error))
+        except ReplayMismatchError as error:
+            if not self._ignore_mismatch:
+                fail(f"{error}. If the archive's source had a wrong state, use `paxosctl restore --ignore-mismatch`")
+            if not self._has_mismatch:
+                click.echo(f"warning: {error}", err=True)
+            self._has_mismatch = True
         if state.reconfiguration is not None:  # Switch epochs, as a node does after a reconfiguration.
             problem = state.installed_versions.describe_incompatibility(state.reconfiguration.application_version)
             if problem := describe_incompatibility(state.reconfiguration.format) or problem:

@@ -26,6 +26,7 @@ from paxos_twisted.cli.point_in_time import (
 )
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import ClientId, NodeId, Slot
+from paxos_twisted.config.config import make_config
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.protocol.command import Command, Reconfiguration
@@ -170,6 +171,30 @@ def test_restore_with_changed_behavior_is_refused(
     with pytest.raises(SystemExit):
         restore_balance(archive_dir)
     assert "produced other results" in capsys.readouterr().err
+
+
+def test_commands_archived_from_node_with_wrong_state_can_be_restored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No code reproduces that node's checksums, although the base backup and the commands are intact."""
+    node, directory = FakeNode(), tmp_path / "archive"
+    directory.mkdir()
+    node.decide(5)
+    log = node.back_up(directory)
+    with monkeypatch.context() as patch:
+        patch.setattr("paxos_twisted.apps.bank.state_machine.BANK_AMOUNT_MAX", 0)
+        node.decide(5)
+    node.decide(5)
+    node.write(log)
+    (config := tmp_path / "cluster.yml").write_text(make_config(1))
+    arguments = ["--config", str(config), "restore", str(directory), "all"]
+    refused = CliRunner().invoke(main.cli, arguments)
+    assert (refused.exit_code, "--ignore-mismatch" in refused.stderr) == (1, True)
+    restored = CliRunner().invoke(main.cli, [*arguments, "--ignore-mismatch"])
+    assert "to slot 14" in restored.stdout
+    assert restored.stderr.count("produced other results") == 1
+    state = ArchiveReplayer(read_archive(directory, None, ignore_mismatch=True)).state
+    assert state.read(state.application.op_type(0, 7, 0), 0, int).balance == 15
 
 
 def test_time_target_among_commands_replayed_by_restarted_node_is_rejected(
