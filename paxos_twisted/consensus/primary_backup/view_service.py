@@ -173,6 +173,7 @@ class PaxosViewService:
         self._pending_change: ViewChange | None = None
         self._request_target: NodeId = NO_NODE
         self._requested_ms = 0
+        self._relay_from_ms = 0
         self._now_ms = 0
         self._installed_views: list[View] = []
 
@@ -190,6 +191,7 @@ class PaxosViewService:
         """Request a view change from the view log's leader, with retries."""
         self._pending_change = change
         self._request_target = NO_NODE
+        self._relay_from_ms = self._now_ms + self.settings.phase2_ms
 
     def cancel_request(self) -> None:
         """Stop retrying the request."""
@@ -201,6 +203,7 @@ class PaxosViewService:
     def drain(self) -> list[View]:
         """Move the embedded engine's output to the outbox and return the new views."""
         self._send_request()
+        self._request_relay()
         outbox, node = self.outbox, self.node
         output = self.paxos.take_output()
         for record in output.records:
@@ -239,6 +242,17 @@ class PaxosViewService:
         else:
             self.outbox.send((leader,), ViewChangeRequest(self.node, encode_change(change)))
 
+    def _request_relay(self) -> None:
+        """Send an overdue request to the other peers, which relay it to the view log's leader.
+
+        That leader keeps its role while it reaches a majority, which need not include this node. [rule 47]
+        """
+        change = self._pending_change
+        if change is not None and self._now_ms >= self._relay_from_ms:
+            self._relay_from_ms = self._now_ms + self.settings.phase2_ms
+            relays = tuple(peer for peer in self.paxos.peers if peer != self.paxos.leader)
+            self.outbox.send(relays, ViewChangeRequest(self.node, encode_change(change)))
+
     def _propose(self, change: bytes) -> None:
         if self.paxos.accepts_proposals and self.paxos.pending_count < PENDING_VIEW_CHANGES_MAX:
             self.paxos.on_propose(Batch(change, 1))
@@ -250,19 +264,23 @@ class PaxosViewService:
                 if inner.sender == src:
                     self.paxos.on_message(src, inner)
             case ViewChangeRequest(change=change):
-                try:
-                    requested = msgspec.msgpack.decode(change, type=ViewChange)
-                except msgspec.DecodeError:
-                    return
-                # A later view number is fine, since the log orders this change after the ones not yet seen here.
-                if (
-                    requested.view_number >= self.view.number
-                    and is_valid_membership(requested.members)
-                    and requested.members[0] == src
-                ):
-                    self._propose(change)
+                self._on_request(src, change)
             case ViewSnapshot(slot=slot, view=view):
                 self._install_snapshot(slot, view)
+
+    def _on_request(self, src: NodeId, change: bytes) -> None:
+        """Propose a requested view change, or relay it to the view log's leader. It is relayed at most once."""
+        try:
+            requested = msgspec.msgpack.decode(change, type=ViewChange)
+        except msgspec.DecodeError:
+            return
+        # A later view number is fine, since the log orders this change after the ones not yet seen here.
+        if requested.view_number < self.view.number or not is_valid_membership(requested.members):
+            return
+        if self.paxos.leader in (NO_NODE, self.node):
+            self._propose(change)
+        elif requested.members[0] == src:
+            self.outbox.send((self.paxos.leader,), ViewChangeRequest(self.node, change))
 
     def _install_snapshot(self, slot: Slot, view: View) -> None:
         if slot <= self.paxos.adu:

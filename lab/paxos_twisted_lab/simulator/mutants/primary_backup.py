@@ -363,3 +363,15 @@ def _stream_starts_at_heartbeat(patch: Any) -> None:
         stream(self, primary, node, follower)
 
     patch(PrimaryBackup, "_stream", mutated)
+
+
+@primary_backup(
+    "pb-view-change-not-relayed",
+    "A node that cannot reach the view log's leader requests its view change through a peer.",
+    5,
+    scenario="pb-chain",
+    consequence="The primary can neither commit nor remove its unreachable backup, and no backup replaces it.",
+    caught_by={"liveness"},
+)
+def _view_change_not_relayed(patch: Any) -> None:
+    patch(PaxosViewService, "_request_relay", lambda self: None)

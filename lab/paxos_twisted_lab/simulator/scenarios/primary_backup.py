@@ -736,3 +736,16 @@ def joining_node_loses_fetched_slot(harness: Harness) -> None:
     cluster.restart(outsider)
     execute(cluster, READ_BALANCE)
     cluster.finish()
+
+
+@scenario(14, "pb-chain", "liveness", engine=PRIMARY_BACKUP)
+def pb_chain(harness: Harness) -> None:
+    """Cut only the link between the primary and the view log's leader, which is one of its backups."""
+    cluster, (primary, *_) = _start_full_view(harness)
+    if get_view_log(cluster, primary).leader == primary:
+        cluster.nodes[primary].run_admin_request(Driver.resign)
+        _wait_for_new_primary(cluster, primary)
+        primary = _wait_for_full_view(cluster)
+    cluster.cut_both(primary, get_view_log(cluster, primary).leader)
+    execute(cluster, DEPOSIT_100)
+    cluster.finish()
