@@ -45,8 +45,8 @@ from tests.relaxed_timeouts import RELAXED_CONFIG
 from tests.storage.stores import CLUSTER, make_small_store
 
 DATABASE, WAL, LAST_COMMIT = "node.db", "node.db-wal", "last_commit"
-BLOCK_BYTES = 4096
-WAL_HEADER_BYTES, FRAME_HEADER_BYTES = 32, 24
+SECTOR_BYTES, BLOCK_BYTES = 512, 4096
+WAL_HEADER_BYTES, FRAME_HEADER_BYTES, CHECKSUM_BYTES = 32, 24, 8
 FRAME_BYTES = FRAME_HEADER_BYTES + BLOCK_BYTES
 
 EXTRA_CONFIG = f"security: plaintext\nsnapshot_interval_slots: 150\n{RELAXED_CONFIG}"
@@ -258,7 +258,11 @@ class Fault(NamedTuple):
         if self.kind in ("truncation", "deletion") or (self.kind, self.offset) == ("stale block", 0):
             return True
         end = self.offset + (1 if self.kind == "bit flip" else BLOCK_BYTES)
-        return end > [0, 0, *list_commit_offsets(image.files[WAL])][-2]
+        commit = [0, 0, *list_commit_offsets(image.files[WAL])][-2]
+        # A commit flag in a split header may be stale, unless the previous frame's checksum confirms it.
+        is_split = commit % SECTOR_BYTES + FRAME_HEADER_BYTES > SECTOR_BYTES
+        checksum_end = commit - BLOCK_BYTES
+        return end > commit or (is_split and self.offset < checksum_end < end + CHECKSUM_BYTES)
 
 
 def list_regions(file: str, data: bytes) -> list[list[range]]:

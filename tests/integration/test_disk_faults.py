@@ -1,17 +1,21 @@
 """Damage to the files of real nodes."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.records import PromiseRecord
+from paxos_twisted.storage.directory import create
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.cluster import EXITED, LocalCluster
 from tests.cluster_tools import run
 from tests.integration import disk_faults
-from tests.integration.disk_faults import TIMEOUT_S, WAL, read_files
+from tests.integration.disk_faults import FRAME_BYTES, LAST_COMMIT, TIMEOUT_S, WAL, read_files
 from tests.relaxed_timeouts import RELAXED_CONFIG
+from tests.storage.stores import CLUSTER, NODE, make_small_store
 
 pytestmark = pytest.mark.integration
 
@@ -23,6 +27,30 @@ def test_single_faults_are_recovered_or_detected() -> None:
     """A short run of `make disk-faults`."""
     outcomes = {outcome for _, outcome in disk_faults.main(120, ("multipaxos",))}
     assert outcomes >= {disk_faults.INTACT, disk_faults.REFUSED}
+
+
+@pytest.mark.parametrize("sector_offset", [488, 496, 504])
+def test_known_exceptions_are_exactly_the_faults_that_go_unnoticed(tmp_path: Path, sector_offset: int) -> None:
+    """The second-to-last commit frame starts at `sector_offset`. Beyond 488, its header spans two sectors."""
+    path = tmp_path / "data"
+    create(path, CLUSTER, NODE)
+    with closing(make_small_store(path)) as store:
+        store.open()
+        commits: list[int] = []
+        while len(commits) < 3 or commits[-2] % 512 != sector_offset:
+            store.write(PromiseRecord(len(commits)))
+            commits = disk_faults.list_commit_offsets((path / WAL).read_bytes())
+        files = read_files(path)
+    del files[LAST_COMMIT]
+    image, expected = disk_faults.Image("killed", NODE, files, {}), disk_faults.read_contents(path, files)
+    offsets = [start + field for start in (commits[-2] - FRAME_BYTES, commits[-2]) for field in (4, 15, 16, 23)]
+    faults = [disk_faults.Fault(WAL, "bit flip", offset, 0) for offset in [*offsets, commits[-2] - 1]]
+    for fault in faults:
+        outcome = disk_faults.run_trial(path, NODE, fault.apply(image), expected, None)
+        assert outcome in (disk_faults.REFUSED, disk_faults.LOST)
+        assert outcome == disk_faults.REFUSED or fault.is_known_exception(image), fault
+        if fault.offset < commits[-2]:
+            assert outcome == disk_faults.LOST or not fault.is_known_exception(image), fault
 
 
 @pytest.mark.parametrize("fault", [pytest.param("bit flip", marks=pytest.mark.stage("core")), "deletion"])
