@@ -264,9 +264,12 @@ class Options(usage.Options):
         """
         from paxos_twisted.storage.directory import (  # noqa: PLC0415  # Keep --help fast.
             DATABASE_FILE,
+            LAST_COMMIT_FILE,
+            WAL_FILE,
             describe_obsolete_format,
             list_contents,
         )
+        from paxos_twisted.storage.errors import REPLACEMENT_ADVICE  # noqa: PLC0415
 
         data_dir = self.config.node(node_id).data_dir
         if problem := describe_obsolete_format(data_dir):
@@ -281,11 +284,13 @@ class Options(usage.Options):
                 ]
             )
         if entries and self["init"] and DATABASE_FILE not in entries:
+            advice = "If initialization or `paxosctl restore` was interrupted, empty the directory and try again"
+            if WAL_FILE in entries or LAST_COMMIT_FILE in entries:  # The node has run.
+                advice = REPLACEMENT_ADVICE
             raise ConfigError(
                 [
                     f"{self.config.path}: cannot use --init: {data_dir} is not empty ({', '.join(entries[:5])}) "
-                    "but has no database. If initialization or `paxosctl restore` was interrupted, empty the directory "
-                    "and try again."
+                    f"but has no database. {advice}."
                 ]
             )
         if entries and self["init"]:

@@ -4,8 +4,9 @@ from collections.abc import Sequence
 
 REPLACEMENT_ADVICE = (
     "The node may have lost promises or votes, so it must not use this data directory. Do not delete single files. "
-    "Move the whole directory away, start the node with --init, and readmit it with `paxosctl member apply` once the "
-    "other nodes have a quorum (docs/operations.md#replace-a-failed-disk)"
+    "If the other nodes have a quorum, move the whole directory away, start the node with --init, and readmit it with "
+    "`paxosctl member apply`. Otherwise, --init may create an empty cluster; see "
+    "docs/operations.md#replace-a-failed-disk"
 )
 
 

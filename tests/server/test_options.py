@@ -144,6 +144,18 @@ def test_configuration_error_is_printed_and_exits_with_2(
     assert capsys.readouterr() == ("", message.replace("%s", str(workdir)))
 
 
+@pytest.mark.parametrize("file", ["node.db-wal", "last_commit"])
+def test_node_that_lost_its_database_is_not_told_to_delete_the_rest(
+    workdir: Path, capsys: pytest.CaptureFixture[str], file: str
+) -> None:
+    (workdir / "data/3" / file).touch()
+    with pytest.raises(SystemExit):
+        parse_options(*NODE_ARGS, "3", "--init")
+    message = capsys.readouterr().err
+    assert "move the whole directory away" in message
+    assert "empty the directory" not in message
+
+
 def test_node_overrides_are_applied(workdir: Path) -> None:
     options = parse_options(*NODE_ARGS, "2", "--listen", "0.0.0.0:1", "--http", "127.0.0.1:2", "--data-dir", "data/2")
     assert options.node_id == 2

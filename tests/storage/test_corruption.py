@@ -155,7 +155,7 @@ def assert_rejected_unchanged(image: DiskImage, text: str) -> None:
     """Open the directory as a starting node does, and check that it is rejected and kept for diagnosis."""
     files = image.read_files()
     read_metadata(image.path)
-    with pytest.raises(StorageCorruptError, match=f"{text}.*paxosctl member apply"):
+    with pytest.raises(StorageCorruptError, match=f"{text}.*If the other nodes have a quorum.*member apply"):
         StoreHarness(image.path).open()
     assert image.read_files() == files
 
