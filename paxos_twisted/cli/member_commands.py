@@ -447,6 +447,11 @@ def _apply_membership(
                     "recovered state. To discard it, empty the node's data directory and start it with --init. "
                     "Nothing was changed"
                 )
+            if status.epoch and "" < latest.incarnation < status.incarnation:  # It would ignore the older cluster.
+                fail(
+                    f"node {node_id} has data of a newer cluster with the same name. To discard it, empty the node's "
+                    "data directory and start it with --init. Nothing was changed"
+                )
             for reported_address, address in ((status.address, node.address), (status.http, node.http)):
                 if reported_address not in ("", str(address)):  # A starting node reports no address.
                     fail(

@@ -224,7 +224,8 @@ class Reconfigurator:
         The node may be a new member that is the only reachable source of the state, and whose address is unknown here.
         """
         state = self._driver.state
-        if epoch <= state.epoch or peer.node in state.users.revoked_nodes():
+        users = state.users if self._has_joined else self.learner.users
+        if epoch <= state.epoch or peer.node in users.revoked_nodes():
             return
         self._dialer = peer
         if epoch <= self._highest_epoch:
@@ -313,17 +314,15 @@ class Reconfigurator:
         reports = yield from self._query(peers)
         sources = self._rank_sources(reports, metadata.epoch)
         removal = sources[0].epoch if sources and not sources[0].epoch.admits(storage_id) else None
-        if removal is None:
-            yield from self._transition_from_peers([source for source in sources if source.epoch.admits(storage_id)])
-        if metadata.has_participated:
+        yield from self._transition_from_peers(self._select_admissions(sources, removal))
+        if metadata.has_participated or not any(report.is_ready for report in reports):
             # All known members may have been replaced. Any other node is trusted only if it lists this data directory,
             # because it could belong to a different cluster with the same name.
             others = merge_peers(config.node, [*config.configured_peers, *dialers], ())
-            reports = yield from self._query([peer for peer in others if peer not in peers])
-            trusted = [report for report in reports if report.epoch.admits(storage_id)]
-            after_epoch = metadata.epoch if removal is None else removal.number
-            yield from self._transition_from_peers(self._rank_sources(trusted, after_epoch))
-        elif not self._has_joined:
+            other_reports = yield from self._query([peer for peer in others if peer not in peers])
+            other_sources = self._rank_sources(other_reports, metadata.epoch)
+            yield from self._transition_from_peers(self._select_admissions(other_sources, removal))
+        if not self._has_joined:
             source = yield from self.learner.select_source(reports, storage_id)
             if source is not None and self._now_ms >= self._next_fetch_ms:
                 yield from self.learner.fetch_state(source, self._peers)
@@ -332,6 +331,19 @@ class Reconfigurator:
             yield from self._transition_from_peers(sources)
         elif removal is not None:
             yield from self._fence(removal)
+
+    def _select_admissions(self, sources: Sequence[PeerReport], removal: EpochInfo | None) -> list[PeerReport]:
+        """Return the sources whose epoch lists this data directory, and is not superseded by the epoch `removal`."""
+        return [
+            source
+            for source in sources
+            if source.epoch.admits(self._driver.join_guard.storage_id)
+            and (
+                removal is None
+                or source.epoch.number > removal.number
+                or source.epoch.incarnation > removal.incarnation
+            )
+        ]
 
     def _is_needed_by(self, epoch: EpochInfo) -> Exchange[bool]:
         """Return whether this node must keep voting until it has the state of `epoch`, which removed it [rule 38].
@@ -358,7 +370,8 @@ class Reconfigurator:
         """Return the nodes in epochs after `after_epoch`, starting with the best source in the newest epoch.
 
         Nodes from before or after a restore or forced recovery are ignored, unless this node is new or they list it as
-        a member.
+        a member. A cluster that preceded this node's own may have listed it before the recovery, so it is ignored even
+        then, except by a founder, whose storage ID was new.
         """
         join_guard = self._driver.join_guard
         candidates = [
@@ -366,6 +379,7 @@ class Reconfigurator:
             for report in reports
             if report.epoch.number > after_epoch
             and not report.is_diverged
+            and not "" < report.epoch.incarnation < join_guard.metadata.inherited_incarnation
             and (
                 not self._has_joined
                 or _has_same_history(report.epoch, join_guard.metadata)
@@ -535,6 +549,8 @@ def _complete_log_tail(tail: LogTail, segments: Sequence[LogSegment], now_ms: in
     for segment in segments:
         for decided_ms, run in segment.runs:
             if run.slot + run.count - 1 > last_slot:
-                tail.add(decided_ms if decided_ms == UNKNOWN_TIME_MS else now_ms - (segment.now_ms - decided_ms), run)
+                local_ms = decided_ms if decided_ms == UNKNOWN_TIME_MS else now_ms - (segment.now_ms - decided_ms)
+                # Nodes divide the log into runs differently.
+                tail.add(local_ms, run if run.slot > last_slot else run.split(last_slot + 1)[1])
     _, end = segments[-1].end_position
     return tail.close_epoch(end, end)

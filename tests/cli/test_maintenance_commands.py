@@ -301,6 +301,18 @@ def test_old_node_rejoins_recovered_cluster_only_if_next_epoch_is_newer(
     assert bool(cluster.reconfigurations) == (not message)
 
 
+def test_node_of_a_newer_cluster_is_not_admitted_to_an_older_one(cluster: FakeCluster) -> None:
+    cluster.statuses[member(3).http] = make_status(
+        3, storage_id="disk 3", members=[member(3)], epoch=2, incarnation="1-old", leader=3
+    )
+    cluster.statuses[member(1).http] = make_status(
+        1, storage_id="disk 1", members=[member(1)], epoch=1, incarnation="2-new", ready=False, leader=NO_NODE
+    )
+    cluster.add_learner(2, leader=NO_NODE)
+    assert "node 1 has data of a newer cluster" in cluster.change_members("apply").stderr
+    assert not cluster.reconfigurations
+
+
 def test_forced_recovery_is_rejected_while_a_peer_starts(cluster: FakeCluster) -> None:
     cluster.add_starting_node(1)
     assert "node 1 is still replaying its log" in cluster.invoke("force-new-cluster 3 --yes").stderr

@@ -213,6 +213,37 @@ def test_stale_removal_does_not_hide_newer_epoch_in_config(epoch_in_file: int, e
     assert types_of(outputs) == expected
 
 
+@pytest.mark.parametrize(
+    ("inherited", "reported", "is_followed"),
+    [
+        pytest.param("2-recovered", "1-old", False, id="survivor that still lists the readmitted directory"),
+        pytest.param("1-old", "2-recovered", True, id="readmission to the recovered cluster"),
+        pytest.param("", "0", True, id="founder of a second cluster is admitted to the first"),
+    ],
+)
+@pytest.mark.parametrize("node", [1, 7], ids=["member", "configured node"])
+def test_member_does_not_return_to_an_older_incarnation(
+    node: int, inherited: str, reported: str, is_followed: bool
+) -> None:
+    driver = InMemoryCluster().drivers[CONFIG.node]
+    driver.join_guard.storage_id = "disk 3"
+    driver.join_guard.metadata = NodeMetadata(
+        initial_members=((CONFIG.node, "disk 3"),), is_member=True, epoch=2, inherited_incarnation=inherited
+    )
+    machine = Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
+    report = make_report(node, 20)._replace(epoch=EpochInfo(3, MEMBERS, incarnation=reported))
+    assert (ReplaceLog in types_of(run_poll(machine, 1000, serve([report])))) == is_followed
+
+
+@pytest.mark.parametrize(("incarnation", "expected"), [("1-old", ReplaceLog), ("2-recovered", AnnounceMembers)])
+def test_later_epoch_hides_an_admission_only_within_its_incarnation(incarnation: str, expected: type) -> None:
+    reports = [
+        make_report(1, 20)._replace(epoch=EpochInfo(2, MEMBERS, incarnation="2-recovered")),
+        make_report(2, 30)._replace(epoch=EpochInfo(5, MEMBERS[:2], incarnation=incarnation)),
+    ]
+    assert types_of(run_poll(make_machine(is_member=False), 1000, serve(reports)))[-1] is expected
+
+
 def test_applied_reconfiguration_cancels_poll_and_waits_for_durability() -> None:
     cluster, driver, host = start_cluster()
     machine = Reconfigurator(CONFIG._replace(node=driver.node), driver, PEERS, NodeMetadata(), 0)
@@ -272,6 +303,26 @@ def test_revoked_dialer_is_not_queried() -> None:
     assert driver.state.users.revoked_nodes() == (8,)
     machine = Reconfigurator(CONFIG._replace(node=driver.node), driver, PEERS, NodeMetadata(), 0)
     assert poll_after_dial(machine, 5000, 1, Peer(NodeId(8), "attacker:7201")) == []
+
+
+@pytest.mark.parametrize(
+    ("members", "is_known_node_ready", "is_revoked", "is_followed"),
+    [
+        pytest.param(MEMBERS, False, False, True, id="it lists this data directory"),
+        pytest.param(MEMBERS[:2], False, False, False, id="it does not"),
+        pytest.param(MEMBERS, True, False, False, id="a known node is serving"),
+        pytest.param(MEMBERS, False, True, False, id="it was revoked"),
+    ],
+)
+def test_new_node_that_missed_its_promotion_fetches_the_state_from_a_dialer(
+    members: tuple[MemberInfo, ...], is_known_node_ready: bool, is_revoked: bool, is_followed: bool
+) -> None:
+    machine, dialer = make_machine(is_member=False), Peer(NodeId(8), "db8:7201")
+    if is_revoked:
+        machine.learner.users.apply(UserChange("nonce", 1, "revoke", "node-8"))
+    reports = [make_report(8, 20, 1, members, peer=dialer), make_report(1, 9, 0, (), is_ready=is_known_node_ready)]
+    machine.on_peer_epoch(1, dialer)
+    assert (ReplaceLog in types_of(run_poll(machine, 1000, serve(reports)))) == is_followed
 
 
 def test_removed_node_announces_the_newest_members_that_it_has_seen() -> None:
@@ -511,6 +562,25 @@ def test_missed_log_is_inherited_without_duplicates_and_only_if_it_has_ended(
     next_driver = InMemoryCluster().drivers[CONFIG.node]
     machine.on_driver_started(next_driver, PEERS, 1000)
     assert [[run.slot for _, run in log.runs] for log in next_driver.tail.closed_logs] == expected_slots
+
+
+def test_missed_log_has_no_gap_if_the_snapshot_ends_within_a_run_of_the_source() -> None:
+    driver = InMemoryCluster().drivers[CONFIG.node]
+    driver.join_guard.storage_id = "disk 3"
+    driver.tail.reset(Slot(0))
+    machine = Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
+    runs = [(0, DecidedRun(Slot(0), 2, NOOP * 2)), (0, DecidedRun(Slot(2), 1, NOOP))]
+
+    def execute(request: Request) -> object:
+        if isinstance(request, FetchLog):
+            return LogSegment(*request.position, 0, runs, False, ("next", Slot(2)))
+        return serve([make_report(1, 20)])(request)
+
+    run_poll(machine, 1000, execute)
+    next_driver = InMemoryCluster().drivers[CONFIG.node]
+    machine.on_driver_started(next_driver, PEERS, 1000)
+    (log,) = next_driver.tail.closed_logs
+    assert [run for _, run in log.runs] == [DecidedRun(Slot(slot), 1, NOOP) for slot in (1, 2)]
 
 
 @pytest.mark.parametrize("applied", [NO_SLOT, 9], ids=["the snapshot is not older", "the tail has a gap"])

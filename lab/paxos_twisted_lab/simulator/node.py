@@ -224,7 +224,7 @@ class SimNode:
         ][-1]
         self.invariants.on_started(self.node, self.incarnation + 1)
         state.start_reporting(self.invariants, recovered.current_snapshot)
-        members = spec.ids
+        members = self.configured_nodes
         if any(member.node == self.node for member in self.members):
             members = tuple(sorted(member.node for member in self.members))
         rng, stored = random.Random(self._rng.getrandbits(64)), make_stored_state(recovered, state)

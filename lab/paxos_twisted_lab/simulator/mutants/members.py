@@ -489,6 +489,19 @@ def _new_member_not_queried(patch: Any) -> None:
 
 
 @mutant(
+    "learner-ignores-dialer",
+    "A new node that missed its promotion can fetch the state from a member that dials it.",
+    scenario="promotion-missed-multipaxos",
+    consequence="Two of three members are running, but the new one has an outdated configuration file and stays empty.",
+    caught_by={"liveness"},
+)
+def _learner_ignores_dialer(patch: Any) -> None:
+    """Query the nodes that have dialed only if this node has been a member before."""
+    poll = Reconfigurator._poll
+    patch(Reconfigurator, "_poll", lambda self, dialers: poll(self, dialers if self._has_joined else ()))
+
+
+@mutant(
     "newer-epoch-polled-once",
     "A node keeps trying to enter a newer epoch for as long as one of its members dials it.",
     scenario="only-new-member-reachable-multipaxos",

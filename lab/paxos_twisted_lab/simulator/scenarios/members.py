@@ -400,7 +400,24 @@ def only_new_member_reachable(harness: Harness) -> None:
     cluster.finish()
 
 
+def promotion_missed(harness: Harness) -> None:
+    """Leave a new node that missed its promotion with only a member that its configuration file does not list."""
+    cluster, learner = start_with_learner(harness)
+    retained, lost, removed = cluster.members
+    cluster.kill(learner)
+    cluster.nodes[learner].configured_nodes = (removed, learner, cluster.ids[4])
+    cluster.operator.set_members([retained, lost, learner])
+    cluster.run_until(lambda: cluster.nodes[retained].epoch == cluster.nodes[lost].epoch == 2, 5000, "it is added")
+    for node in lost, removed, cluster.ids[4]:
+        cluster.cut_power(node)
+    cluster.restart(learner)
+    cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster, 5, 2 * cluster.liveness_timeout_ms())
+    cluster.finish()
+
+
 for engine in ("multipaxos", "epaxos", "primary-backup"):
+    scenario(35, f"promotion-missed-{engine}", "liveness", engine=engine)(promotion_missed)
     scenario(35, f"removed-member-needed-{engine}", "liveness", engine=engine)(removed_member_needed)
     scenario(35, f"only-new-member-reachable-{engine}", "liveness", engine=engine)(only_new_member_reachable)
     scenario(33, f"lost-disk-replaced-{engine}", "agreement, durability", engine=engine)(lost_disk_replaced)
