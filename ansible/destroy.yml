@@ -37,6 +37,13 @@
       ansible.builtin.meta: end_host
       when: inventory_hostname not in groups['paxosnodes'] and cluster_machine.facts | configured_cluster_name != cluster_name | default('lab') | string
 
+    - name: Refuse to delete data that may belong to another cluster
+      ansible.builtin.fail:
+        msg: >-
+          {{ inventory_hostname }} has a node log but no node configuration, so its cluster is unknown. No changes were made
+          to this host. If the data in /var/lib/paxosnode is yours, delete it and run this playbook again.
+      when: cluster_machine.facts.data.has_log and not cluster_machine.facts.config
+
     - name: Stop the node
       ansible.builtin.systemd_service:
         name: paxosnode.service

@@ -198,6 +198,20 @@ def test_monitoring_host_of_another_cluster_is_recognized(run: Run) -> None:
 
 
 @pytest.mark.usefixtures("deployed_lab")
+def test_destroy_spares_a_cluster_that_it_cannot_identify(run: Run, tmp_path: Path) -> None:
+    """The cluster first appears to use plaintext, and then to have left only its data behind."""
+    destroy = playbook("destroy", "--limit", "node2", "-e", f"confirm=virtual cluster_cert_dir={tmp_path}")
+    for path, message in (("/etc/paxosnode/certs", "confirm_ca=none"), ("/etc/paxosnode", "its cluster is unknown")):
+        run("./paxoslab", "ssh", "node2", f"sudo mv {path} /etc/away && sudo mv /etc/paxos-twisted /etc/client")
+        try:
+            output = run(*destroy, code=2)
+        finally:
+            run("./paxoslab", "ssh", "node2", f"sudo mv /etc/away {path} && sudo mv /etc/client /etc/paxos-twisted")
+        assert message in " ".join(output.split())
+        assert not any(row["changed"] for row in parse_recap(output).values())
+
+
+@pytest.mark.usefixtures("deployed_lab")
 def test_lost_ca_is_replaced_after_confirmation(run: Run) -> None:
     for path in [*SECRETS.glob("*.crt"), *SECRETS.glob("*.key")]:
         path.unlink()

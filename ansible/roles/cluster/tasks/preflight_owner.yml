@@ -14,8 +14,7 @@
   vars:
     cluster_results: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, 'cluster_machine'))) }}"
     cluster_accepted: >-
-      {{ cluster_authorities + (confirm_ca | default('') | string).split(',')
-         + (['none'] if cluster_security == 'plaintext' or not cluster_authorities else []) }}
+      {{ cluster_authorities + (confirm_ca | default('') | string).split(',') + (['none'] if cluster_security == 'plaintext' else []) }}
     cluster_problems: "{{ cluster_results | ownership_problems(cluster_name | string, cluster_accepted) }}"
   when: cluster_problems | length > 0
   run_once: true
