@@ -60,8 +60,11 @@ def checksum_effects(seed: int, outcome: Any, undo_log: Sequence[UndoEntry]) -> 
             undo_log = [*{(entry[0].name, entry[1]): entry for entry in reversed(undo_log)}.values()]
         for table, key, previous in undo_log:
             row = table.get(key, ABSENT)
-            if row != previous:
-                checksum += crc32(_encode((table.name, key) if row is ABSENT else (table.name, key, row)), seed)
+            if row is not previous:
+                # Compare encodings. Unlike them, equality can change when a snapshot restores a row, and it can raise.
+                encoded = _encode((table.name, key) if row is ABSENT else (table.name, key, row))
+                if previous is ABSENT or encoded != _encode((table.name, key, previous)):
+                    checksum += crc32(encoded, seed)
     except (TypeError, ValueError, OverflowError):  # An unvalidated result or row cannot be encoded on any replica.
         return 0
     return checksum

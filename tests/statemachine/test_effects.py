@@ -1,6 +1,7 @@
 """Tests for the checksum of a command's effects."""
 
 from collections.abc import Callable
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -53,6 +54,25 @@ def test_every_result_and_row_counts() -> None:
 )
 def test_only_the_net_effect_counts(writes: list[Callable[[Rows], object]]) -> None:
     assert checksum(*writes) == checksum(put("a", 1), put("b", 2))
+
+
+@pytest.mark.parametrize(
+    ("row_type", "row"),
+    [
+        pytest.param(tuple[int, ...], [1], id="list that a snapshot restores as a tuple"),
+        pytest.param(tuple[float], (float("nan"),), id="NaN, which equals only itself"),
+        pytest.param(Decimal, Decimal("sNaN"), id="signaling NaN, whose comparison raises"),
+    ],
+)
+def test_rewriting_a_row_has_no_effect_before_or_after_a_snapshot(row_type: Any, row: Any) -> None:
+    original: Rows = Table("rows", str, row_type, validate=False)
+    original["a"] = row
+    restored = original.make_empty()
+    restored.load(next(original.freeze()))
+    for table in original, restored:
+        table.undo_log = []
+        table["a"] = row
+        assert checksum_effects(1, "ok", table.undo_log) == checksum()
 
 
 def test_value_that_cannot_be_encoded_does_not_stop_the_node() -> None:
