@@ -319,7 +319,7 @@ class ReplicatedState:
             _reraise_if_nondeterministic(error)
             if self._undo_log:
                 roll_back(self._undo_log)
-                self.application.rebuild_indexes()
+                self._rebuild_indexes()
             self.failures.append(ApplicationFailed.from_exception("read", error, op))
             return FAILED
 
@@ -511,9 +511,14 @@ class ReplicatedState:
             return 4
         _reraise_if_nondeterministic(error)
         roll_back(self._undo_log)
-        self.application.rebuild_indexes()
+        self._rebuild_indexes()
         self.failures.append(ApplicationFailed.from_exception("apply", error, command))
         return 0
+
+    def _rebuild_indexes(self) -> None:
+        """Rebuild the application's indexes. If they are tables, those writes must not count as an operation's."""
+        self.application.rebuild_indexes()
+        self._undo_log.clear()
 
     def _strip_timestamp(self, op: Any) -> Any:
         """Zero the timestamp of `op`, so that retries have the same checksum."""
@@ -673,7 +678,7 @@ class ReplicatedState:
         """Replace the state with the contents of a loader whose snapshot has been verified."""
         for table_id, table in self.tables().items():
             table.replace_contents(loader.tables[table_id])
-        self.application.rebuild_indexes()
+        self._rebuild_indexes()
         self.users.rebuild_indexes()
         self.quotas.rebuild_indexes()
         self.idempotency.rebuild_indexes()
