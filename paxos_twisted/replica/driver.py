@@ -235,6 +235,8 @@ class Driver:
         self._status_reader.on_tick(now_ms)
         self._recorder.on_tick(now_ms)
         if not self.join_guard.is_participating:
+            if self._recorder.has_new_checksum:  # A removed node has no other writes.
+                self.host.flush_soon()
             return
         self._report_disk_state()
         self.engine.on_clock(self._clock())
@@ -302,6 +304,11 @@ class Driver:
     def not_ready_reason(self) -> str:
         """The reason this node is not ready, or "" if it is caught up and can serve or redirect clients."""
         return self._status_reader.not_ready_reason
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the state must not be revealed, because it contains replayed commands that are not yet verified."""
+        return self._verifier.is_pending
 
     @property
     def export_blocker(self) -> str:
@@ -454,6 +461,7 @@ class Driver:
     def flush(self) -> None:
         """Process the effects of this turn's inputs, applying commands up to the per-turn budget."""
         if not self.join_guard.is_participating or self.join_guard.awaits_first_peer:
+            self._verifier.start_without_engine()  # Members may still fetch this node's state [rule 38].
             self.writes.submit((), 0)
             return
         self._verifier.start()

@@ -67,6 +67,11 @@ class ReplayVerifier:
             self.is_pending = True
             self._apply_queue.call_after(expected.slot - state.applied, partial(self._compare, expected))
 
+    def start_without_engine(self) -> None:
+        """Compare now if an epoch transition has replayed all the commands, as on a node that it removed."""
+        if self._expected is not None and self._expected.slot == self._state.applied:
+            self.start()
+
     def on_installed(self) -> None:
         """Cancel the comparison, because a peer's snapshot has replaced the replayed state."""
         self.is_pending = False
@@ -101,6 +106,11 @@ class ChecksumRecorder:
         self._written_base = state.checksum_base
         self._now_ms = self._current_at_ms = 0  # The latter is when the written checksum was last up to date.
         self._delay_ms = IDLE_WRITE_DELAY_MS
+
+    @property
+    def has_new_checksum(self) -> bool:
+        """Whether commands have been applied since the last record."""
+        return self._applied is not self._written
 
     def on_decided(self) -> None:
         """Take a checksum once the commands that the engine has just delivered are applied."""

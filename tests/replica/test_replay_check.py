@@ -13,6 +13,7 @@ from paxos_twisted.consensus.records import ReplayChecksum
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.replica.replay_check import ReplayVerifier
+from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, replay
 from paxos_twisted.statemachine.table import Table
@@ -128,6 +129,28 @@ def test_last_command_is_covered(engine: str, is_graceful: bool) -> None:
             cluster.kill(peer)
     with pytest.raises(ReplayMismatchError):
         cluster.run(1000)
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_removed_node_verifies_the_state_that_it_offers_to_members(
+    engine: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = start(engine)
+    finish_load(cluster)
+    cluster.operator.set_members(cluster.ids[:1])
+    cluster.run_until(lambda: cluster.disk(NODE).read_metadata().epoch == 1, 5000, "the node is removed")
+    cluster.run(400)
+    cluster.kill(NODE)
+    cluster.restart(NODE)
+    cluster.nodes[NODE].driver.flush()
+    assert cluster.nodes[NODE].driver.export_blocker == ""
+    # The simulator would notice the rows of the edited application before the node does.
+    monkeypatch.setattr(replicated_state, "checksum_effects", lambda seed, outcome, undo_log: 0)
+    cluster.kill(NODE)
+    cluster.stops.allowed.add(NODE)
+    cluster.restart(NODE)
+    with pytest.raises(ReplayMismatchError):
+        cluster.nodes[NODE].driver.flush()
 
 
 def test_unverified_state_is_not_revealed() -> None:
