@@ -168,7 +168,7 @@ class EtcdApi:
         if call.method.name == "LeaseKeepAlive":
             self._track(call, user_id, list_required=lambda: (), on_close=lambda: None)
             return KeepAliveStream(call, user_id, self._submitter, self._responses)
-        if not self._components.driver.state.incarnation:
+        if self._components.driver.is_replaying or not self._components.driver.state.incarnation:
             # A restored node advances its revision when it joins. An earlier watcher would not notice the lost writes.
             raise failures.make_error(failures.STOPPED)  # After `NO_LEADER`, the Go client would not retry.
         stream = self._watches.open_stream(call, user_id)

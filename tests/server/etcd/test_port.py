@@ -194,6 +194,18 @@ def test_calls_are_counted_under_etcd_names(node: InProcessNode) -> None:
     )
 
 
+def test_history_cannot_be_watched_until_its_replay_is_verified(node: InProcessNode) -> None:
+    call(node, "Put", PUT)
+    request = pb.WatchRequest(create_request={"key": PUT.key, "start_revision": 1})
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node.service.replica.components.driver._verifier, "is_pending", True)
+        watcher = GrpcClient(node, make_call(1, "Watch", request, end=False))
+        node.run_until(lambda: watcher.frame_kinds[1])
+    assert not watcher.messages[1]
+    assert watcher.wait_for_status() == (Code.UNAVAILABLE, "etcdserver: server stopped")
+    open_watch(node, PUT.key)
+
+
 def test_shutdown_sends_goaway_and_ends_streams(tmp_path: Path) -> None:
     node = InProcessNode(tmp_path)
     watcher, json_watcher = open_watch(node, b"k"), RawClient(node, make_post("/v3/watch", b"{}"))
