@@ -176,7 +176,7 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
     requests = int(100 + rand() * 200) * 3 // (nodes + 1)
     clients = 2 + int(rand() * 4)
     mix = FaultMix().randomize(rng, make_rng(cluster_seed, "forgetful disks"))
-    if rand() < 0.12 and adapter.tolerates_corruption(settings):
+    if rand() < 0.12:
         mix = msgspec.structs.replace(mix, corruption=0.6)
     # Separate generators keep these choices from affecting the rest of the plan. Their names are part of the seed.
     rand_batches = make_rng(cluster_seed, "series").random

@@ -38,7 +38,6 @@ from paxos_twisted.consensus.events import (
     Phase1Started,
     RecordRepaired,
     ReproposalFinished,
-    Restored,
     SteppedDown,
     Suspected,
 )
@@ -74,7 +73,7 @@ DEFERRED_ACCEPTS_MAX = 4
 """Maximum number of Accepts that a follower has voted for but not yet passed to its learner."""
 
 FULL_DISK_LAG_MS = 10**9
-"""The lag reported for a full disk, which is effectively infinite."""
+"""The lag reported for a full disk or a corrupt vote. It tells the peers that this node takes no part in elections."""
 
 CAMPAIGN_LAG_SLOTS_MAX = 256
 """A node that lags by more than this many decided slots lets its peers campaign first."""
@@ -208,8 +207,10 @@ class MultiPaxos(LogReplica):
 
     @property
     def disk_lag_ms(self) -> int:
-        """Age of the oldest pending write, or `FULL_DISK_LAG_MS` if the disk is full."""
-        return FULL_DISK_LAG_MS if self.disk is DiskState.FULL else self.outbox.lag_ms(self.now_ms)
+        """Age of the oldest pending write, or `FULL_DISK_LAG_MS` if the disk is full or a vote is corrupt."""
+        if self.disk is DiskState.FULL or self.acceptor.corrupt_slots:
+            return FULL_DISK_LAG_MS
+        return self.outbox.lag_ms(self.now_ms)
 
     # Inputs
 
@@ -233,6 +234,7 @@ class MultiPaxos(LogReplica):
                 self.catch_up.record_peer_progress(message.sender, message.adu, message.first)
                 self.peer_lag_ms[message.sender] = message.lag_ms
                 self.on_peer_alive(message.sender)
+                self._update_trust(message.sender)
             case Prepare():
                 self._on_prepare(message)
             case Promise():
@@ -360,6 +362,7 @@ class MultiPaxos(LogReplica):
             self._flush_thrifty()
         if is_heartbeat_due:
             self.outbox.send(self.peers, self.make_heartbeat())
+        self._update_trust(self.node)
         self._tick_role()
         self.catch_up_if_behind()
         self._unapplied_bytes_bound = self.unapplied_bytes
@@ -575,14 +578,7 @@ class MultiPaxos(LogReplica):
     def on_suspected(self, suspicion: Suspected) -> None:
         """Handle a suspected peer."""
         super().on_suspected(suspicion)
-        if self.monarchical is not None:
-            self.monarchical.suspect(suspicion.node)
-
-    def on_restored(self, restored: Restored) -> None:
-        """Handle a peer that is no longer suspected."""
-        super().on_restored(restored)
-        if self.monarchical is not None:
-            self.monarchical.restore(restored.node)
+        self._update_trust(suspicion.node)
 
     # Leadership
 
@@ -747,6 +743,16 @@ class MultiPaxos(LogReplica):
         return False
 
     # Monarchical policy
+
+    def _update_trust(self, node: NodeId) -> None:
+        """Tell the monarchical detector whether `node` can lead: it is unsuspected and takes part in elections."""
+        if self.monarchical is None:
+            return
+        lag_ms = self.disk_lag_ms if node == self.node else self.peer_lag_ms.get(node, 0)
+        if node in self.failure_detector.suspected or lag_ms == FULL_DISK_LAG_MS:
+            self.monarchical.suspect(node)
+        else:
+            self.monarchical.restore(node)
 
     def _on_trust(self, leader: NodeId) -> None:
         """Handle a new leader from the monarchical detector, before it has won a round [Lab: trust event]."""

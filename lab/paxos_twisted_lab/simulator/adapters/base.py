@@ -65,7 +65,3 @@ class EngineAdapter(ABC, Generic[EngineT, SettingsT]):
     def has_lost_votes(self, disk: RecoveryResult) -> bool:
         """Return whether a node that starts from `disk` may have to abstain until its peers have repaired it."""
         return bool(disk.lost_headers) or disk.lost_snapshot_slot is not None
-
-    def tolerates_corruption(self, settings: SettingsT) -> bool:
-        """Return whether the cluster stays available while one node abstains because of log corruption."""
-        return True

@@ -390,7 +390,3 @@ class MultiPaxosAdapter(EngineAdapter[MultiPaxos, Settings]):
     def window_size(self, settings: Settings) -> int:
         """Return the pipeline window, `alpha`."""
         return settings.alpha
-
-    def tolerates_corruption(self, settings: Settings) -> bool:
-        """Return False for the monarchical policy, which cannot replace a leader that must abstain."""
-        return settings.policy != "monarchical"

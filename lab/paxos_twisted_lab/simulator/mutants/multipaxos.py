@@ -771,3 +771,16 @@ def _candidate_waits_for_compacted_slots(patch: Any) -> None:
 
     patch(MultiPaxos, "_on_promise", mutated_on_promise)
     patch(MultiPaxos, "_campaign_if_due", lambda self: targets.get(self, 0) > self.adu + 1 or campaign_if_due(self))
+
+
+@mutant(
+    "monarch-never-passed-over",
+    "The monarchical policy passes over a node with a full disk or a corrupt vote.",
+    5,
+    scenario="monarch-abstains",
+    consequence="A healthy majority waits for a node that cannot run for leader.",
+    caught_by={"liveness"},
+)
+def _monarch_never_passed_over(patch: Any) -> None:
+    """Hide from the detectors that a node takes no part in elections."""
+    patch(MultiPaxos, "disk_lag_ms", property(lambda self: self.outbox.lag_ms(self.now_ms)))

@@ -10,9 +10,10 @@ from paxos_twisted.consensus.records import VoteRecord
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine
 from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
-from paxos_twisted_lab.simulator.scenario import Harness, scenario
+from paxos_twisted_lab.simulator.scenario import LOAD, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.steps import (
     DEPOSIT_100,
+    corrupt,
     drop,
     execute,
     find_records,
@@ -120,4 +121,30 @@ def truncated_promise_of_suspect(harness: Harness) -> None:
     cluster.kill(leader)
     cluster.network.filter = None
     execute(cluster, DEPOSIT_100)
+    cluster.finish()
+
+
+@scenario(48, "monarch-abstains", "liveness")
+def monarch_abstains(harness: Harness) -> None:
+    """Under monarchical election, give the node with the highest ID a corrupt vote, and later a full disk."""
+    cluster = harness.start_cluster(3, overrides={"policy": "monarchical"})
+    monarch = cluster.ids[-1]
+    wait(cluster, lambda: cluster.leader() == monarch, "the highest ID leads")
+    drop(cluster, lambda src, dst, message: isinstance(message, Accept))
+    client = submit(cluster, DEPOSIT_100, monarch)
+    wait(cluster, lambda: bool(find_records(cluster, monarch, VoteRecord)), "the leader votes")
+    client.stop()
+    cluster.run(20)
+    corrupt(cluster, monarch, find_records(cluster, monarch, VoteRecord)[0][0])
+    cluster.restart(monarch)
+    cluster.run(2 * cluster.settings.delay_ms)
+    cluster.network.filter = None
+    execute(cluster, DEPOSIT_100)
+    wait(cluster, lambda: cluster.leader() == monarch, "the repaired node leads again")
+
+    cluster.disk(monarch).is_full = True
+    cluster.add_clients(2, LOAD)
+    harness.wait_for_replies(cluster, 20)
+    cluster.disk(monarch).is_full = False
+    wait(cluster, lambda: cluster.leader() == monarch, "the node leads again once it has space")
     cluster.finish()
