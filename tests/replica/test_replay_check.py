@@ -12,6 +12,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.records import ReplayChecksum
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.client import ANY_STALENESS
+from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.replay_check import ReplayVerifier
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.effects import ReplayMismatchError
@@ -167,6 +168,30 @@ def test_unverified_state_is_not_revealed() -> None:
     driver.flush()
     assert 0 < driver.state.applied < read_checksum(cluster).slot
     assert (revealed, driver.export_blocker) == ([], "the node is replaying its log")
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_snapshot_that_completes_during_the_replay_causes_no_false_alarm(engine: str) -> None:
+    """A tick can start the epoch's first snapshot before the replay, as when a moved directory has just joined."""
+    cluster = start(engine)
+    members = tuple(
+        MemberInfo(node, cluster.spec.addresses[node], "", cluster.disk(node).storage_id) for node in cluster.ids
+    )
+    cluster.nodes[cluster.leader() or NODE].run_admin_request(lambda driver: driver.propose_reconfiguration(members))
+    cluster.run_until(lambda: cluster.nodes[NODE].epoch == 1, 5000, "the next epoch starts")
+    cluster.nodes[NODE].driver.snapshots.postpone(2**62)
+    run_load(cluster)
+    cluster.kill(NODE)
+    cluster.restart(NODE)
+    driver = cluster.nodes[NODE].driver
+    driver.on_tick(1)
+    driver.flush()
+    while driver.snapshots.writer.is_in_progress:
+        driver.snapshots.writer.advance()
+    assert driver.snapshots.base_slot == driver.join_guard.metadata.epoch_base_slot
+    assert driver.not_ready_reason == "the node is replaying its log"
+    finish_load(cluster)
+    cluster.finish()
 
 
 def test_runs_for_learners_and_archives_have_checksums() -> None:
