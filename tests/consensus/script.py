@@ -18,7 +18,7 @@ import msgspec
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus import epaxos, multipaxos, primary_backup, records
-from paxos_twisted.consensus.engine import ReturnedBatch
+from paxos_twisted.consensus.engine import DiskState, ReturnedBatch
 from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES, describe_message, format_slots
@@ -196,6 +196,12 @@ class Interpreter:
             host.snapshot = Snapshot()
         else:
             host.corrupt([type(record).__name__ for record in host.records].index(kind))
+
+    def do_fill(self, nodes: str) -> None:
+        """Report to the nodes that their disks are full."""
+        for node in self._parse_nodes(nodes):
+            self.cluster[node].on_disk(DiskState.FULL)
+            self.cluster.drain(node)
 
     def do_start(self, nodes: str) -> None:
         """Start the nodes from their disks."""

@@ -210,6 +210,12 @@ class CommandLeader:
                 self._retransmit_to_all(proposal)
                 self._advance(proposal)  # The remaining peers may all have replied already.
 
+    def yield_stalled_to_recovery(self) -> None:
+        """Stop the proposals whose PreAccept has been retransmitted, so that the next scan recovers their instances."""
+        for slot, proposal in list(self.proposals.items()):
+            if proposal.is_broadcast and not proposal.is_accepting:
+                del self.proposals[slot]
+
     def _retransmit_to_all(self, proposal: Proposal) -> None:
         """Send the current request to every peer that has not replied to it."""
         if proposal.instance.is_commit_pending:

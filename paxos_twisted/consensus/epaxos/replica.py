@@ -182,6 +182,7 @@ class EPaxos(BaseReplica):
         self._is_installing = False
         self._next_scan_ms = 0
         self._next_snapshot_request_ms = 0
+        self._asked_for_snapshot: set[NodeId] = set()
         self.component_sizes: list[int] = []
         """Sizes of the components executed since the last scrape."""
         self.execution_lags_ms: list[int] = []
@@ -605,6 +606,9 @@ class EPaxos(BaseReplica):
                 output.snapshot_requesters.append(node)
         elif all(slot >= peer_slot for slot, peer_slot in zip(self.instances.executed, executed, strict=True)):
             output.is_snapshot_stale = True
+        else:
+            # The peer may drop PreAccepts until it has the snapshot, which may in turn need those instances.
+            self.command_leader.yield_stalled_to_recovery()
 
     # Execution
 
@@ -754,17 +758,22 @@ class EPaxos(BaseReplica):
             return
         if not self.awaiting_snapshot:
             self._next_scan_ms = self._next_snapshot_request_ms = self.now_ms  # Request the snapshot immediately.
+            self._asked_for_snapshot.clear()
         self.awaiting_snapshot[instance_id] = None
         self._mark_lagging()
 
     def _request_snapshot(self, connected: frozenset[NodeId]) -> None:
+        """Ask the peers in turn, because some may be unable to provide a snapshot, as when their disks are full."""
         ranges = tuple(
             (replica_index, slot, slot + 1)
             for replica_index, slot in list(self.awaiting_snapshot)[:EPAXOS_FETCH_RANGES_MAX]
         )
         replica_index, slot, _ = ranges[0]
-        node = self.gossip.select_source(replica_index, slot, connected)
+        if self.gossip.select_source(replica_index, slot, connected - self._asked_for_snapshot) is None:
+            self._asked_for_snapshot.clear()
+        node = self.gossip.select_source(replica_index, slot, connected - self._asked_for_snapshot)
         receivers = (node,) if node is not None else tuple(sorted(connected))
+        self._asked_for_snapshot.update(receivers)
         self.outbox.send(receivers, FetchCommits(self.node, ranges, get_executed_set(self.instances).highest))
 
     # Heartbeats

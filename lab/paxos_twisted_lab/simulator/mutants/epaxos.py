@@ -682,6 +682,34 @@ def _awaited_commit_dropped(patch: Any) -> None:
     patch(EPaxos, "_should_drop", mutated)
 
 
+@epaxos(
+    "epaxos-one-snapshot-source",
+    "A replica that is waiting for a snapshot asks its peers in turn.",
+    2,
+    scenario="epaxos-snapshot-sources-full",
+    caught_by={"liveness"},
+)
+def _one_snapshot_source(patch: Any) -> None:
+    request_snapshot = EPaxos._request_snapshot
+
+    def mutated(self: EPaxos, connected: Any) -> None:
+        self._asked_for_snapshot.clear()
+        request_snapshot(self, connected)
+
+    patch(EPaxos, "_request_snapshot", mutated)
+
+
+@epaxos(
+    "epaxos-proposal-blocks-snapshot",
+    "A replica recovers its stalled proposals if it cannot yet take the snapshot that a peer is waiting for.",
+    2,
+    scenario="epaxos-snapshot-needs-vote",
+    caught_by={"liveness"},
+)
+def _proposal_blocks_snapshot(patch: Any) -> None:
+    patch(CommandLeader, "yield_stalled_to_recovery", lambda self: None)
+
+
 # Interference and execution
 
 

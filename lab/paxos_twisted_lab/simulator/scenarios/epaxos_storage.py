@@ -22,7 +22,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.disk import flip_bit
 from paxos_twisted_lab.simulator.inspection import get_epaxos_engine
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits, override_constants
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
 
 EPAXOS = "epaxos"
@@ -316,6 +316,57 @@ def snapshot_source_fails(harness: Harness) -> None:
     schedule.cluster.kill(TWO)
     schedule.heal()
     schedule.execute(THREE, is_conflicting=True)
+    schedule.cluster.finish()
+
+
+@scenario(68, "epaxos-snapshot-sources-full", "liveness with a bare majority", NO_RETENTION, engine=EPAXOS)
+def snapshot_sources_full(harness: Harness) -> None:
+    """Fill the disks of the two peers that a replica prefers, so that their snapshots cannot include its last write."""
+    schedule = _Schedule(harness, 5)
+    schedule.isolate(ONE)
+    schedule.execute(FIVE)
+    schedule.cluster.run(GOSSIP_MS)
+    schedule.snapshot(TWO, THREE, FOUR, FIVE)
+    for node in (FOUR, FIVE):
+        schedule.cluster.disk(node).is_full = True
+    schedule.heal()
+    schedule.lose(REPAIRS)
+    schedule.execute(TWO)  # The nodes notice a full disk only when they write.
+    schedule.execute(THREE)
+    schedule.wait(lambda: schedule.cluster.adu(ONE) == 1, "node 1 executes both writes")
+    schedule.heal()
+    schedule.wait(lambda: schedule.cluster.adu(ONE) == 2, "node 1 catches up")
+    schedule.cluster.finish()
+
+
+@scenario(
+    68,
+    "epaxos-snapshot-needs-vote",
+    "liveness with a bare majority",
+    make_reduced_limits(log_retention_slots=0, window_bytes=100),
+    engine=EPAXOS,
+)
+@override_constants({"EPAXOS_OVERDUE_SCAN_MAX": 1})
+def snapshot_needs_vote(harness: Harness) -> None:
+    """Leave a gap in a replica's log that only the vote of a peer can fill, which drops it to await a snapshot."""
+    schedule = _Schedule(harness, 3)
+    schedule.isolate(ONE)
+    schedule.execute(TWO, is_conflicting=True)
+    schedule.cluster.run(GOSSIP_MS)
+    schedule.snapshot(TWO)
+    schedule.heal()
+    schedule.lose(REPAIRS)
+    schedule.lose(PreAccept, src=(TWO,))
+    has_succeeded = schedule.submit(TWO)
+    schedule.submit(TWO)
+    schedule.cluster.run(50)
+    schedule.deliver(next(lost[2] for lost in schedule.lost if type(lost[2]) is PreAccept and lost[2].slot == 2), ONE)
+    schedule.wait(lambda: schedule.cluster.adu(ONE) == 0, "node 1 executes the instance after the gap")
+    while schedule.engine(ONE).acceptor.unexecuted_bytes <= 4 * harness.scenario.limits.window_bytes:
+        schedule.execute(THREE, is_conflicting=True)
+    schedule.cluster.kill(THREE)
+    schedule.heal()
+    schedule.wait(has_succeeded, "the write in the gap succeeds")
     schedule.cluster.finish()
 
 
