@@ -90,7 +90,7 @@ class Update(msgspec.Struct, array_like=True, tag=76, frozen=True, gc=False):
     values: bytes
     """Encoded commands, exactly as they arrived."""
     commit: SlotOrNoSlot
-    """The last slot of the primary's committed prefix."""
+    """The last slot that the primary knows to be committed in this view or an earlier one."""
     count: Count = 1
 
 

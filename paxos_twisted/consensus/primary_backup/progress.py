@@ -119,6 +119,12 @@ class PrimaryState:
         self.start = start
         self.announced_start = start
         """The end (exclusive) of the slots known to be committed in earlier views, which every member stores."""
+        self.committed = start - 1
+        """The last slot known to be committed in this view or an earlier one, which may be below `adu`.
+
+        Only this is announced. A backup stores no more than an entry of this view, which a view in between could
+        overwrite if the slot was committed in a later one. [rule 82]
+        """
         self.is_view_durable = False
         self.end = end
         """The last assigned slot. It never decreases."""

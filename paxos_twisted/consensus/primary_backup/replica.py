@@ -329,7 +329,7 @@ class PrimaryBackup(LogReplica):
         """Send the commit point to those of `peers` that receive the log, whether or not they are in the view."""
         if (primary := self.primary) is not None:
             receivers = tuple(node for node, peer in primary.followers.items() if peer.has_entered and node in peers)
-            self.outbox.send(receivers, Commit(self.node, primary.view.number, self.log.adu))
+            self.outbox.send(receivers, Commit(self.node, primary.view.number, primary.committed))
 
     def resign(self, cause: str) -> None:
         """Step down in favor of the first backup, and do not take over for two failure detector timeouts."""
@@ -737,6 +737,7 @@ class PrimaryBackup(LogReplica):
         if self.primary is None and requested_number == view.number:
             # Slots fetched since the request may come from a later view, so the backups may store other values there.
             primary.announced_start = requested_adu + 1
+            primary.committed = requested_adu
         self.primary = primary
         self._in_flight.clear()
         self._in_flight_bytes = 0
@@ -815,10 +816,10 @@ class PrimaryBackup(LogReplica):
                 receivers.append(node)
         if receivers:
             self.outbox.send(tuple(receivers), self._make_update(primary, entry))
-            self._announced_commit = self.log.adu
+            self._announced_commit = primary.committed
 
     def _make_update(self, primary: PrimaryState, entry: LogEntry) -> Update:
-        return Update(self.node, primary.view.number, entry.slot, entry.body, self.log.adu, entry.count)
+        return Update(self.node, primary.view.number, entry.slot, entry.body, primary.committed, entry.count)
 
     def _stream(self, primary: PrimaryState, node: NodeId, follower: FollowerProgress) -> None:
         """Send `node` its unsent entries, up to its flow control window."""
@@ -864,6 +865,7 @@ class PrimaryBackup(LogReplica):
     def _advance_commit(self, primary: PrimaryState) -> None:
         """Commit the slots that all required nodes have acknowledged, and refill the window."""
         commit = primary.commit_point()
+        primary.committed = max(primary.committed, commit)
         if commit > self.log.adu:
             self._commit(commit)
             while self._in_flight and self._in_flight[0][0] <= commit + 1:
@@ -890,10 +892,10 @@ class PrimaryBackup(LogReplica):
                 follower.rewind(self.log.first, self.settings.delay_ms)
             if follower.has_entered or node in primary.view.members:
                 self._stream(primary, node, follower)
-        if self._announced_commit < self.log.adu:
+        if self._announced_commit < primary.committed:
             receivers = tuple(node for node, follower in primary.followers.items() if follower.has_entered)
-            self.outbox.send(receivers, Commit(self.node, primary.view.number, self.log.adu))
-            self._announced_commit = self.log.adu
+            self.outbox.send(receivers, Commit(self.node, primary.view.number, primary.committed))
+            self._announced_commit = primary.committed
 
     def _step_down_cause(self, primary: PrimaryState) -> str:
         if (

@@ -8,7 +8,7 @@ import msgspec
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
-from paxos_twisted.consensus.primary_backup.log import ReplicaLog
+from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import IMMEDIATE_TYPES, Ack, Heartbeat, NewView, Update
 from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, PrimaryState
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
@@ -254,6 +254,22 @@ def _superseded_primary_commits(patch: Any) -> None:
         return msgspec.structs.replace(make_new_view(self, primary), start=primary.start)
 
     patch(PrimaryBackup, "_make_new_view", mutated)
+
+
+@primary_backup(
+    "pb-fetched-slots-announced",
+    "A primary reports as committed only the slots that were committed in its own view or an earlier one.",
+    5,
+    scenario="superseded-primary-streams",
+    caught_by={"agreement"},
+)
+def _fetched_slots_announced(patch: Any) -> None:
+    make_update = PrimaryBackup._make_update
+
+    def mutated(self: PrimaryBackup, primary: PrimaryState, entry: LogEntry) -> Update:
+        return msgspec.structs.replace(make_update(self, primary, entry), commit=self.adu)
+
+    patch(PrimaryBackup, "_make_update", mutated)
 
 
 @primary_backup(

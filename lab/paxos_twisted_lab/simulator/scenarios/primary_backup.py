@@ -538,6 +538,72 @@ def superseded_primary(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(72, "superseded-primary-streams", "agreement after a restart", engine=PRIMARY_BACKUP)
+def superseded_primary_streams(harness: Harness) -> None:
+    """Let a superseded primary stream a slot of a later view to a backup, before the view in between reaches it."""
+    cluster, (victim, late, middle, *others) = _start_full_view(harness, 5)
+    engines = {node: get_primary_backup_engine(cluster, node) for node in cluster.ids}
+    view_kinds = ViewLogMessage | ViewDecided
+    held: dict[type, Any] = {}
+
+    # The view of the late node is decided and replaced. The next primary's messages to the victim are delayed.
+    def is_hidden(src: NodeId, dst: NodeId, message: Any) -> bool:
+        if isinstance(message, ViewDecided) or (
+            (src, dst) == (middle, victim) and isinstance(message, NewView | Update)
+        ):
+            held.setdefault(type(message), message)
+        if dst == late:
+            return engines[middle].view.primary != victim or isinstance(message, view_kinds)
+        if dst == victim:
+            return not isinstance(message, Heartbeat | ViewPreVote)
+        return isinstance(message, Update) or (isinstance(message, ViewPreVote) and src not in (late, middle))
+
+    drop(cluster, is_hidden)
+    cluster.nodes[victim].run_admin_request(Driver.resign)
+    wait(cluster, lambda: NewView in held, "the view in between starts")
+    client = submit(cluster, DEPOSIT_100, middle)
+    wait(cluster, lambda: Update in held, "its primary proposes")
+    cluster.unreachable.add((client.index, middle))
+    cluster.kill(middle)
+    drop(
+        cluster,
+        lambda src, dst, message: (
+            bool({src, dst} & {victim, late}) or (src == middle and isinstance(message, ViewPreVote))
+        ),
+    )
+    cluster.restart(middle)
+    _wait_for_view(cluster, middle, *others)
+    execute(cluster, DEPOSIT_100, middle, *others)
+
+    def is_dropped(src: NodeId, dst: NodeId, message: Any) -> bool:
+        if dst == late and src != victim:
+            return not isinstance(message, COMMAND_LOG_CATCH_UP) or getattr(message, "is_serving", False)
+        if dst == victim and not isinstance(message, JoinHandshake):
+            return src != late or isinstance(message, CatchUpReply | view_kinds)
+        return False
+
+    def release(src: NodeId, dst: NodeId, kind: type) -> None:
+        cluster.network.filter = None
+        cluster.network.send(src, (dst,), held[kind])
+        drop(cluster, is_dropped)
+
+    drop(cluster, is_dropped)
+    wait(cluster, lambda: cluster.adu(late) == 0, "the late node fetches the slot")
+    release(others[0], late, ViewDecided)
+    wait(cluster, lambda: engines[victim].entered_view.primary == late, "the victim enters the superseded view")
+    submit(cluster, DEPOSIT_100, late)
+    wait(cluster, lambda: engines[victim].log.end >= 0, "the victim receives the slot")
+    cluster.kill(late)
+    release(middle, victim, NewView)
+    for _ in range(2):
+        cluster.run(2 * ADU_PERSIST_IDLE_MS)
+        cluster.kill(victim)
+        cluster.restart(victim)
+        cluster.run(cluster.settings.delay_ms)
+        release(middle, victim, Update)
+    cluster.finish()
+
+
 @scenario(45, "pb-corruption-before-catch-up", "durability", engine=PRIMARY_BACKUP)
 def pb_corruption_before_catch_up(harness: Harness) -> None:
     """Let a node take over after repairing a record that precedes the slots which it fetched to join the view."""
