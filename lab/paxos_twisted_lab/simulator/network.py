@@ -6,7 +6,8 @@ holds all traffic in one direction.
 
 A node learns only what TCP would report about a peer:
 
-* If the peer's process crashes, the link is LOST after a one-way delay, and reconnection attempts are REFUSED.
+* If the peer's process crashes, the link is LOST after a one-way delay, and the first reconnection attempt is
+  REFUSED. A process that has not been connected to the peer in its current epoch is told nothing.
 * If the peer's host loses power or the link is cut, nothing is reported until the connection times out or the rebooted
   host resets it. The link is then LOST, and UP after reconnecting.
 * If the peer's process is paused, nothing is reported.
@@ -73,6 +74,7 @@ class Link:
         "held",
         "is_up",
         "last_arrival_ms",
+        "reported_state",
         "src",
         "timer_generation",
     )
@@ -81,6 +83,8 @@ class Link:
         self.src = src
         self.dst = dst
         self.is_up = False
+        self.reported_state: LinkState | None = None
+        """The last state that `src` was notified of in its current epoch."""
         self.dst_incarnation = 0
         self.last_arrival_ms = 0
         """The arrival time of the last message that was sent in order."""
@@ -258,7 +262,7 @@ class SimNetwork:
         """Schedule the connections from a node that has just started."""
         for (src, _), link in self.links.items():
             if src == node:
-                link.is_up = False
+                link.is_up, link.reported_state = False, None
                 link.backoff_ms = RECONNECT_MS
                 self._set_timer(link, 1, self._connect)
 
@@ -316,7 +320,8 @@ class SimNetwork:
         link.backoff_ms = min(2 * link.backoff_ms, RECONNECT_MS_MAX)
         if self._is_path_open(link):
             if not link.dst.is_running:
-                self._notify(link, LinkState.REFUSED)
+                if link.reported_state is LinkState.LOST:
+                    self._notify(link, LinkState.REFUSED)
             elif not link.dst.is_paused and link.dst.accepts_peer(link.src):
                 link.is_up = True
                 link.dst_incarnation, link.backoff_ms = link.dst.incarnation, RECONNECT_MS
@@ -329,4 +334,5 @@ class SimNetwork:
     def _notify(self, link: Link, state: LinkState) -> None:
         if self.on_trace is not None:
             self.on_trace(f"{link.src.node}->{link.dst.node} link {state.value}")
+        link.reported_state = state
         link.src.on_link_changed(link.dst.node, state)

@@ -95,6 +95,19 @@ def test_killed_peer_is_reported_lost_then_refused() -> None:
     assert harness.hosts[NODE_1].links[-1] == (NODE_2, "up")
 
 
+def test_refusal_is_reported_once_and_only_after_a_loss() -> None:
+    """`PeerLink` reports no other refusals."""
+    harness = NetworkHarness()
+    harness.crash(NODE_2)
+    harness.run(1000)
+    assert harness.hosts[NODE_1].links == [(NODE_2, "lost"), (NODE_2, "refused")]
+    harness.crash(NODE_1)
+    harness.hosts[NODE_1].links.clear()
+    harness.restart(NODE_1)
+    harness.run(1000)
+    assert harness.hosts[NODE_1].links == [(NODE_3, "up")]
+
+
 def test_power_loss_is_detected_only_by_timeout() -> None:
     harness = NetworkHarness()
     harness.crash(NODE_2, power=True)
