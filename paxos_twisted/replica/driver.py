@@ -247,11 +247,12 @@ class Driver:
         if self.snapshots.receiver.is_ready_to_install:
             self._install_snapshot()
         quorum_has_space = self._progress.quorum_has_space
-        self.snapshots.on_tick(
-            now_ms,
-            is_disk_full=self.writes.disk_state is DiskState.FULL,
-            is_low_on_space=not (self._progress.has_free_space and quorum_has_space),
-        )
+        if not self._verifier.needs_start:  # From then on, the apply queue orders a snapshot after the comparison.
+            self.snapshots.on_tick(
+                now_ms,
+                is_disk_full=self.writes.disk_state is DiskState.FULL,
+                is_low_on_space=not (self._progress.has_free_space and quorum_has_space),
+            )
         should_throttle = self.snapshots.should_throttle_for_peer or self.tail.learners.should_throttle
         if should_throttle or (not quorum_has_space and self.snapshots.writer.must_block_writes):
             self._on_throttle(throttle := Throttle(self.node))
@@ -308,14 +309,14 @@ class Driver:
     @property
     def is_replaying(self) -> bool:
         """Whether the state must not be revealed, because it contains replayed commands that are not yet verified."""
-        return self._verifier.is_pending
+        return self._verifier.is_pending or (self._verifier.needs_start and self.join_guard.is_participating)
 
     @property
     def export_blocker(self) -> str:
         """The reason the state must not be copied to another node or a backup, or "" if it may."""
         if self.join_guard.metadata.is_diverged:
             return self.join_guard.describe_problem()
-        if self._verifier.is_pending:
+        if self.is_replaying:
             return REPLAYING_REASON
         for peer in filter(self.join_guard.is_established, self.divergence.disputing_peers):
             return f"the states of nodes {self.node} and {peer} differ and no majority agrees; stop the wrong node"

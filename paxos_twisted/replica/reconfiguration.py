@@ -506,7 +506,12 @@ class Reconfigurator:
 
 
 def may_be_outdated(driver: Driver, page: TailPage | None) -> bool:
-    """Return whether a node must refuse a `FetchLog` request, because other nodes may have entries after `page`."""
+    """Return whether a node must refuse a `FetchLog` request, because other nodes may have entries after `page`.
+
+    It must also refuse while the checksums in `page` may come from a replay that has not been verified.
+    """
+    if driver.is_replaying:
+        return True
     return bool(driver.not_ready_reason) and driver.state.reconfiguration is None and (page is None or page.is_complete)
 
 

@@ -20,7 +20,7 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.records import ReplayChecksum
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState
-from paxos_twisted.statemachine.effects import ChecksumBase, ReplayMismatchError
+from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 IDLE_WRITE_DELAY_MS = 300
@@ -53,6 +53,11 @@ class ReplayVerifier:
         self._apply_queue = apply_queue
         self._on_mismatch = on_mismatch
 
+    @property
+    def needs_start(self) -> bool:
+        """Whether `start` has yet to examine a stored checksum. An epoch transition may already have been replayed."""
+        return self._expected is not None
+
     def start(self) -> None:
         """Schedule the comparison. Call this just before taking the engine's first output. Later calls do nothing."""
         expected, state = self._expected, self._state
@@ -65,9 +70,7 @@ class ReplayVerifier:
             self._partial_order_engine.execute_only(expected.executed)
         if state.applied <= expected.slot <= self._engine.adu:  # Otherwise, records have been lost to corruption.
             self.is_pending = True
-            # A snapshot that is already in progress can replace the base before the comparison.
-            compare = partial(self._compare, expected, state.checksum_base)
-            self._apply_queue.call_after(expected.slot - state.applied, compare)
+            self._apply_queue.call_after(expected.slot - state.applied, partial(self._compare, expected))
 
     def start_without_engine(self) -> None:
         """Compare now if an epoch transition has replayed all the commands, as on a node that it removed."""
@@ -78,7 +81,8 @@ class ReplayVerifier:
         """Cancel the comparison, because a peer's snapshot has replaced the replayed state."""
         self.is_pending = False
 
-    def _compare(self, expected: ReplayChecksum, base: ChecksumBase) -> None:
+    def _compare(self, expected: ReplayChecksum) -> None:
+        base = self._state.checksum_base
         if base.subtract_from(self._state.checksum) == expected.checksum:
             self.is_pending = False
         else:

@@ -13,6 +13,8 @@ from paxos_twisted.consensus.records import ReplayChecksum
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.replica import log_tail
+from paxos_twisted.replica.reconfiguration import may_be_outdated
 from paxos_twisted.replica.replay_check import ReplayVerifier
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.effects import ReplayMismatchError
@@ -171,8 +173,8 @@ def test_unverified_state_is_not_revealed() -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_snapshot_that_completes_during_the_replay_causes_no_false_alarm(engine: str) -> None:
-    """A tick can start the epoch's first snapshot before the replay, as when a moved directory has just joined."""
+def test_replayed_epoch_transition_is_not_stored_or_exported_before_the_first_turn(engine: str) -> None:
+    """A tick or a request can precede the turn that starts the replay, as when a moved directory has just joined."""
     cluster = start(engine)
     members = tuple(
         MemberInfo(node, cluster.spec.addresses[node], "", cluster.disk(node).storage_id) for node in cluster.ids
@@ -184,14 +186,27 @@ def test_snapshot_that_completes_during_the_replay_causes_no_false_alarm(engine:
     cluster.kill(NODE)
     cluster.restart(NODE)
     driver = cluster.nodes[NODE].driver
-    driver.on_tick(1)
-    driver.flush()
-    while driver.snapshots.writer.is_in_progress:
-        driver.snapshots.writer.advance()
-    assert driver.snapshots.base_slot == driver.join_guard.metadata.epoch_base_slot
-    assert driver.not_ready_reason == "the node is replaying its log"
+    for now_ms in (1, 2):
+        driver.on_tick(now_ms)
+        assert not driver.snapshots.writer.is_in_progress
+        assert (driver.is_replaying, driver.export_blocker) == (True, "the node is replaying its log")
+        driver.flush()
+    cluster.run_until(lambda: driver.snapshots.latest is not None, 5000, "the snapshot follows the replay")
     finish_load(cluster)
     cluster.finish()
+
+
+def test_unverified_checksums_are_not_sent_to_learners_or_archives(monkeypatch: pytest.MonkeyPatch) -> None:
+    """EPaxos retains the runs that it replays, and any node can serve them from the start of the epoch."""
+    cluster = start("epaxos")
+    restart_with_edit(cluster)
+    driver = cluster.nodes[NODE].driver
+    driver.flush()
+    monkeypatch.setattr(log_tail, "TAIL_REPLY_BYTES", 1)
+    page = driver.tail.read_page(driver.tail._make_log_id(""), -1)
+    assert page.runs[0][1].checksum is not None
+    assert not page.is_complete
+    assert may_be_outdated(driver, page)
 
 
 def test_runs_for_learners_and_archives_have_checksums() -> None:
