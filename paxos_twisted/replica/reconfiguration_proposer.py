@@ -28,6 +28,8 @@ class ReconfigurationProposer:
         proposal_queue: ProposalQueue,
         apply_queue: ApplyQueue,
     ) -> None:
+        self.has_proposed = False
+        """Whether this node has proposed a reconfiguration in this epoch."""
         self._config = config
         self._engine = engine
         self._state = state
@@ -62,6 +64,7 @@ class ReconfigurationProposer:
                     application_version,
                 )
                 self._proposal_queue.add(msgspec.msgpack.encode(reconfiguration), [cast(Entry, reconfiguration)])
+                self.has_proposed = True
                 on_proposed()
 
         self._proposal_queue.piggyback(add_reconfiguration)

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import pytest
+
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.consensus.engine import DiskState
@@ -112,3 +114,23 @@ def test_leader_without_a_quorum_does_not_accumulate_retransmitted_requests() ->
     for _ in range(10):  # With a higher round, the request is not itself a confirmation.
         leader.on_message(node, ReadIndex(node, leader.engine.round + 1, 7))
     assert len(leader.reads._next_request.peer_requests) == 1
+
+
+@pytest.mark.parametrize("is_effective", [True, False], ids=["the epoch ends", "the command has no effect"])
+def test_proposer_issues_no_read_index_that_includes_its_reconfiguration(
+    is_effective: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A follower that runs version 0.3.0 would serve the read from the final state of the epoch."""
+    follower = Follower()
+    cluster, leader, node = follower.cluster, follower.leader, follower.driver.node
+    backlog: list[Any] = []
+    monkeypatch.setattr(leader.apply_queue, "add", lambda *args: backlog.append(args))
+    leader.propose_reconfiguration(())
+    cluster.run(2 * PIGGYBACK_TIMEOUT_MS)
+    assert follower.driver.state.reconfiguration is not None
+    monkeypatch.undo()
+    leader.apply_queue.add(*backlog.pop())
+    leader.on_message(node, ReadIndex(node, leader.engine.round, 7))
+    leader.state.epoch += not is_effective
+    leader.flush()
+    assert ((leader.node, node, ReadIndexReply(leader.node, 7, 1)) in cluster.messages) == (not is_effective)
