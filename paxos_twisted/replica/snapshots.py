@@ -307,19 +307,46 @@ class SnapshotSender:
         self._store = store
         self._disk = disk
         self._network = network
+        self._unreadable_slot: Slot | None = None
+        self._builder: SnapshotBuilder | None = None
+        self._chunks: list[bytes] = []
+        self._rebuilt: SnapshotCompleteRecord | None = None  # Describes `_chunks` once they are complete.
+
+    def rebuild_if_unreadable(self, state: ReplicatedState) -> None:
+        """Serialize the next chunk of an in-memory substitute for an unreadable snapshot of the current state.
+
+        The disk accepts only a snapshot of a later slot, and deciding that slot may require the lagging peer.
+        """
+        latest = self._store.latest
+        if latest is None or latest.slot != self._unreadable_slot:
+            self._builder, self._chunks, self._rebuilt = None, [], None
+        elif (builder := self._builder) is None:
+            if self._rebuilt is None and state.is_ordered and state.applied == latest.slot:
+                self._builder = state.begin_snapshot()
+        elif (chunk := builder.next_chunk()) is not None:
+            self._chunks.append(chunk)
+        else:
+            self._builder = None
+            self._rebuilt = SnapshotCompleteRecord(builder.slot, len(self._chunks), builder.digest())
+
+    @property
+    def _latest(self) -> SnapshotCompleteRecord | None:
+        latest, rebuilt = self._store.latest, self._rebuilt
+        return rebuilt if rebuilt is not None and latest is not None and rebuilt.slot == latest.slot else latest
 
     def on_request(self, request: SnapshotRequest) -> None:
         """Send the requested chunk, or offer the snapshot that has replaced it."""
-        latest, peer, slot, index = self._store.latest, request.sender, request.slot, request.index
-        if latest is not None and latest.slot == slot and index < latest.chunk_count:
-            self._disk.read_chunk(slot, index, lambda data: self._send_chunk(peer, slot, index, data))
-        else:
+        latest, peer, slot, index = self._latest, request.sender, request.slot, request.index
+        if latest is None or latest.slot != slot or index >= latest.chunk_count:
             self.offer(peer)
+        elif latest is self._rebuilt:
+            self._send_chunk(peer, slot, index, self._chunks[index])
+        else:
+            self._disk.read_chunk(slot, index, lambda data: self._send_chunk(peer, slot, index, data))
 
     def offer(self, peer: NodeId) -> None:
         """Offer the latest snapshot to a peer that requested compacted slots."""
-        if self._store.latest is not None:
-            snapshot = self._store.latest
+        if (snapshot := self._latest) is not None:
             self._network.send((peer,), SnapshotOffer(self._node, snapshot.slot, snapshot.chunk_count, snapshot.digest))
 
     def _send_chunk(self, peer: NodeId, slot: Slot, index: int, data: bytes | None) -> None:
@@ -329,6 +356,8 @@ class SnapshotSender:
         elif self._store.latest is not None and self._store.latest.slot > slot:
             self.offer(peer)
         else:
+            if slot != self._unreadable_slot:
+                self._unreadable_slot, self._builder, self._chunks, self._rebuilt = slot, None, [], None
             self._store.on_unreadable()
             self._network.send((peer,), SnapshotUnavailable(self._node, slot))
 
@@ -544,6 +573,7 @@ class SnapshotManager:
                 engine_state = b"" if engine is None else engine.snapshot_state()
                 self._apply_queue.call_when_applied(lambda: self._begin(engine_state))
         receiver.on_tick(now_ms)
+        self.sender.rebuild_if_unreadable(self._state)
 
     def _begin(self, engine_state: bytes) -> None:
         self.writer.is_starting = False

@@ -608,8 +608,9 @@ def test_node_behind_compacted_log_installs_snapshot() -> None:
     assert installed
 
 
-def test_corrupt_snapshot_is_fetched_elsewhere_and_replaced() -> None:
+def test_corrupt_snapshot_is_fetched_elsewhere_and_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, driver, _ = start_cluster(snapshot_interval_slots=20)
+    monkeypatch.setattr(driver.snapshots.sender, "rebuild_if_unreadable", lambda state: None)
     lagging, other = (node for node in MEMBERS if node != driver.node)
     cluster.isolated.add(lagging)
     for seq in range(1, 12_001):

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from paxos_twisted.replica.snapshots import SnapshotSender
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted_lab.simulator.mutation import mutant
 
@@ -16,3 +17,14 @@ from paxos_twisted_lab.simulator.mutation import mutant
 def _install_leaves_requests_pending(patch: Any) -> None:
     """Discard the decided commands that a snapshot includes without replying to their clients."""
     patch(PendingRequests, "abort_all", lambda self, *args: None)
+
+
+@mutant(
+    "unreadable-snapshot-not-rebuilt",
+    "A node serves its state from memory if its snapshot is unreadable and no later slot is decided.",
+    scenario="snapshot-unreadable-primary-backup",
+    caught_by={"liveness"},
+)
+def _unreadable_snapshot_not_rebuilt(patch: Any) -> None:
+    """Wait for a snapshot of a later slot."""
+    patch(SnapshotSender, "rebuild_if_unreadable", lambda self, state: None)

@@ -16,8 +16,10 @@ from paxos_twisted.consensus.state_transfer import (
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.disk import flip_bit
 from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
+from paxos_twisted_lab.simulator.scenarios.steps import take_snapshot
 
 COMPACTING_LIMITS = make_reduced_limits(log_retention_slots=0, chunk_bytes=20, truncate_rows=4)
 """Limits that compact the whole log before a snapshot, and split snapshots into many chunks."""
@@ -232,6 +234,31 @@ def snapshot_cut(harness: Harness) -> None:
     cluster.heal_both(sender, lagging)
     cluster.run_until(lambda: _count_installs(cluster, lagging) > 0, 30_000, "a snapshot is installed")
     harness.check(chunk_count > 3, "the transfer continues after the corrupt chunk")
+    cluster.finish()
+
+
+@scenario(30, "snapshot-unreadable", "liveness", COMPACTING_LIMITS)
+@scenario(30, "snapshot-unreadable-primary-backup", "liveness", COMPACTING_LIMITS, engine="primary-backup")
+def snapshot_unreadable(harness: Harness) -> None:
+    """Leave a lagging node with one peer, whose snapshot includes its last slot and has become corrupt on the disk."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=10**9)
+    source, (lagging, lost) = cluster.wait_for_leader(), cluster.followers()
+    cluster.kill(lagging)
+    cluster.add_clients(1, WorkloadProfile(requests=20, reads=False, restart_share=0))
+    harness.wait_for_replies(cluster, 20, 2 * cluster.liveness_timeout_ms())
+    cluster.run(1000)
+    take_snapshot(cluster, source)
+    image = cluster.disk(source).image
+    assert image is not None
+    image.chunks = {key: (flip_bit(data, harness.rng), crc) for key, (data, crc) in image.chunks.items()}
+    cluster.kill(lost)
+    cluster.restart(lagging)
+    cluster.run_until(
+        lambda: cluster.adu(lagging) == cluster.adu(source), 2 * cluster.liveness_timeout_ms(), "it has caught up"
+    )
+    cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster, 5)
+    take_snapshot(cluster, source)
     cluster.finish()
 
 
