@@ -34,6 +34,7 @@ from paxos_twisted.cli.point_in_time import (
     read_archive,
     read_backup,
 )
+from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError
@@ -241,14 +242,13 @@ def restore(
     else:
         restored = read_archive(file, until, ignore_mismatch=ignore_mismatch) if file.is_dir() else read_backup(file)
     initial_state = (make_initial_state if exact else make_recovery_state)(_load_state(config, restored, file))
+    # Incarnations must sort by age, even if the old one was founded with a fast clock.
+    after_ms = max(restored.header.wall_time_ms, extract_start_ms(restored.header.incarnation))
     created: dict[NodeId, tuple[Path, str]] = {}
     for node_id in nodes:
         path = config.node(node_id).data_dir
         try:
-            created[node_id] = (
-                path,
-                create(path, config.shared.cluster, node_id, initial_state, restored.header.wall_time_ms),
-            )
+            created[node_id] = path, create(path, config.shared.cluster, node_id, initial_state, after_ms)
         except StoreError as error:
             fail(f"node {node_id}: {error}")
         except (OSError, sqlite3.Error) as error:

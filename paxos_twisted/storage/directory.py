@@ -65,7 +65,7 @@ def create(
         cluster: The cluster name.
         node: The node's ID.
         initial_state: The state restored from a backup, or None to start empty.
-        backup_time_ms: The Unix time of that backup.
+        backup_time_ms: The Unix time of that backup, or of its cluster's founding if that is later.
 
     Returns:
         The new random storage ID.

@@ -24,10 +24,12 @@ from paxos_twisted.cli import archive, backup_commands, main
 from paxos_twisted.cli.command_line import GlobalOptions
 from paxos_twisted.cli.point_in_time import read_backup
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.incarnation import derive_incarnation
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.consensus.node_metadata import LearnerStatus
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.storage import directory
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from tests.admin.statuses import UNREACHABLE, make_status
 
@@ -324,14 +326,11 @@ def test_forced_recovery_is_rejected_for_single_member(cluster: FakeCluster) -> 
     assert "node 1 is the only member" in cluster.invoke("force-new-cluster 1 --yes").stderr
 
 
-def make_backup_source() -> Mock:
+def make_backup_source(incarnation: str = "") -> Mock:
     """Return a fake admin client that serves a backup of an empty bank."""
     state = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)
-    data = b"".join(
-        stream_backup(
-            BackupHeader(LATEST_FORMAT, "", "test", "multipaxos", "bank", state.applied, 0), state.begin_snapshot()
-        )
-    )
+    header = BackupHeader(LATEST_FORMAT, "", "test", "multipaxos", "bank", state.applied, 0, incarnation=incarnation)
+    data = b"".join(stream_backup(header, state.begin_snapshot()))
     return Mock(timeout_s=1, with_timeout=lambda _: Mock(post_streaming=lambda *_: BytesIO(data)))
 
 
@@ -361,6 +360,22 @@ def test_verify_detects_corrupt_trailer(
     backup_commands.download_backup(make_backup_source(), file := tmp_path / "one.backup")
     file.write_bytes(file.read_bytes()[: -truncated_bytes or None] + suffix)
     assert "the end of the file is corrupt" in cluster.invoke(f"backup --verify {file}").stderr
+
+
+def test_restored_cluster_is_newer_than_one_founded_with_a_fast_clock(
+    cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise, the nodes and `paxosctl` would take a survivor of the old cluster for the successor."""
+    incarnation, storage_ids, create = "9000000000000-ffffffffffffffff", list[str](), directory.create
+
+    def record_storage_id(*args: Any) -> str:
+        storage_ids.append(create(*args))
+        return storage_ids[-1]
+
+    monkeypatch.setattr(backup_commands, "create", record_storage_id)
+    backup_commands.download_backup(make_backup_source(incarnation), file := tmp_path / "one.backup")
+    assert cluster.invoke(f"restore {file} all").exit_code == 0
+    assert derive_incarnation(storage_ids) > incarnation
 
 
 def test_restore_checks_all_directories_before_creating_any(cluster: FakeCluster, tmp_path: Path) -> None:
