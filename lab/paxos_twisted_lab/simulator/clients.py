@@ -12,6 +12,7 @@ import msgspec
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.address import Address, parse_address
+from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.principal import USER, Principal
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.protocol.client import ANY_STALENESS, FINAL_REJECTIONS
@@ -183,7 +184,10 @@ class SimClient:
 
     def _on_move(self, move: ReconnectEvent) -> None:
         self.redirects += move.cause == REDIRECT
-        if self._rng.random() < self.profile.restart_share:
+        # An arbitrarily stale first read can come from another cluster's disk. If that cluster is newer, the client
+        # rightly refuses this one until it is restarted. Only foreign disks have a creation time.
+        is_misled = self._max_staleness_ms == ANY_STALENESS and extract_start_ms(self._pool.incarnations.latest) > 0
+        if self._rng.random() < self.profile.restart_share or is_misled:
             self._env.scheduler.after(0, partial(self._crash, self._pool))
 
     def _crash(self, pool: Pool) -> None:
