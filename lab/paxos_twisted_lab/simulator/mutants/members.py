@@ -489,6 +489,18 @@ def _new_member_not_queried(patch: Any) -> None:
 
 
 @mutant(
+    "empty-state-exported",
+    "A node that has lost its snapshot does not supply the state of its epoch.",
+    engine="epaxos",
+    scenario="source-lost-snapshot",
+    caught_by={"scenario"},
+)
+def _empty_state_exported(patch: Any) -> None:
+    """Take any executed instance as proof of an intact state."""
+    patch(Driver, "_has_lost_snapshot", property(lambda self: False))
+
+
+@mutant(
     "learner-ignores-dialer",
     "A new node that missed its promotion can fetch the state from a member that dials it.",
     scenario="promotion-missed-multipaxos",

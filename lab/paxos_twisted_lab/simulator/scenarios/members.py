@@ -4,14 +4,16 @@ from collections.abc import Sequence
 from functools import partial
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.epaxos.messages import Commit, Heartbeat, HeartbeatReply
+from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.protocol.command import NOOP, MemberInfo
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, VersionedStoreWorkload, WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import get_multipaxos_invariants
+from paxos_twisted_lab.simulator.disk import flip_bit
+from paxos_twisted_lab.simulator.inspection import get_epaxos_engine, get_multipaxos_invariants
 from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
@@ -374,6 +376,39 @@ def best_source_fenced(harness: Harness) -> None:
         cluster.restart(node)
     cluster.add_clients(1, LOAD)
     harness.wait_for_replies(cluster, 5, 2 * cluster.liveness_timeout_ms())
+    cluster.finish()
+
+
+@scenario(35, "source-lost-snapshot", "durability", engine="epaxos")
+def source_lost_snapshot(harness: Harness) -> None:
+    """Leave a member that missed a change with a peer that has lost its snapshot, but can still execute a no-op."""
+    cluster = harness.start_cluster(3, snapshot_interval_slots=10**9)
+    cluster.add_clients(1, WorkloadProfile(requests=8, reads=False, restart_share=0))
+    harness.wait_for_replies(cluster, 8)
+    corrupt, healthy, lagging = cluster.ids
+    cluster.kill(lagging)
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: cluster.nodes[corrupt].epoch == cluster.nodes[healthy].epoch == 1, 9000, "both enter it")
+    cluster.run(1500)
+    engine = get_epaxos_engine(cluster, corrupt)
+    cluster.nodes[corrupt].run_admin_request(
+        lambda driver: engine.recoveries.start(engine.instances.get_or_create(2, Slot(1), driver.now_ms))
+    )
+    cluster.run(1500)
+    cluster.kill(corrupt)
+    image = cluster.disk(corrupt).image
+    assert image is not None
+    image.chunks = {key: (flip_bit(data, harness.rng), crc) for key, (data, crc) in image.chunks.items()}
+    cluster.network.filter = lambda src, dst, message: None if isinstance(message, SnapshotOffer) else 0
+    cluster.restart(corrupt)
+    cluster.run_until(lambda: cluster.adu(corrupt) == 0, 5000, "the no-op is executed")
+    cluster.kill(healthy)
+    cluster.restart(lagging)
+    cluster.run(4000)
+    harness.check(not cluster.nodes[lagging].epoch, "the lagging member does not exchange its state for an empty one")
+    cluster.network.filter = None
+    cluster.restart(healthy)
+    wait_for_epoch(cluster, 1)
     cluster.finish()
 
 
