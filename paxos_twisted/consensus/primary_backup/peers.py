@@ -16,7 +16,10 @@ class PeerStatus:
 
     def __init__(self) -> None:
         self.has_reported = False
-        """Whether the peer has sent a heartbeat since this node started."""
+        """Whether the peer has replied to a heartbeat since this node started.
+
+        A request does not count, because it leaves the peer suspected, and a takeover would then exclude it.
+        """
         self.view_number: ViewNumber = 0
         self.is_serving = False
         self.is_eligible = True
@@ -35,7 +38,7 @@ class PeerTracker:
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Update a peer's status from its heartbeat."""
         peer = self.by_id[heartbeat.sender]
-        peer.has_reported = True
+        peer.has_reported |= heartbeat.is_reply
         peer.view_number = heartbeat.view_number
         peer.is_serving, peer.is_eligible = heartbeat.is_serving, heartbeat.is_eligible
 

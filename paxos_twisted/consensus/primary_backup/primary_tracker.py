@@ -15,8 +15,6 @@ class PrimaryTracker:
         """The latest view known to have had an active primary. It never decreases."""
         self.lost_ms = 0
         """The time at which the wait for a new primary began."""
-        self.has_seen_remote_primary = False
-        """Whether a peer has been seen as the active primary since this node started."""
         self._node = node
         self._last_contact_ms = 0
         self._is_link_lost = False
@@ -28,7 +26,6 @@ class PrimaryTracker:
             return None
         self.view_number = view_number
         self._last_contact_ms = now_ms
-        self.has_seen_remote_primary |= leader != self._node
         if leader == self.leader:
             return None
         self.leader = leader

@@ -122,6 +122,7 @@ class PrimaryBackup(LogReplica):
         """Whether this node is shutting down."""
         self.peer_tracker = PeerTracker(node, self.peers, self.failure_detector)
         self.primary_tracker = PrimaryTracker(node)
+        self._knows_latest_view = False  # Whether a peer has been seen serving in `view` since startup.
         self._primary_commit = NO_SLOT  # May be beyond the end of the local log.
 
         self.primary: PrimaryState | None = None
@@ -505,6 +506,7 @@ class PrimaryBackup(LogReplica):
     def _follow(self, leader: NodeId, view_number: ViewNumber) -> None:
         """Record that `leader` is the active primary of `view_number`."""
         if not self.is_diverged:
+            self._knows_latest_view |= leader != self.node and view_number == self.view.number
             self._emit(self.primary_tracker.follow(leader, view_number, self.now_ms))
 
     def _clear_primary(self, cause: str) -> None:
@@ -606,14 +608,16 @@ class PrimaryBackup(LogReplica):
     def _on_new_view(self, new_view: NewView) -> None:
         """Enter and acknowledge the view that a primary has announced, unless it is stale."""
         view = new_view.view
-        if self.is_diverged or self.disk is DiskState.FULL:
+        if self.is_diverged:
             return
         if view.primary != new_view.sender or not is_valid_membership(view.members) or new_view.start > new_view.stop:
             return
         if view.number < max(self.view.number, self.entered_view.number):
             self.outbox.send((new_view.sender,), Deposed(self.node, self.view))
             return
-        self._on_view(view)
+        self._on_view(view)  # Even with a full disk, this node must learn that it was removed.
+        if self.disk is DiskState.FULL:
+            return
         if view.number > self.entered_view.number or not self.entered_view.members:
             if self._has_diverged(new_view):
                 return
@@ -655,7 +659,8 @@ class PrimaryBackup(LogReplica):
             or update.sender != self.entered_view.primary
             or self.is_diverged
             or self.disk is DiskState.FULL
-            or stop > self.log.adu + 2 * ALPHA_MAX
+            # Inherited slots can extend arbitrarily far beyond `adu`, and may be unable to commit without this node.
+            or update.slot > self.log.last_matching_slot(view_number) + 2 * ALPHA_MAX
             or not is_valid_run(update.values, update.count)
         ):
             return
@@ -1018,10 +1023,10 @@ class PrimaryBackup(LogReplica):
     def _may_take_over_unilaterally(self) -> bool:
         """Return whether this node knows the latest view, as a takeover in no-partitions mode requires.
 
-        A node that has seen an active primary does. A restarted node may have missed view changes, so it must first
-        hear from all members of its last view. The last member to fail has the latest view.
+        A node that has seen an active primary in its own view does. A restarted node may have missed view changes, so
+        it must first hear from all members of its last view. The last member to fail has the latest view.
         """
-        return self.primary_tracker.has_seen_remote_primary or self.peer_tracker.is_view_confirmed_latest(self.view)
+        return self._knows_latest_view or self.peer_tracker.is_view_confirmed_latest(self.view)
 
     # View changes: pre-vote
 

@@ -1,4 +1,9 @@
-"""Reconstruction of the command log, entered view and view log after a restart."""
+"""Reconstruction of the command log, entered view and view log after a restart.
+
+Replay relies on one invariant. Each slot up to a recorded `adu` is in the snapshot or in a `DecisionRecord`, or else it
+was committed in a view that is no later than the entered one, and its latest `AppendRecord` holds the committed value.
+No later record can change that value, because the primaries of the entered view and of all later ones store it too.
+"""
 
 from collections.abc import Sequence
 

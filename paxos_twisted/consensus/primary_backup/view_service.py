@@ -384,9 +384,17 @@ class LocalViewService:
         change, self.pending_change = self.pending_change, None
         if change is None or change.view_number != self.view.number:
             return []
-        view_number = (self.view.number // ROUND_STRIDE + 1) * ROUND_STRIDE + self.node
-        self.view = View(view_number, change.members, change.nonce)
+        counter = self.view.number // ROUND_STRIDE + 1 + self._count_unannounced_views()
+        self.view = View(counter * ROUND_STRIDE + self.node, change.members, change.nonce)
         return [self.view]
+
+    def _count_unannounced_views(self) -> int:
+        """Return how many views the members ahead of this node may have stored, but not announced before crashing.
+
+        Each may have taken over and then removed the others one by one. A takeover must supersede all those views.
+        """
+        members = self.view.members
+        return members.index(self.node) * len(members)
 
     def on_message(self, src: NodeId, message: ViewLogMessage | ViewChangeRequest | ViewSnapshot) -> None:
         """Do nothing, because this service exchanges no messages."""

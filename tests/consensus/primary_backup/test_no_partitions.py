@@ -3,7 +3,9 @@
 import msgspec
 import pytest
 
+from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.events import SplitBrainDetected
+from paxos_twisted.consensus.primary_backup.messages import NewView
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
 from tests.consensus.primary_backup.helpers import SETTINGS, PrimaryBackupCluster
 
@@ -140,3 +142,76 @@ def test_initial_view_overrides_the_designated_leader() -> None:
         cluster[node].set_initial_leader(2)
     cluster.run_until(cluster.is_converged)
     assert cluster.primary is cluster[1]
+
+
+def test_restarted_node_does_not_take_over_from_a_view_that_it_has_not_received() -> None:
+    cluster = start_cluster(2)
+    cluster.kill(2)
+    (command,) = cluster.propose(1)
+    cluster.run_until(lambda: command in cluster.committed)
+    cluster.should_drop = lambda _, message: isinstance(message, NewView)
+    cluster.restart(2)
+    assert cluster[2].leader == 1
+    cluster.kill(1)
+    cluster.should_drop = None
+    cluster.run(2000)
+    assert cluster.primary is None
+    cluster.restart(1)
+    cluster.run_until(cluster.is_converged)
+    assert cluster[2].adu == 0
+
+
+def test_node_that_was_removed_for_a_full_disk_does_not_take_over() -> None:
+    cluster = start_cluster(2)
+    cluster[2].on_disk(DiskState.FULL)
+    (command,) = cluster.propose(1)
+    cluster.run_until(lambda: command in cluster.committed)
+    cluster.kill(1)
+    cluster[2].on_disk(DiskState.GOOD)
+    cluster.run(2000)
+    assert cluster.primary is None
+
+
+def test_takeover_after_total_failure_includes_the_node_that_it_waited_for() -> None:
+    """Both nodes may take over at once, so neither may commit without the other."""
+    cluster = start_cluster(2)
+    cluster.kill(1)
+    cluster.run_until(lambda: cluster.primary is cluster[2])
+    cluster.restart(1)
+    cluster.run_until(cluster.is_converged)
+    for node in cluster.ids:
+        cluster.cut_power(node)
+    cluster.restart(1)
+    cluster.run(2000)
+    cluster.start(2)
+    for _ in range(2):
+        cluster.deliver(0)  # The heartbeat requests arrive, but their replies are still in flight.
+    cluster.tick()
+    cluster.propose(1)
+    cluster.sync_all()
+    cluster.run_until(cluster.is_converged)
+
+
+@pytest.mark.parametrize(("first_crash", "unannounced"), [(3, 2), (2, 3)])
+def test_takeover_supersedes_a_view_that_was_stored_but_never_announced(first_crash: int, unannounced: int) -> None:
+    cluster = start_cluster()
+    for node in (1, 2):  # Reorder the view, so that the highest ID is the primary.
+        cluster.kill(node)
+        cluster.run_until(lambda node=node: cluster.primary is cluster[node + 1])  # type: ignore[misc]
+    for node in (2, 1):
+        cluster.restart(node)
+        cluster.run_until(lambda node=node: node in cluster[3].view.members)  # type: ignore[misc]
+    cluster.run(200)
+    survivor = 1
+    cluster.blocked_links.add((unannounced, survivor))
+    cluster.kill(first_crash)
+    cluster.run_until(lambda: cluster[unannounced].entered_view.members == (unannounced, survivor))
+    cluster.blocked_links.clear()
+    cluster.kill(unannounced)
+    cluster.run_until(lambda: cluster.primary is cluster[survivor])
+    (command,) = cluster.propose(survivor)
+    cluster.run_until(lambda: command in cluster.committed)
+    for node in (2, 3):
+        cluster.restart(node)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.primary is cluster[survivor]

@@ -10,11 +10,12 @@ from paxos_twisted.consensus.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import IMMEDIATE_TYPES, Ack, Heartbeat, NewView, Update
+from paxos_twisted.consensus.primary_backup.peers import PeerTracker
 from paxos_twisted.consensus.primary_backup.progress import FollowerProgress, PrimaryState
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.restore import RecoveredState, restore
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange
-from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
+from paxos_twisted.consensus.primary_backup.view_service import LocalViewService, PaxosViewService
 from paxos_twisted.consensus.records import AppendRecord, ViewLogRecord, decode_view_header, is_view_header
 from paxos_twisted_lab.simulator.mutation import mutant
 
@@ -391,3 +392,64 @@ def _stream_starts_at_heartbeat(patch: Any) -> None:
 )
 def _view_change_not_relayed(patch: Any) -> None:
     patch(PaxosViewService, "_request_relay", lambda self: None)
+
+
+@primary_backup(
+    "pb-inherited-slots-rejected",
+    "A node accepts all inherited slots, however far they extend beyond its commit point.",
+    5,
+    scenario="pb-long-inherited-log",
+    caught_by={"liveness"},
+)
+def _inherited_slots_rejected(patch: Any) -> None:
+    on_update = PrimaryBackup._on_update
+
+    def mutated(self: PrimaryBackup, update: Update) -> None:
+        if update.slot + update.count <= self.adu + 2 * vars(replica)["ALPHA_MAX"]:
+            on_update(self, update)
+
+    patch(PrimaryBackup, "_on_update", mutated)
+
+
+@primary_backup(
+    "pb-heartbeat-confirms-stale-view",
+    "In no-partitions mode, the heartbeat of a later view does not entitle a restarted node to take over.",
+    5,
+    scenario="no-partitions-stale-backup",
+    caught_by={"scenario"},
+)
+def _heartbeat_confirms_stale_view(patch: Any) -> None:
+    follow = PrimaryBackup._follow
+
+    def mutated(self: PrimaryBackup, leader: NodeId, view_number: int) -> None:
+        self._knows_latest_view |= leader != self.node
+        follow(self, leader, view_number)
+
+    patch(PrimaryBackup, "_follow", mutated)
+
+
+@primary_backup(
+    "pb-unannounced-view-wins",
+    "In no-partitions mode, a takeover supersedes the views that crashed nodes never announced.",
+    5,
+    scenario="no-partitions-unannounced-view",
+    caught_by={"scenario"},
+)
+def _unannounced_view_wins(patch: Any) -> None:
+    patch(LocalViewService, "_count_unannounced_views", lambda self: 0)
+
+
+@primary_backup(
+    "pb-takeover-excludes-restarted-node",
+    "In no-partitions mode, a takeover after a total failure includes the nodes that it waited for.",
+    5,
+    scenario="no-partitions-total-failure",
+    caught_by={"scenario"},
+)
+def _takeover_excludes_restarted_node(patch: Any) -> None:
+    on_heartbeat = PeerTracker.on_heartbeat
+
+    def mutated(self: PeerTracker, heartbeat: Heartbeat) -> None:
+        on_heartbeat(self, msgspec.structs.replace(heartbeat, is_reply=True))
+
+    patch(PeerTracker, "on_heartbeat", mutated)

@@ -31,7 +31,7 @@ from paxos_twisted_lab.simulator.inspection import (
     get_primary_backup_invariants,
     get_view_log,
 )
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits, override_constants
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.steps import (
     DEPOSIT_100,
@@ -740,6 +740,24 @@ def pb_corrupt_pending_entry(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(45, "pb-long-inherited-log", "liveness with a bare majority", engine=PRIMARY_BACKUP)
+def pb_long_inherited_log(harness: Harness) -> None:
+    """Let a repaired node take over with many slots that cannot commit until a lagging node has joined the view."""
+    cluster, (primary, victim, stale) = _start_full_view(harness, overrides={"alpha": 4})
+    execute(cluster, DEPOSIT_100, primary)
+    cluster.run(2 * ADU_PERSIST_IDLE_MS)
+    cluster.kill(stale)
+    client = submit(cluster, DEPOSIT_100, primary, count=12)
+    wait(cluster, lambda: len(client.replies) == 12, "the deposits succeed")
+    cluster.kill(primary)
+    corrupt(cluster, victim, find_records(cluster, victim, AppendRecord)[0][0])
+    cluster.restart(victim)
+    cluster.restart(stale)
+    with override_constants({"ALPHA_MAX": cluster.settings.alpha}):
+        harness.check(execute(cluster, READ_BALANCE) == 13 * DEPOSIT_100.amount, "all deposits survive")
+    cluster.finish()
+
+
 @scenario(70, "joining-node-restarts", "liveness with a bare majority", engine=PRIMARY_BACKUP)
 def joining_node_restarts(harness: Harness) -> None:
     """Restart a joining node after it has acknowledged a slot that only it knew to be committed."""
@@ -813,5 +831,65 @@ def pb_chain(harness: Harness) -> None:
         _wait_for_new_primary(cluster, primary)
         primary = _wait_for_full_view(cluster)
     cluster.cut_both(primary, get_view_log(cluster, primary).leader)
+    execute(cluster, DEPOSIT_100)
+    cluster.finish()
+
+
+@scenario(69, "no-partitions-stale-backup", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+def no_partitions_stale_backup(harness: Harness) -> None:
+    """Kill the primary when a restarted backup has heard from it, but has not learned of its own removal."""
+    cluster, (primary, backup) = _start_full_view(harness, 2, overrides={"mode": NO_PARTITIONS})
+    cluster.kill(backup)
+    execute(cluster, DEPOSIT_100, primary)
+    drop(cluster, lambda src, dst, message: isinstance(message, NewView))
+    cluster.restart(backup)
+    engine = get_primary_backup_engine(cluster, backup)
+    wait(cluster, lambda: engine.leader == primary, "the backup hears from the primary")
+    cluster.kill(primary)
+    cluster.run(3 * cluster.settings.delay_ms)
+    harness.check(not engine.accepts_proposals, "the backup waits for the node that has the deposit")
+    cluster.network.filter = None
+    cluster.restart(primary)
+    cluster.finish()
+
+
+@scenario(69, "no-partitions-unannounced-view", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+def no_partitions_unannounced_view(harness: Harness) -> None:
+    """Kill a primary that has stored a view without announcing it, and restart it after a lower ID has taken over."""
+    cluster, (survivor, *_) = _start_full_view(harness, overrides={"mode": NO_PARTITIONS})
+    cluster.kill(survivor)
+    execute(cluster, DEPOSIT_100)
+    cluster.restart(survivor)
+    primary = _wait_for_full_view(cluster)
+    cluster.run(2 * ADU_PERSIST_IDLE_MS)
+    (backup,) = set(cluster.ids) - {survivor, primary}
+    record_count = len(find_records(cluster, primary, ViewEnteredRecord))
+    drop(cluster, lambda src, dst, message: src == primary)
+    cluster.kill(backup)
+    wait(cluster, lambda: len(find_records(cluster, primary, ViewEnteredRecord)) > record_count, "a view is stored")
+    cluster.kill(primary)
+    execute(cluster, DEPOSIT_100, survivor)
+    cluster.network.filter = None
+    cluster.restart(primary)
+    cluster.restart(backup)
+    cluster.run(3 * cluster.settings.delay_ms)
+    harness.check(not get_primary_backup_engine(cluster, survivor).is_diverged, "the survivor's deposit is kept")
+    cluster.finish()
+
+
+@scenario(69, "no-partitions-total-failure", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+def no_partitions_total_failure(harness: Harness) -> None:
+    """Restart the primary while the backup waits for it, and lose the first heartbeat replies and announcements."""
+    cluster, (primary, backup) = _start_full_view(harness, 2, overrides={"mode": NO_PARTITIONS})
+    cluster.kill(primary)
+    cluster.kill(backup)
+    cluster.restart(backup)
+    cluster.run(3 * cluster.settings.delay_ms)
+    drop(cluster, lambda src, dst, message: getattr(message, "is_reply", False) or isinstance(message, NewView))
+    cluster.restart(primary)
+    cluster.run(cluster.settings.delay_ms // 2)
+    members = get_primary_backup_engine(cluster, backup).view.members
+    harness.check(primary in members, "the backup cannot commit without the primary, which may take over too")
+    cluster.network.filter = None
     execute(cluster, DEPOSIT_100)
     cluster.finish()
