@@ -48,7 +48,7 @@ def _read_unconfirmed_primary(patch: Any) -> None:
     "read-confirms-stale-leader",
     "A node that follows a later leader does not confirm an earlier one.",
     scenario="old-leader-read",
-    caught_by={"linearizability"},
+    caught_by={"linearizability", "promise-integrity"},
 )
 def _read_confirms_stale_leader(patch: Any) -> None:
     """Confirm every leadership check, even from a deposed leader."""

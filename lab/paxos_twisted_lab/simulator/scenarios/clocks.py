@@ -2,6 +2,7 @@
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.observability.trace_types import Transition
+from paxos_twisted.replica.peer_progress import PROGRESS_INTERVAL_MS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
 
@@ -29,6 +30,7 @@ def wrong_year(harness: Harness) -> None:
     for _ in range(2):
         offset_ms = harness.rng.choice((-50 * YEAR_MS, -YEAR_MS, YEAR_MS))
         set_clocks(offset_ms, *cluster.ids)
+        cluster.run(PROGRESS_INTERVAL_MS)  # Every node reports its time to its peers.
         harness.wait_for_replies(cluster, 25)
         set_clocks(0, *cluster.ids)
         harness.wait_for_replies(cluster, 25)

@@ -663,9 +663,11 @@ def _outvote_view_log_leader(harness: Harness) -> tuple[SimCluster, NodeId, Node
     wait(cluster, lambda: len(find_records(cluster, victim, ViewLogRecord)) > record_count, "one node votes for a view")
     for node in cluster.ids:
         cluster.kill(node)
-    drop(cluster, lambda src, dst, message: src != others[0] and isinstance(message, ViewPreVote))
+    drop(cluster, lambda src, dst, message: isinstance(message, ViewPreVote))
     for node in others:
         cluster.restart(node)
+    cluster.run(2 * cluster.settings.delay_ms)  # Both suspect the killed node, so one view change excludes it.
+    drop(cluster, lambda src, dst, message: src != others[0] and isinstance(message, ViewPreVote))
     _wait_for_view(cluster, *others)
     execute(cluster, DEPOSIT_100)
     return cluster, victim, others[0], others[1]
