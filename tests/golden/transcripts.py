@@ -74,9 +74,12 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 @contextmanager
 def running_node(config: Config) -> Iterator[NodeService]:
-    """Run node 1 in a thread, with fixed nonces because the recorded peers echo them."""
+    """Run node 1 in a thread, with fixed nonces and incarnation IDs because the recorded peers echo them."""
     reactor: Any = EPollReactor()
-    with patch("secrets.token_hex", lambda size: "02" * size):
+    with (
+        patch("secrets.token_hex", lambda size: "02" * size),
+        patch("paxos_twisted.replica.join_guard.format_incarnation_id", lambda nonce, last_record_no: nonce),
+    ):
         node = make_node(
             config,
             NODE_1,
