@@ -16,7 +16,10 @@
     pid=$(systemctl show --property=MainPID --value {{ cluster_unit }})
     disk={{ cluster_node_data }}
     until test -d "$disk"; do disk=$(dirname "$disk"); done
-    owner=$(ls -dU {{ cluster_node_config | dirname }} {{ cluster_client_config | dirname }} /etc/prometheus/paxos 2>/dev/null | head -n 1)
+    owner=
+    for path in {{ cluster_node_config | dirname }} {{ cluster_client_config | dirname }} /etc/prometheus/paxos; do
+      test -e "$path" && owner=${owner:-$path}
+    done
     grep -qs "Written by ansible/deploy.yml" /etc/prometheus/targets/machine.yml && owner=${owner:-/etc/prometheus}
     {% for name, query in cluster_queries.items() %}
     printf '\0%s\n' {{ name }}; ({{ query }}) || true
