@@ -404,12 +404,12 @@ class LocalCluster:
     def _start(self, state: ClusterState, nodes: Iterable[NodeId]) -> None:
         for node in nodes:
             state.start_requests = [other for other in state.start_requests if other != node]
-            self._reap(node)
             previous = state.nodes.get(node)
             if previous is not None and previous.state != EXITED:
                 continue
             if previous is not None:
                 previous.wait(STOP_TIMEOUT_S)  # Wait for it to release its ports and data directory.
+            self._reap(node)
             fault_kind, versions_ahead = self.startup_faults.get(node, ""), self.versions_ahead.get(node, 0)
             program = (
                 ["paxos_twisted_lab.local.faulty_node", str(versions_ahead), fault_kind]
