@@ -146,17 +146,18 @@ class TallyV2(Tally):
 
 @pytest.mark.parametrize("engine", [pytest.param("multipaxos", marks=pytest.mark.stage("core")), "epaxos"])
 def test_new_version_cannot_change_a_constant_of_the_old_one(tmp_path: Path, engine: str) -> None:
-    source = tmp_path / "tally.py"
+    name = f"tally_{engine}"  # The registry caches the classes of a module name.
+    source = tmp_path / f"{name}.py"
     source.write_text(TALLY_WITH_FEES)
     find_application(str(source))
-    with LocalCluster.create(tmp_path / "cluster", engine=engine, application="tally") as cluster, ExitStack() as stack:
-        stack.callback(APPLICATIONS.pop, "tally")
-        stack.callback(sys.modules.pop, "tally")
+    with LocalCluster.create(tmp_path / "cluster", engine=engine, application=name) as cluster, ExitStack() as stack:
+        stack.callback(APPLICATIONS.pop, name)
+        stack.callback(sys.modules.pop, name)
         stack.callback(sys.path.remove, str(tmp_path))
-        tally, config, node = importlib.import_module("tally"), str(cluster.config.path), cluster.config.members[0]
+        tally, config, node = importlib.import_module(name), str(cluster.config.path), cluster.config.members[0]
         cluster.start()
         cluster.wait_ready()
-        client = stack.enter_context(connect(config, "tally", timeout=120))
+        client = stack.enter_context(connect(config, name, timeout=120))
         assert [client.execute(tally.Add(10)).amount for _ in range(10)][-1] == 100
         wait_for_convergence(cluster)
 

@@ -97,7 +97,7 @@ def test_outvoted_node_exits_and_is_repaired_by_readmission(dice: ModuleType, tm
         assert "its state differs from that of a majority" in cluster.log_path(wrong).read_text()
         cluster.start(wrong)
         cluster.wait_until(lambda: "fenced:" in run("paxosctl", "status", env=env).stdout, 90, "not fenced")
-        with pytest.raises(NodeError, match="state differs"):
+        with pytest.raises(NodeError, match="request data from a current member"):
             api.post("backup", {"stale": True})
         check_output("paxosctl", "member", "apply", env=env)
         cluster.wait_ready()

@@ -366,20 +366,22 @@ def test_member_discovers_replaced_peers_from_config(tmp_path: Path) -> None:
 
 
 def test_member_fetches_state_from_new_member_that_its_config_does_not_list(tmp_path: Path) -> None:
-    with LocalCluster.create(tmp_path, nodes=4) as cluster:
-        path, node_4 = cluster.config.path, NodeId(4)
+    with LocalCluster.create(tmp_path, nodes=7) as cluster:
+        path, (_, *old_nodes), new_nodes = cluster.config.path, cluster.members[:5], cluster.members[5:]
         cluster.start()
         cluster.wait_ready()
-        maintenance.decommission(cluster, [node_4])
+        maintenance.decommission(cluster, new_nodes)
         cluster.wait_until(lambda: getattr(cluster.statuses()[NODE_1], "epoch", 0) == 1, 60, "node 1 missed the change")
         cluster.kill(NODE_1)
-        maintenance.wipe_data(cluster, node_4)
-        cluster.start(node_4)
-        maintenance.wait_responsive(cluster, node_4)
-        maintenance.paxosctl(path, "member", "replace", 3, 4, "--wait=100s")
-        cluster.kill(NodeId(2), NODE_3)
+        for node in new_nodes:
+            maintenance.wipe_data(cluster, node)
+        cluster.start(*new_nodes)
+        maintenance.wait_responsive(cluster, *new_nodes)
+        for old_node, new_node in zip(old_nodes, new_nodes, strict=False):
+            maintenance.paxosctl(path, "member", "replace", old_node, new_node, "--wait=100s")
+        cluster.kill(*old_nodes)
         document = yaml.safe_load(path.read_text())
-        path.write_text(yaml.safe_dump(document | {"nodes": document["nodes"][:3]}))
+        path.write_text(yaml.safe_dump(document | {"nodes": document["nodes"][:5]}))
         cluster.start(NODE_1)
         cluster.wait_ready(NODE_1)
 

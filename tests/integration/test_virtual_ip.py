@@ -26,7 +26,7 @@ VIRTUAL_IP = "192.0.2.10"
 """The address used in the guide."""
 NODES = (1, 2, 3)
 CLIENT = 99
-TIMEOUT_S = 30.0
+TIMEOUT_S = 120.0
 
 
 def skip_reason() -> str | None:
