@@ -26,11 +26,16 @@ class ClusterTarget(NamedTuple):
     """The default for `--metrics-port`."""
 
 
-def read_cluster_file(path: Path) -> ClusterTarget:
+def read_cluster_file(path: Path, first_node: int | None = None) -> ClusterTarget:
     """Read the connection settings from the cluster configuration at `path`.
 
+    Args:
+        path: The configuration file.
+        first_node: The ID of the node whose address is to come first, or None to keep the order of the file.
+
     Raises:
-        ClusterFileError: The file cannot be read or parsed, or a required key is missing or invalid.
+        ClusterFileError: The file cannot be read or parsed, a required key is missing or invalid, or `first_node` is
+            not listed.
     """
     try:
         content: Any = parse_yaml(path.read_text("utf-8"))[0]
@@ -64,6 +69,11 @@ def read_cluster_file(path: Path) -> ClusterTarget:
             addresses.append(parse_address(text))
         except ValueError as error:
             raise ClusterFileError(f"{path}: nodes[{index}].address: {error}") from error
+    if first_node is not None:
+        ids = [node.get("id") for node in nodes]
+        if first_node not in ids:
+            raise ClusterFileError(f"{path}: there is no node {first_node}; expected one of {', '.join(map(str, ids))}")
+        addresses.insert(0, addresses.pop(ids.index(first_node)))
     security = content.get("security", "tls")
     if security not in ("tls", "plaintext"):
         raise ClusterFileError(f"{path}: security: expected tls or plaintext, found {security!r}")

@@ -14,7 +14,7 @@ class OptionAlias(NamedTuple):
     """The translation of an alias into a canonical option."""
 
     option: str
-    """The canonical option, or "" to drop an alias that selects the default behavior."""
+    """The canonical option."""
     has_value: bool = True
     unit: str = ""
     """The suffix appended to a bare numeric value."""
@@ -25,7 +25,7 @@ CLIENT_ALIASES: Final[dict[str, OptionAlias]] = {
     "-loss": OptionAlias("--loss"),
     "-timeout": OptionAlias("--read-timeout", unit="s"),
     "-client_n": OptionAlias("--clients"),
-    "-manual": OptionAlias("", has_value=False),
+    "-manual": OptionAlias("--manual", has_value=False),
 }
 """Aliases accepted by all client programs."""
 
@@ -43,8 +43,7 @@ def expand_aliases(arguments: Sequence[str], aliases: Mapping[str, OptionAlias])
             result.append(argument)
             continue
         if not alias.has_value:
-            if alias.option:
-                result.append(alias.option)
+            result.append(alias.option)
             continue
         option_value = value if equals else next(remaining, None)
         result.append(alias.option)

@@ -17,6 +17,7 @@ from paxos_twisted.protocol.command import CLIENT_ID_MAX
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, HandshakeRejected
 from paxos_twisted_client.adapters.twisted import close_pool
+from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.repl import Repl
 from paxos_twisted_client.core.connection import (
     CLOSED,
@@ -335,7 +336,7 @@ def test_repl_reports_each_error_once_per_outage(harness: ClientHarness) -> None
     repl = Repl(
         BANK_CLI, harness.pool, ScriptedTerminal("balance 1", "balance 1"), Console(quiet=True), Console(file=stderr)
     )
-    harness.pool.on_reconnect = repl.on_reconnect
+    ConnectionNotices(harness.pool, repl.show_connection_notice, verbose=False, show_attempts=True)
     done = Deferred.fromCoroutine(repl.run())
     first, second, third = harness.nodes
     for _ in range(2):

@@ -46,7 +46,7 @@ def test_1_manual_clients_are_redirected_to_leader(cluster: LocalCluster) -> Non
     leader = cluster.leader()
     follower = next(node for node in cluster.members if node != leader)
     address = cluster.config.addresses[follower]
-    connect_args = ("--config", cluster.config_path, "--endpoints", address, "--cluster", "lab5")
+    connect_args = ("--config", cluster.config_path, "--endpoints", address)
     first, second = start("bankclient", *connect_args), start("bankclient", *connect_args)
     try:
         out_first, err_first = first.communicate("deposit 17 100\nbalance 17\nwithdraw 17 500\n", timeout=TIMEOUT_S)

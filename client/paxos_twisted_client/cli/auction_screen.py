@@ -22,10 +22,9 @@ from paxos_twisted.apps.chat.cli import format_time
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import parse_slash_command
-from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
 from paxos_twisted_client.core.incarnation import RECOVERED
-from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import OK, UNKNOWN, Request
 from paxos_twisted_client.core.subscription import Subscription
 from paxos_twisted_client.renewing_session import (
@@ -53,7 +52,6 @@ class AuctionScreen:
         self._out = out
         self._err = err
         self._is_json = is_json
-        self._notices = ConnectionNotices(self._show_notice, coalesce=terminal.is_interactive)
         self._subscription: Subscription | None = None
         self._own_bids: set[int] = set()  # Amounts bid here, whose events would duplicate the replies.
         self._countdown: Countdown = Countdown(monotonic)
@@ -77,8 +75,8 @@ class AuctionScreen:
             self._subscription.close()
         return EXIT_OK if terminal.is_interactive else self._exit_code
 
-    def on_reconnect(self, event: ReconnectEvent) -> None:
-        self._notices.on_reconnect(event)
+    def show_connection_notice(self, text: str) -> None:
+        self._show_notice(f"({text})")
 
     # Input
 
@@ -111,9 +109,7 @@ class AuctionScreen:
         if isinstance(op, Bid):
             self._own_bids.add(op.amount)
         request = await self._session.execute(op)
-        if request.outcome == OK:
-            self._notices.on_activity()
-        elif isinstance(op, Bid):
+        if request.outcome != OK and isinstance(op, Bid):
             self._own_bids.discard(op.amount)  # There was no result, so show the bid's event if it arrives.
         self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
         if isinstance(request.result, AuctionStatus) and request.result.name == self._app_cli.auction:
@@ -168,7 +164,6 @@ class AuctionScreen:
             self._show_notice(format_outcome(self._app_cli, request))
 
     def _on_events(self, first: int, events: Sequence[AuctionEvent]) -> None:
-        self._notices.on_activity()
         is_live_update = self._countdown.has_initial_events
         for event in events:
             self._countdown.on_event(event)

@@ -14,10 +14,9 @@ from paxos_twisted.apps.chat.state_machine import History, Message, Page, RoomLi
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_command
 from paxos_twisted_client.cli.command_parser import CommandBuilder
-from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
 from paxos_twisted_client.core.incarnation import RECOVERED
-from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import OK, Request
 from paxos_twisted_client.core.subscription import Subscription
 from paxos_twisted_client.renewing_session import (
@@ -58,7 +57,6 @@ class ChatScreen:
         self._out = out
         self._err = err
         self._is_json = is_json
-        self._notices = ConnectionNotices(self._show_notice, coalesce=terminal.is_interactive)
         self._subscription: Subscription | None = None
         self._exit_code = EXIT_OK
         self._oldest = 0  # Position of the oldest message shown.
@@ -85,8 +83,8 @@ class ChatScreen:
             self._subscription.close()
         return EXIT_OK if terminal.is_interactive else self._exit_code
 
-    def on_reconnect(self, event: ReconnectEvent) -> None:
-        self._notices.on_reconnect(event)
+    def show_connection_notice(self, text: str) -> None:
+        self._show_notice(f"({text})")
 
     # Input
 
@@ -138,8 +136,6 @@ class ChatScreen:
 
     def _on_posted(self, request: Request) -> None:
         """Report a failed post. A successful one is displayed through the subscription."""
-        if request.outcome == OK:
-            self._notices.on_activity()
         if get_exit_code(self._app_cli, request) != EXIT_OK:
             self._show(
                 Text(f"{escape_control_chars(request.op.body)}: {format_outcome(self._app_cli, request)}", style="red")
@@ -211,7 +207,6 @@ class ChatScreen:
         )
 
     def _on_messages(self, first: int, messages: Sequence[Message]) -> None:
-        self._notices.on_activity()
         if not self._recent_authors:
             self._oldest = first
             if not messages:

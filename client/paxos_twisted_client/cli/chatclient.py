@@ -59,7 +59,6 @@ def talk(settings: ClientSettings, /, count: int, interval: float, words: int, s
 
     async def run(reactor: Any) -> int:
         pool = make_pool(reactor)
-        pool.on_reconnect = lambda event: click.echo(f"({event.text})", err=True)
         session = RenewingSession(pool)
         code, sent = EXIT_OK, 0
         while not count or sent < count:
@@ -109,7 +108,6 @@ def listen(
 
     async def run(reactor: Any) -> int:
         pool = make_pool(reactor)
-        pool.on_reconnect = lambda event: click.echo(f"({event.text})", err=True)
         done: Deferred[int] = Deferred()
         remaining = [count]
 

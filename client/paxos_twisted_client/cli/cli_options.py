@@ -4,6 +4,7 @@ import math
 import os
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -92,6 +93,12 @@ def shared_options(function: Function) -> Function:
     options = [
         click.option("--endpoints", metavar="HOST:PORT,…", help="Addresses of the nodes.  [env: PAXOS_ENDPOINTS]"),
         click.option(
+            "--node",
+            type=int,
+            metavar="ID",
+            help="The node to contact first. A follower redirects the client to the leader.",
+        ),
+        click.option(
             "-c",
             "--config",
             type=click.Path(path_type=Path),
@@ -99,7 +106,8 @@ def shared_options(function: Function) -> Function:
         ),
         click.option(
             "--cluster",
-            help=f"Name of the cluster, with --endpoints. Default: {DEFAULT_CLUSTER}.  [env: PAXOS_CLUSTER]",
+            help=f"Name of the cluster, with --endpoints. Default: from the configuration, or {DEFAULT_CLUSTER}.  "
+            "[env: PAXOS_CLUSTER]",
         ),
         click.option(
             "--identity",
@@ -125,6 +133,14 @@ def shared_options(function: Function) -> Function:
             type=click.Choice(["table", "json"]),
             help="Output format. Default: table.  [env: PAXOS_OUTPUT]",
         ),
+        click.option(
+            "-v",
+            "--verbose",
+            is_flag=True,
+            default=None,
+            help="Show redirects, reconnections and the node that serves the requests.",
+        ),
+        click.option("--manual", is_flag=True, default=None, hidden=True),  # The default without a command.
         click.option(
             "--timeout",
             type=DurationType(),
@@ -183,6 +199,21 @@ class ClientSettings:
         return bool(output == "json")
 
     @property
+    def is_verbose(self) -> bool:
+        """Whether to report every redirect and reconnection."""
+        return "verbose" in self._options
+
+    @property
+    def is_manual(self) -> bool:
+        """Whether manual mode was requested explicitly."""
+        return "manual" in self._options
+
+    @property
+    def node(self) -> int | None:
+        """The ID of the node to contact first, if any."""
+        return self._options.get("node")
+
+    @property
     def loss(self) -> float:
         """The fraction of messages to drop."""
         return float(self._get_option("loss", click.FloatRange(0, LOSS_MAX)) or 0.0)
@@ -212,13 +243,15 @@ class ClientSettings:
     def resolve_target(self, application: str) -> ClusterTarget:
         """Determine the cluster to connect to.
 
-        `--endpoints` overrides `--config`, and either overrides the environment.
+        `--endpoints` overrides the addresses in `--config`, and either overrides the environment.
 
         Raises:
             click.UsageError: No cluster was specified or found, or its configuration is invalid.
         """
         self._application = application
         if endpoints := self._get_endpoints():
+            if self.node is not None:
+                raise click.UsageError("--node and --endpoints are mutually exclusive")
             return self._target_from_endpoints(endpoints, application)
         if path := self._find_config(self._options.get("config"), application):
             return self._target_from_file(path, application)
@@ -264,21 +297,33 @@ class ClientSettings:
         return False
 
     def _get_endpoints(self) -> str | None:
-        """Return `--endpoints`, or `PAXOS_ENDPOINTS` unless `--config` overrides it."""
-        return self._options.get("endpoints") or (
-            None if self._options.get("config") else os.environ.get("PAXOS_ENDPOINTS")
-        )
+        """Return `--endpoints`, or `PAXOS_ENDPOINTS` unless `--config` or `--node` overrides it."""
+        uses_file = "config" in self._options or "node" in self._options
+        return self._options.get("endpoints") or (None if uses_file else os.environ.get("PAXOS_ENDPOINTS"))
 
     def _target_from_endpoints(self, endpoints: str, application: str) -> ClusterTarget:
         try:
             addresses = parse_addresses(endpoints)
         except ValueError as error:
             raise click.UsageError(f"--endpoints: {error}") from error
-        return ClusterTarget(self._get_option("cluster") or DEFAULT_CLUSTER, application, addresses)
+        return ClusterTarget(self._get_option("cluster") or self._find_cluster_name(), application, addresses)
+
+    def _find_cluster_name(self) -> str:
+        """Return the name in the configuration that accompanies `--endpoints`, or the default name.
+
+        With `--plaintext`, no credentials are needed, so a configuration counts only if the user has named it.
+        """
+        path = self._options.get("config")
+        if path or os.environ.get("PAXOS_CONFIG") or not self._is_plaintext():
+            path = self._find_config(path, self._application)
+        with suppress(ClusterFileError):  # If the file is needed, `identity` reports the error.
+            if path is not None:
+                return read_cluster_file(path).cluster
+        return DEFAULT_CLUSTER
 
     def _target_from_file(self, path: Path, application: str) -> ClusterTarget:
         try:
-            target = read_cluster_file(path)
+            target = read_cluster_file(path, self.node)
         except ClusterFileError as error:
             raise click.UsageError(str(error)) from error
         if target.application != application:

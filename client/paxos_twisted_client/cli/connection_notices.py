@@ -1,35 +1,61 @@
-"""Notices about lost and restored connections for the interactive screens."""
+"""Notices about redirects, and about lost and restored connections."""
 
 from collections.abc import Callable
+from typing import Final
 
-from paxos_twisted_client.core.connection import REDIRECT
-from paxos_twisted_client.core.pool import ReconnectEvent
+from paxos_twisted_client.core.connection import NS_PER_S, REDIRECT
+from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.limits import RECONNECT_EVENTS_MAX
+
+STARTUP_GRACE_NS: Final = NS_PER_S
+"""Time for which a client that has not been served yet looks for the leader before it says that it is waiting."""
 
 
 class ConnectionNotices:
-    """A reporter that can collapse the many reconnect attempts of a failover into one notice."""
+    """An observer of a pool that, by default, collapses the many attempts of an outage into one notice."""
 
-    def __init__(self, show: Callable[[str], None], *, coalesce: bool) -> None:
-        """Initialize the reporter.
+    def __init__(self, pool: Pool, show: Callable[[str], None], *, verbose: bool, show_attempts: bool = False) -> None:
+        """Start observing `pool`.
 
         Args:
+            pool: The pool whose observers to set.
             show: Called with the text of each notice.
-            coalesce: Whether to report once per outage instead of once per reconnect attempt.
+            verbose: Whether to name each node that starts to serve the client. It implies `show_attempts`.
+            show_attempts: Whether to report each distinct redirect and failure of an outage.
         """
+        self._pool = pool
         self._show = show
-        self._coalesce = coalesce
-        self._is_disconnected = False
+        self._verbose = verbose
+        self._show_attempts = show_attempts or verbose
+        self._shown: set[str] = set()  # The notices since the client was last served.
+        self._first_attempt_ns: int | None = None
+        self._server = ""  # The node that last served the client.
+        pool.on_reconnect, pool.on_served = self._on_reconnect, self._on_served
 
-    def on_reconnect(self, event: ReconnectEvent) -> None:
-        """Report that the pool left a node or failed to reach one."""
-        if not self._coalesce:
-            self._show(f"({event.text})")
-        elif not self._is_disconnected and event.cause != REDIRECT:
-            self._is_disconnected = True
-            self._show(f"({event.text}; reconnecting)")
+    def _on_reconnect(self, event: ReconnectEvent) -> None:
+        if self._first_attempt_ns is None:
+            self._first_attempt_ns = event.time_ns
+        if self._show_attempts:
+            self._show_once(event.text)
+        elif self._shown or event.cause == REDIRECT:
+            return
+        elif self._server:
+            self._show_once(f"{event.text}; reconnecting")
+        elif event.time_ns - self._first_attempt_ns >= STARTUP_GRACE_NS:
+            self._show_once("waiting for the cluster to become available; -v shows why")
 
-    def on_activity(self) -> None:
-        """Report the end of an outage, if any, when a result or event arrives."""
-        if self._is_disconnected:
-            self._is_disconnected = False
-            self._show("(reconnected)")
+    def _on_served(self) -> None:
+        server = self._pool.leader
+        if self._verbose and (self._shown or server != self._server):
+            self._show(f"connected to {server}")
+        elif self._shown and self._server and not self._show_attempts:
+            self._show("reconnected")
+        self._server = server
+        self._shown.clear()
+
+    def _show_once(self, text: str) -> None:
+        if text not in self._shown:
+            if len(self._shown) >= RECONNECT_EVENTS_MAX:
+                self._shown.clear()
+            self._shown.add(text)
+            self._show(text)

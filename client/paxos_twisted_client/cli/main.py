@@ -37,9 +37,10 @@ from paxos_twisted_client.cli.arguments import DataCommand
 from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
 from paxos_twisted_client.cli.cli_options import ClientSettings, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
+from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.core.codec import validate_idempotency_key
 from paxos_twisted_client.core.forwarding import ForwardingState
-from paxos_twisted_client.core.pool import ClusterView, Pool, ReconnectEvent
+from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.history import HistoryWriter
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX, BENCH_REQUESTS_MAX, OUTSTANDING_MAX
@@ -73,7 +74,7 @@ BENCH_HELP_PREFIX: Final = "Bench: "
 
 SHARED_OPTION_NAMES: Final = (
     "endpoints", "config", "cluster", "identity", "plaintext", "user", "output", "timeout", "dial_timeout",
-    "read_timeout", "write_timeout", "max_staleness", "forward", "loss",
+    "read_timeout", "write_timeout", "max_staleness", "forward", "loss", "node", "verbose", "manual",
 )  # fmt: skip
 """The parameter names added by `shared_options`."""
 
@@ -85,8 +86,8 @@ class ManualMode(Protocol):
         """Process input until it ends, and return the exit code."""
         ...
 
-    def on_reconnect(self, event: ReconnectEvent) -> None:
-        """Notify the user that the pool left a node or failed to reach one."""
+    def show_connection_notice(self, text: str) -> None:
+        """Tell the user about a redirect, or about a lost or restored connection."""
         ...
 
 
@@ -425,7 +426,7 @@ def _run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: Manua
 
     is_json = settings.is_json
     is_tty = sys.stdin.isatty() and sys.stdout.isatty()
-    make_pool = make_pool_factory(app_cli, settings)
+    make_pool = _make_silent_pool_factory(app_cli, settings)
     if is_tty:
         from twisted.internet import asyncioreactor  # noqa: PLC0415 - the prompt runs on asyncio
 
@@ -444,7 +445,9 @@ def _run_manual(app_cli: AppCli, settings: ClientSettings, manual_factory: Manua
         manual_mode = factory(
             app_cli, pool, terminal, Console(markup=False), Console(stderr=True, markup=False), is_json=is_json
         )
-        pool.on_reconnect = manual_mode.on_reconnect
+        ConnectionNotices(
+            pool, manual_mode.show_connection_notice, verbose=settings.is_verbose, show_attempts=manual_factory is None
+        )
         try:
             return await manual_mode.run()
         except OutputError as error:
@@ -473,6 +476,8 @@ def _run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None
 
     if len(params["trigger_thresholds"]) != len(params["trigger_commands"]):
         raise click.UsageError("--at and --run must be paired: one COMMAND for each K")
+    if settings.node is not None and params["target"] != FIRST:
+        raise click.UsageError(f"--node and --target {params['target']} are mutually exclusive")
     seed = params["seed"] if params["seed"] is not None else secrets.randbelow(2**31)
     target = settings.resolve_target(app_cli.application)
     pools_per_client = len(make_address_orders(params["target"], target.addresses))
@@ -492,7 +497,7 @@ def _run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None
         for threshold, command in zip(params["trigger_thresholds"], params["trigger_commands"], strict=True)
     ]
     is_json = settings.is_json
-    make_pool = make_pool_factory(app_cli, settings)
+    make_pool = make_pool_factory(app_cli, settings, report_outages=False)  # The report lists them.
     resolve_addresses = _make_address_resolver(app_cli, settings, plan)
     if params["history"] and settings.max_staleness_ms:
         raise click.UsageError("--history cannot be combined with --max-staleness: stale reads are not linearizable")
@@ -663,11 +668,29 @@ async def _wait_for_triggers(reactor: Any, bench: Bench) -> None:
 # Pools and reactor
 
 
-def make_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Callable[..., Pool]:
-    """Return a function that creates a `Pool` from a reactor and an optional address order.
+def make_pool_factory(app_cli: AppCli, settings: ClientSettings, *, report_outages: bool = True) -> Callable[..., Pool]:
+    """Return a function that creates a `Pool` for a command, from a reactor and an optional address order.
 
-    The settings are validated immediately, so that usage errors are reported before the reactor starts.
+    The settings are validated immediately, so that usage errors are reported before the reactor starts. The first pool
+    prints its connection notices to stderr, if `report_outages` or `--verbose` is set.
     """
+    if settings.is_manual:
+        raise click.UsageError(f"manual mode takes neither a command nor --bench; run: {app_cli.program} --manual")
+    make_silent_pool = _make_silent_pool_factory(app_cli, settings)
+    needs_notices = report_outages or settings.is_verbose
+
+    def make_pool(reactor: Any, addresses: Sequence[Address] | None = None) -> Pool:
+        nonlocal needs_notices
+        pool = make_silent_pool(reactor, addresses)
+        if needs_notices:
+            needs_notices = False
+            ConnectionNotices(pool, lambda text: click.echo(f"({text})", err=True), verbose=settings.is_verbose)
+        return pool
+
+    return make_pool
+
+
+def _make_silent_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Callable[..., Pool]:
     target, identity = settings.resolve_target(app_cli.application), settings.identity
     timeouts, loss, max_staleness_ms = settings.get_timeouts(), settings.loss, settings.max_staleness_ms
     forward = settings.forward

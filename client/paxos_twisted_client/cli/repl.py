@@ -11,7 +11,7 @@ from paxos_twisted_client.cli.command_parser import COMMAND_FIELD, CommandBuilde
 from paxos_twisted_client.cli.statistics import summarize
 from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
 from paxos_twisted_client.core.connection import NS_PER_S
-from paxos_twisted_client.core.pool import Pool, ReconnectEvent
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import OK, UNKNOWN
 from paxos_twisted_client.renewing_session import (
     EXIT_OK,
@@ -40,8 +40,8 @@ class Repl:
         self._err = err
         self._is_json = is_json
         self._rtts_ns: list[int] = []
-        self._shown_notices: set[str] = set()  # Reconnect notices shown since the last result.
         self._exit_code = EXIT_OK
+        self._has_quit = False
 
     async def run(self) -> int:
         """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
@@ -58,11 +58,12 @@ class Repl:
                     " to exit.",
                 )
             )
-        while True:
+        while not self._has_quit:
             try:
                 line = await self._terminal.read_command()
-                if line is None or not await self._handle_line(parse_prompt_tokens(self._app_cli.split(line))):
+                if line is None:
                     break
+                await self._handle_line(parse_prompt_tokens(self._app_cli.split(line)))
             except PromptCanceledError:
                 continue
             except UnknownOptionError as error:
@@ -72,31 +73,31 @@ class Repl:
                 self._show_error(str(error))
         return EXIT_OK if interactive else self._exit_code
 
-    def on_reconnect(self, event: ReconnectEvent) -> None:
-        """Print a reconnect notice, suppressing repeats during an outage."""
-        if event.text in self._shown_notices:
-            return
-        self._shown_notices.add(event.text)
-        self._terminal.print_above_prompt(lambda: print_line(self._err, Text(f"  {event.text}", style="dim")))
+    def show_connection_notice(self, text: str) -> None:
+        self._terminal.print_above_prompt(lambda: print_line(self._err, Text(f"  {text}", style="dim")))
 
-    async def _handle_line(self, tokens: list[str]) -> bool:
-        """Execute one line of input, and return False if the user asked to quit."""
-        name = tokens[0].lower() if tokens else ""
-        if name in {"quit", "exit"}:
-            return False
-        if name in {"help", "?"}:
-            self._print_help()
-        elif name == "status":
-            self._print_status()
-        else:
+    async def _handle_line(self, tokens: list[str]) -> None:
+        if not (tokens and self._run_builtin(tokens[0])):
             builder = CommandBuilder.from_tokens(self._app_cli, tokens)
             if await self._prompt_for_missing(builder):
                 await self._execute(builder)
+
+    def _run_builtin(self, name: str) -> bool:
+        """Run one of `BUILTIN_COMMANDS`, or return False if `name` is none of them."""
+        match name.lower():
+            case "quit" | "exit":
+                self._has_quit = True
+            case "help" | "?":
+                self._print_help()
+            case "status":
+                self._print_status()
+            case _:
+                return False
         return True
 
     async def _prompt_for_missing(self, builder: CommandBuilder) -> bool:
         """Prompt for missing arguments, and return False if the command is abandoned."""
-        while (field := builder.next_missing()) is not None:
+        while not self._has_quit and (field := builder.next_missing()) is not None:
             prompt = builder.get_prompt(field)
             completions = tuple(command.name for command in self._app_cli.commands) if field == COMMAND_FIELD else ()
             text = await self._terminal.read_argument(prompt, completions)
@@ -107,16 +108,17 @@ class Repl:
             try:
                 builder.fill(field, text)
             except InputError as error:
+                # A script's next line is not a request for help, unless it is in the place of a command.
+                if (self._terminal.is_interactive or field == COMMAND_FIELD) and self._run_builtin(text.strip()):
+                    continue
                 self._show_error(str(error))
                 if not self._terminal.is_interactive:
                     return False
-        return True
+        return not self._has_quit
 
     async def _execute(self, builder: CommandBuilder) -> None:
         request = await self._session.execute(builder.build_op())
         self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
-        if request.outcome == OK:
-            self._shown_notices.clear()
         if self._is_json:
             self._out.file.write(json.dumps(outcome_to_json(self._app_cli, request, self._pool.leader)) + "\n")
             self._out.file.flush()

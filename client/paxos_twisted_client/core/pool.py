@@ -168,6 +168,8 @@ class Pool:
         self._adopt_view()
         self.on_reconnect: Callable[[ReconnectEvent], None] | None = None
         """An observer that is called whenever the pool leaves a node or fails to reach one."""
+        self.on_served: Callable[[], None] | None = None
+        """An observer that is called before the first result from the current node, and before any events from it."""
         self._connections: dict[Address, NodeConnection] = {}  # At most one per node, dialing or open.
         self._candidate: NodeConnection | None = None  # Becomes `current` when its handshake completes.
         self._standby_limit = STANDBY_CONNECTIONS_MAX if identity is not None and io.runs_while_idle else 0
@@ -377,6 +379,8 @@ class Pool:
         self._adopt_first_incarnation(connection)
         self.is_confirmed = True
         self.last_error = ""
+        if self.on_served is not None:
+            self.on_served()
         self._finder.confirm_leader(connection.address)
         view, now_ns = self._view, self.now_ns()
         view.addresses, view.leader, view.handshake_s = (
@@ -489,6 +493,8 @@ class Pool:
         subscription = self.subscriptions.get(events.topic)
         if subscription is not None and subscription.connection is connection:
             self.incarnations.has_results = True
+            if self.on_served is not None and connection is self.current:
+                self.on_served()
             subscription.handle_events(events, connection.incarnation)
 
     def on_members(self, connection: NodeConnection, members: MembershipUpdate) -> None:

@@ -88,6 +88,10 @@ def test_subcommand_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:
             "--identity and --plaintext are mutually exclusive",
             id="plaintext with identity",
         ),
+        pytest.param(
+            ("--node", "1", "balance", "1", "--endpoints", "a:1"), "--node and --endpoints are", id="node and endpoints"
+        ),
+        pytest.param(("--bench", "--node", "1", "--target", "nearest"), "--node and --target", id="node and target"),
         pytest.param(("-n", "5"), "-n requires --bench", id="count without bench"),
         pytest.param(
             ("--shared-connection", "balance", "1"), "--shared-connection requires --bench", id="bench option"

@@ -195,7 +195,9 @@ def test_unreachable_cluster_times_out(server: ServerProcess, tmp_path: Path) ->
     result = run(tmp_path, "balance", "17", "--timeout", "2s", "--endpoints", server.endpoints())
     assert result.returncode == 4
     assert result.stdout == ""
-    assert re.fullmatch(r"not applied: no reply within 2 s \(127\.0\.0\.1:\d+: .*refused.*\)\n", result.stderr)
+    assert re.fullmatch(
+        r"not applied: no reply within 2 s \(127\.0\.0\.1:\d+: .*refused.*\)", result.stderr.splitlines()[-1]
+    )
 
 
 def test_unresponsive_cluster_gives_unknown_outcome(server: ServerProcess, tmp_path: Path) -> None:
@@ -214,6 +216,18 @@ def test_wrong_cluster_fails_immediately(server: ServerProcess, tmp_path: Path) 
     )
     assert result.returncode == 1
     assert "this is cluster 'local', not 'other'" in result.stderr
+
+
+@pytest.mark.parametrize("command", ["balance 17", "--bench -n 2 --clients 2", ""])
+def test_verbose_client_shows_redirect(server: ServerProcess, tmp_path: Path, command: str) -> None:
+    nodes = "".join(f"  - {{id: {number}, address: {server.address(number)}}}\n" for number in (1, 2, 3))
+    (tmp_path / "cluster.yml").write_text(f"cluster: local\napplication: bank\nsecurity: plaintext\nnodes:\n{nodes}")
+    result = run(tmp_path, "--node", "2", *command.split(), "-v", stdin="balance 17\n")
+    assert result.returncode == 0
+    assert [line.strip("( )") for line in result.stderr.splitlines()] == [
+        f"{server.address(2)} redirected to node 1 at {server.address(1)}",
+        f"connected to node 1 at {server.address(1)}",
+    ]
 
 
 def test_cluster_file(server: ServerProcess, tmp_path: Path) -> None:
@@ -495,6 +509,13 @@ def test_piped_commands_with_errors(server: ServerProcess, tmp_path: Path) -> No
     ]
 
 
+def test_builtin_commands_answer_the_transaction_question(server: ServerProcess, tmp_path: Path) -> None:
+    result = run(tmp_path, stdin="17\nhelp\nbalance\n18\nquit\nbalance 19\n", PAXOS_ENDPOINTS=server.endpoints())
+    assert (result.returncode, result.stderr) == (0, "")
+    assert "transfer ACCOUNT TO AMOUNT" in result.stdout
+    assert result.stdout.endswith("account 17: balance 0\n")
+
+
 def test_invalid_utf8_affects_only_its_line(server: ServerProcess, tmp_path: Path) -> None:
     lines = "deposit \\xff 1\\ndeposit 17 1\\n"
     result = run_in_bash(
@@ -540,6 +561,9 @@ def test_interactive_session(spawn_repl: Callable[..., Any], tmp_path: Path) -> 
     child.expect("account 17: balance 100")
     child.expect("bank>")
     child.send("\r")  # An empty line prompts for the account, transaction and amount.
+    child.expect("account:")
+    child.send("help\r")
+    child.expect("transfer ACCOUNT TO AMOUNT")
     child.expect("account:")
     child.send("17\r")
     child.expect("transaction .*:")

@@ -46,7 +46,6 @@ from paxos_twisted.apps.chat.state_machine import (
 )
 from paxos_twisted.apps.chat.state_machine import Remove as RemoveRoom
 from paxos_twisted.apps.cli import InputError
-from paxos_twisted.common.address import Address
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted_client.cli.auction_screen import Countdown
 from paxos_twisted_client.cli.auctionclient import OPTION_ALIASES as AUCTION_ALIASES
@@ -55,11 +54,8 @@ from paxos_twisted_client.cli.bidders import BidAttempt, build_report
 from paxos_twisted_client.cli.chatclient import OPTION_ALIASES as CHAT_ALIASES
 from paxos_twisted_client.cli.chatclient import cli as chat_cli
 from paxos_twisted_client.cli.command_parser import CommandBuilder
-from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.cli.main import format_toolbar
 from paxos_twisted_client.cli.terminal import print_line
-from paxos_twisted_client.core.connection import CLOSED, ERROR, REDIRECT
-from paxos_twisted_client.core.pool import ReconnectEvent
 
 MESSAGE = Message(bytes(16), 1_700_000_000_000, "ann", "hello")
 STATUS = AuctionStatus("vase", 1, True, 120, "ann", True, 3, 1_700_000_000_000, 1_700_000_045_000, 0, 30_500)
@@ -313,7 +309,7 @@ def test_report_detects_lost_bids_and_wrong_winner() -> None:
         pytest.param("-c=a.yml talk", "--config a.yml talk", id="with an equals sign"),
         pytest.param("talk -loss 0.1 -timeout 0.5", "talk --loss 0.1 --read-timeout 0.5s", id="loss and timeout"),
         pytest.param("talk -timeout 300ms", "talk --read-timeout 300ms", id="explicit unit"),
-        pytest.param("-manual -uid 3", "--name 3", id="manual and uid"),
+        pytest.param("-manual -uid 3", "--manual --name 3", id="manual and uid"),
         pytest.param("-client_n 4 --bench", "--clients 4 --bench", id="number of clients"),
         pytest.param("post hall -- -c", "post hall -- -c", id="after the separator"),
         pytest.param("-c", "--config", id="missing value"),
@@ -382,17 +378,10 @@ def test_long_lines_wrap_only_on_terminal(is_terminal: bool, lines: list[str]) -
 
 
 @pytest.mark.parametrize(
-    ("coalesce", "expected"),
-    [
-        pytest.param(True, ["(gone; reconnecting)", "(reconnected)"], id="coalesced"),
-        pytest.param(False, ["(elsewhere)", "(gone)", "(refused)", "(elsewhere)"], id="verbose"),
-    ],
+    "line", ["talk -manual -uid ann", "-manual talk", "post hall hello -manual", "--bench -manual"]
 )
-def test_connection_notices(coalesce: bool, expected: list[str]) -> None:
-    lines: list[str] = []
-    notices = ConnectionNotices(lines.append, coalesce=coalesce)
-    for cause, text in ((REDIRECT, "elsewhere"), (CLOSED, "gone"), (ERROR, "refused"), (REDIRECT, "elsewhere")):
-        notices.on_reconnect(ReconnectEvent(0, Address("127.0.0.1", 1), cause, text, 0.0))
-    notices.on_activity()
-    notices.on_activity()
-    assert lines == expected
+def test_manual_mode_is_not_combined_with_a_command(line: str) -> None:
+    arguments = expand_aliases(["--endpoints", "a:1", "--plaintext", *line.split()], CHAT_ALIASES)
+    result = CliRunner().invoke(chat_cli, arguments)
+    assert result.exit_code == 2
+    assert "run: chatclient --manual" in result.stderr

@@ -181,6 +181,44 @@ def test_endpoint_precedence(
     assert settings.resolve_target("bank") == ClusterTarget("local", "bank", addresses)
 
 
+@pytest.mark.parametrize(
+    ("options", "environment", "cluster"),
+    [
+        pytest.param({"config": Path("cluster.yml")}, {}, "demo", id="--config"),
+        pytest.param({}, {}, "demo", id="a discovered file"),
+        pytest.param({"plaintext": True}, {"PAXOS_CONFIG": "cluster.yml"}, "demo", id="a named file without TLS"),
+        pytest.param({"plaintext": True}, {}, "local", id="no discovery without TLS"),
+        pytest.param({"cluster": "other"}, {}, "other", id="--cluster"),
+        pytest.param({}, {"PAXOS_CLUSTER": "other"}, "other", id="PAXOS_CLUSTER"),
+    ],
+)
+def test_cluster_name_with_endpoints(
+    monkeypatch: pytest.MonkeyPatch,
+    config_path: Path,
+    options: dict[str, object],
+    environment: dict[str, str],
+    cluster: str,
+) -> None:
+    monkeypatch.chdir(config_path.parent)
+    for name in ("PAXOS_CONFIG", "PAXOS_CLUSTER", "PAXOS_PLAINTEXT"):
+        monkeypatch.setenv(name, environment.get(name, ""))
+    settings = ClientSettings()
+    settings.update({"endpoints": "a:1"} | options)
+    assert settings.resolve_target("bank") == ClusterTarget(cluster, "bank", A)
+
+
+def test_selected_node_comes_first(monkeypatch: pytest.MonkeyPatch, config_path: Path) -> None:
+    monkeypatch.chdir(config_path.parent)
+    monkeypatch.delenv("PAXOS_CONFIG", raising=False)
+    monkeypatch.setenv("PAXOS_ENDPOINTS", "b:1")
+    settings = ClientSettings()
+    settings.update({"node": 2})
+    assert [address.port for address in settings.resolve_target("bank").addresses] == [7102, 7101]
+    settings.update({"node": 0})
+    with pytest.raises(click.UsageError, match="there is no node 0; expected one of 1, 2"):
+        settings.resolve_target("bank")
+
+
 def test_config_is_found_in_working_directory(monkeypatch: pytest.MonkeyPatch, config_path: Path) -> None:
     for name in ("PAXOS_ENDPOINTS", "PAXOS_CONFIG"):
         monkeypatch.delenv(name, raising=False)
