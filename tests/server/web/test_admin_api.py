@@ -1,5 +1,6 @@
 """Tests that a node does not serve empty or possibly stale backups."""
 
+from random import Random
 from typing import Any
 from unittest.mock import Mock
 
@@ -8,11 +9,16 @@ from twisted.internet.task import Clock
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.types import NO_SLOT
+from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.client import OpReply
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.http import AdminRequestError, ProposalTimeoutError
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.disk import flip_bit
+from paxos_twisted_lab.simulator.spec import ClusterSpec
 from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_command, start_cluster
 
 
@@ -31,6 +37,7 @@ from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_command, st
             "cannot confirm that this node's state is current",
             id="partitioned EPaxos replica",
         ),
+        pytest.param({"export_blocker": "its state differs"}, True, "its state differs", id="unverified state"),
     ],
 )
 def test_unreliable_backup_is_rejected(driver: dict[str, Any], allow_stale: bool, message: str) -> None:
@@ -40,17 +47,40 @@ def test_unreliable_backup_is_rejected(driver: dict[str, Any], allow_stale: bool
         admin_api.backup({"stale": allow_stale})
 
 
-def request_backup(driver: Driver, clock: Clock) -> list[Any]:
+def request_backup(driver: Driver, clock: Clock, *, allow_stale: bool = False) -> list[Any]:
     """Request a backup, and return a list that receives the slot of its state or the error."""
     inputs = FailStopDriver(pytest.fail)
     inputs.driver = driver
     components = Mock(driver=driver, clients=Mock(availability=Mock(cluster_conflict="")))
     admin_api = AdminApi(Mock(), clock, inputs, lambda: components, Mock(), Mock())
     outcomes: list[Any] = []
-    admin_api.backup({}).addCallbacks(lambda _: driver.state.applied, lambda error: error.value).addCallback(
-        outcomes.append
-    )
+    backup = admin_api.backup({"stale": allow_stale})
+    backup.addCallbacks(lambda _: driver.state.applied, lambda error: error.value).addCallback(outcomes.append)
     return outcomes
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_node_that_lost_its_snapshot_serves_no_empty_backup(engine: str) -> None:
+    cluster = SimCluster(1, ClusterSpec(engine=engine))
+    cluster.start()
+    cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
+    (client,) = cluster.add_clients(1, WorkloadProfile(requests=8, reads=False, restart_share=0))
+    cluster.run_until(lambda: client.served_count == 8, 9000, "the writes are acknowledged")
+    node = cluster.ids[0]
+    cluster.operator.set_members(cluster.ids)  # The log of the next epoch cannot replace the snapshot.
+    cluster.run_until(
+        lambda: cluster.nodes[node].epoch == 1 and cluster.nodes[node].driver.snapshots.latest is not None,
+        9000,
+        "the node has a snapshot of the next epoch",
+    )
+    for member in cluster.ids:
+        cluster.kill(member)
+    image = cluster.disk(node).image
+    image.chunks = {key: (flip_bit(data, Random(1)), crc) for key, (data, crc) in image.chunks.items()}
+    cluster.restart(node)
+    cluster.run(1000)
+    with pytest.raises(AdminRequestError, match="has lost its snapshot"):
+        request_backup(cluster.nodes[node].driver, Clock(), allow_stale=True)
 
 
 @pytest.mark.parametrize("is_ordered", [True, False])
