@@ -100,6 +100,7 @@ OPERATIONS: dict[str, list[tuple[Any, list[set[str]]]]] = {
 
 HTTP_REQUESTS = {
     "/admin/archive": "backup",
+    "/admin/log": "backup",
     "/admin/audit": "observe",
     "/admin/backup": "backup",
     "/admin/fault": "faults",

@@ -240,6 +240,27 @@ class NodeStatus(msgspec.Struct, frozen=True):
         return tuple(member.member_info for member in self.members)
 
 
+class LogEntry(msgspec.Struct, frozen=True):
+    """A decided slot, as `paxosctl log` lists it."""
+
+    slot: int
+    command: str
+    """A description, in which long values are abbreviated."""
+    checksum: int
+    """The CRC-32 of the whole command."""
+    client: str = ""
+    """The client ID in hexadecimal, or "" for a no-op or an internal command."""
+    seq: int = 0
+
+
+class LogPage(msgspec.Struct, frozen=True):
+    """The /admin/log response."""
+
+    log_id: str
+    """Slot numbers are comparable only between pages with the same ID. See `paxos_twisted.replica.log_tail`."""
+    entries: list[LogEntry]
+
+
 class _EventsResponse(msgspec.Struct, frozen=True):
     events: list[NodeEvent]
 
@@ -311,6 +332,20 @@ class AdminClient:
         return msgspec.convert(
             self.post("watch", {"stream_id": previous.stream_id, "total_lines": previous.total_lines}), TraceBatch
         )
+
+    def read_log(self, first: int, count: int) -> LogPage:
+        """Fetch up to `count` applied slots from `first` onward, except those that the node no longer retains."""
+        entries: list[LogEntry] = []
+        stop, log_id = first + count, None
+        while True:
+            page = msgspec.convert(self.post("log", {"first": first, "stop": stop}), LogPage)
+            if log_id not in (None, page.log_id):
+                raise NodeError("the log was replaced while it was being read; try again")
+            log_id = page.log_id
+            entries += page.entries
+            if not page.entries or not first <= page.entries[-1].slot < stop - 1:
+                return LogPage(log_id, entries)
+            first = page.entries[-1].slot + 1
 
     def recent_segments(self) -> RecordingUpdate:
         """Fetch the flight recorder's most recent messages and client requests."""

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import click
 
+from paxos_twisted.common.click_support import add_completion_command, add_help_command
 from paxos_twisted.common.process import GC_THRESHOLD
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 
@@ -24,12 +25,18 @@ ASCII_FALLBACKS: Final = dict(zip("✓✗★●◌❄▲→─━▁▂▃▄▅
 class ProgramGroup(click.Group):
     """A top-level command group with lazy loading, ASCII fallback and Ctrl-C handling.
 
+    It has the commands `help` and, if the name of its executable is given as `program`, `completion`.
     `lazy_commands` maps names to "module:command" paths, which are imported on first use.
     """
 
-    def __init__(self, *args: Any, lazy_commands: Mapping[str, str] = MappingProxyType({}), **kwargs: Any) -> None:
+    def __init__(
+        self, *args: Any, program: str = "", lazy_commands: Mapping[str, str] = MappingProxyType({}), **kwargs: Any
+    ) -> None:
         super().__init__(*args, **kwargs)
         self.lazy_commands = lazy_commands
+        add_help_command(self)
+        if program:
+            add_completion_command(self, program)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the sorted names of all commands, including lazy ones."""

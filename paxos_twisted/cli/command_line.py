@@ -24,6 +24,7 @@ from paxos_twisted.admin.admin_client import (
     make_admin_clients,
 )
 from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.click_support import output_options
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
@@ -73,7 +74,7 @@ def global_options(function: Function) -> Function:
     """Add --config, --output and --timeout, which are accepted before or after the command name."""
     for option in (
         click.option("--timeout", type=DurationType(), help=f"Request timeout per node. Default: {TIMEOUT_S:g}s."),
-        click.option("--output", type=click.Choice(["table", "json"]), help="Output format. Default: table."),
+        output_options("Output format. Default: table."),
         click.option(
             "--config",
             "-c",

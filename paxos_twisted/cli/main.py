@@ -47,6 +47,7 @@ from paxos_twisted.cli.command_line import (
 from paxos_twisted.cli.config_commands import config_group
 from paxos_twisted.cli.export import export
 from paxos_twisted.cli.force_new_cluster import force_new_cluster
+from paxos_twisted.cli.log import log
 from paxos_twisted.cli.member_commands import member_group, upgrade_group
 from paxos_twisted.cli.prometheus_sd import prometheus_sd
 from paxos_twisted.cli.settings_commands import settings_group
@@ -54,7 +55,7 @@ from paxos_twisted.cli.tables import VERDICT_STYLES, render_checks, render_clust
 from paxos_twisted.cli.trace import fetch_recordings, print_trace, render_recording, trace_request
 from paxos_twisted.cli.ui_proxy import ui
 from paxos_twisted.cli.user_commands import audit, user_group
-from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter, stream_traces
+from paxos_twisted.cli.watch import TracePrinter, filter_options, make_banner, parse_filter, stream_traces
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.types import NodeId
 
@@ -66,10 +67,11 @@ VERDICT_EXIT_CODES = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Ve
 
 @click.group(
     cls=ProgramGroup,
+    program="paxosctl",
     commands=[
         *(config_group, cert_group, member_group, upgrade_group, settings_group, user_group, audit),
         *(backup, archive, restore, export, force_new_cluster),
-        *(ui, prometheus_sd, check_history_command),
+        *(ui, prometheus_sd, check_history_command, log),
     ],
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES_HELP,
@@ -223,9 +225,11 @@ def watch(options: GlobalOptions, only: str, node: str, slot: str, client: str) 
     """
     config = options.config()
     apis = options.apis(config)
-    printer = TracePrinter(config.members, parse_filter(only, node, slot, client), is_json=options.is_json)
+    printer = TracePrinter(
+        config.members, parse_filter(only, node, slot, client), is_json=options.is_json, names_replicas=True
+    )
     try:
-        stream_traces(apis, printer)
+        stream_traces(apis, printer, make_banner(config))
     except NodeError as error:
         fail(str(error), EXIT_UNKNOWN)
 

@@ -12,8 +12,10 @@ from rich.text import Text
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeError, query_all
 from paxos_twisted.admin.cluster_events import measure_clock_offset
+from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.config.config import Config
 from paxos_twisted.observability.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -173,7 +175,12 @@ def parse_filter(only: str, node: str, slot: str, client: str) -> TraceFilter:
 
 
 class TracePrinter:
-    """A printer that filters trace lines and writes them as JSON or as text colored by node."""
+    """A printer that filters trace lines and writes them as JSON or as text colored by node.
+
+    EPaxos instances are named after replicas, which are numbered from 0 in the order of their node IDs. With
+    `names_replicas`, messages about an instance show their route as replicas too, such as "R3 → R4 R0". This requires
+    `members` to be the current membership.
+    """
 
     def __init__(
         self,
@@ -181,6 +188,7 @@ class TracePrinter:
         trace_filter: TraceFilter = NO_FILTER,
         *,
         is_json: bool = False,
+        names_replicas: bool = False,
         console: Console | None = None,
     ) -> None:
         if members and (unknown := trace_filter.nodes.difference(members)):
@@ -188,6 +196,7 @@ class TracePrinter:
         self._console = console or Console(markup=False, highlight=False)
         self._is_json = is_json
         self._members = set(members)
+        self._replicas = {node: f"R{index}" for index, node in enumerate(sorted(members)) if names_replicas}
         self._filter = trace_filter
         self._last_decided = -1
         self._client_slots: dict[tuple[int, int], None] = {}
@@ -229,14 +238,20 @@ class TracePrinter:
             and (not slot or line.covers_slot(slot))
         )
 
+    def _format_route(self, line: TraceLine) -> str:
+        nodes = (line.node, *line.to)
+        names = list(map(str, nodes))
+        if line.replica >= 0 and self._replicas.keys() >= set(nodes):
+            names = [self._replicas[node] for node in nodes]
+        if not line.to:
+            return names[0]
+        return f"{names[0]} → {'all' if len(line.to) > 1 and set(nodes) == self._members else ' '.join(names[1:])}"
+
     def _print_line(self, line: TraceLine) -> None:
         style = NODE_COLORS[(line.node - 1) % len(NODE_COLORS)]
         seconds, fraction_ns = divmod(line.time_ns, 1_000_000_000)
         timestamp = f"{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction_ns // 1_000_000:03}"
-        recipients = (
-            "all" if len(line.to) > 1 and {line.node, *line.to} == self._members else " ".join(map(str, line.to))
-        )
-        route = f"{line.node} → {recipients}" if line.to else str(line.node)
+        route = self._format_route(line)
         if line.to:
             text = Text.assemble((line.kind, style), f": {line.text}")
         elif line.kind == DECIDED:
@@ -252,15 +267,25 @@ class TracePrinter:
             prefix = Text(" " * len(prefix))
 
 
-def stream_traces(apis: Mapping[NodeId, AdminClient], printer: TracePrinter) -> None:
-    """Print the merged trace until interrupted.
+def make_banner(config: Config) -> str:
+    """Return the notice that says what the trace omits, and how it numbers the nodes."""
+    omitted = "Heartbeats" if config.shared.reads_use_log else "Heartbeats and reads"
+    banner = f"Watching. {omitted} are omitted. Press Ctrl-C to stop."
+    if config.shared.engine in LEADERLESS_ENGINES:
+        replicas = ", ".join(f"R{index} is node {node}" for index, node in enumerate(sorted(config.members)))
+        banner += f"\nInstances are named REPLICA.SLOT: {replicas}."
+    return banner
+
+
+def stream_traces(apis: Mapping[NodeId, AdminClient], printer: TracePrinter, banner: str) -> None:
+    """Print `banner` once tracing has started, and then the merged trace until interrupted.
 
     Raises:
         NodeError: No node is reachable at the start.
     """
     merger = TraceMerger(apis)
     printer.show(merger.poll())
-    click.echo("Watching. Heartbeats and reads are omitted. Press Ctrl-C to stop.", err=True)
+    click.echo(banner, err=True)
     while True:
         printer.show(merger.poll())
         time.sleep(POLL_INTERVAL_S)

@@ -61,6 +61,12 @@ class ReproposalFinished(msgspec.Struct, frozen=True, tag=True):
     rnd: Round
 
 
+class SlotSkipped(msgspec.Struct, frozen=True, tag=True):
+    """The leader has left a gap at `slot`, as `--skip-slots` requested."""
+
+    slot: Slot
+
+
 class SteppedDown(msgspec.Struct, frozen=True, tag=True):
     """This node is no longer the leader."""
 
@@ -158,6 +164,7 @@ Event = (
     | Phase1Started
     | Phase1Ended
     | ReproposalFinished
+    | SlotSkipped
     | SteppedDown
     | RecordRepaired
     | StateDiverged

@@ -21,6 +21,7 @@ from paxos_twisted.consensus.events import (
     RecoveryStarted,
     ReproposalFinished,
     Restored,
+    SlotSkipped,
     SplitBrainDetected,
     StateDiverged,
     SteppedDown,
@@ -135,6 +136,12 @@ class EventReporter:
             case ReproposalFinished():
                 phases.begin(FIRST_COMMIT)
                 log.info("decided all slots recovered in round {rnd}", rnd=event.rnd, event="filled")
+            case SlotSkipped():
+                log.warn(
+                    "skipped slot {slot} (--skip-slots); no later slot is applied until the next leader fills the gap",
+                    slot=event.slot,
+                    event="skipped",
+                )
             case SteppedDown():
                 phases.end()
                 log.info(

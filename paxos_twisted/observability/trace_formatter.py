@@ -118,10 +118,11 @@ def describe_commands(application: Application, commands: Sequence[AnyCommand], 
     if not commands:
         return f"{count} commands"
     suffix = f" and {count - 1} more" if count > 1 else ""
-    return f'"{_describe_command(application, commands[0])}"{suffix}'
+    return f'"{describe_command(application, commands[0])}"{suffix}'
 
 
-def _describe_command(application: Application, command: AnyCommand) -> str:
+def describe_command(application: Application, command: AnyCommand) -> str:
+    """Describe one command in a few words."""
     if command is None:
         return "no-op"
     if type(command) is OpBatch:

@@ -111,6 +111,11 @@ class LogTail:
         self._bytes = 0
 
     @property
+    def first_slot(self) -> Slot:
+        """The first slot that has not been evicted."""
+        return self._base_slot + 1
+
+    @property
     def last_slot(self) -> Slot:
         """The last decided slot known to the tail."""
         return _get_last_slot(self._runs[-1]) if self._runs else self._base_slot

@@ -51,6 +51,15 @@ def test_unencodable_symbols_fall_back_to_ascii(encoding: str, text: str) -> Non
     assert result.stderr_bytes.decode(encoding) == f"{text}\n"
 
 
+def test_help_command_descends_into_groups() -> None:
+    results = [CliRunner().invoke(main.cli, line.split()) for line in ("help member add", "member add --help")]
+    assert (results[0].exit_code, results[0].stdout) == (0, results[1].stdout)
+
+
+def test_completion_script() -> None:
+    assert "_PAXOSCTL_COMPLETE" in CliRunner().invoke(main.cli, ["completion", "bash"]).stdout
+
+
 def test_interrupt_exits_with_status_130() -> None:
     result = CliRunner().invoke(cli, ["wait"])
     assert (result.exit_code, result.stderr) == (130, "interrupted\n")

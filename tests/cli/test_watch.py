@@ -2,6 +2,7 @@
 
 import io
 from collections.abc import Sequence
+from typing import Any
 
 import click
 import pytest
@@ -10,8 +11,10 @@ from rich.console import Console
 from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError
 from paxos_twisted.admin.cluster_events import ClockOffset
 from paxos_twisted.cli import watch as module
-from paxos_twisted.cli.watch import TraceFilter, TraceMerger, TracePrinter, parse_filter
+from paxos_twisted.cli.watch import TraceFilter, TraceMerger, TracePrinter, make_banner, parse_filter
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.config.config import parse
+from paxos_twisted.config.render import make_config
 from paxos_twisted.observability.trace_types import DECIDED, TraceBatch, TraceLine
 
 MS = 1_000_000
@@ -118,3 +121,23 @@ def test_output_wraps_at_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
 00:00.000  2        becomes leader in round 2002
 """
     )
+
+
+def test_epaxos_routes_are_numbered_like_instances() -> None:
+    out = io.StringIO()
+    lines = [
+        TraceLine(0, 7, "PreAccept", "proposes instance 3.0", (9, 1), replica=3, slot=0),
+        TraceLine(0, 7, "Commit", "commits instance 3.0", (1, 2, 5, 9), replica=3, slot=0),
+    ]
+    TracePrinter((9, 1, 2, 5, 7), names_replicas=True, console=Console(file=out, width=80)).show(lines)
+    assert [line.split("  ")[1] for line in out.getvalue().splitlines()] == ["R3 → R4 R0", "R3 → all"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "omitted"),
+    [({}, "Heartbeats and reads"), ({"profile": "lab"}, "Heartbeats"), ({"engine": "epaxos"}, "Heartbeats")],
+)
+def test_banner_says_what_is_omitted(keys: dict[str, Any], omitted: str) -> None:
+    banner = make_banner(parse(make_config(**keys)))
+    assert f" {omitted} are omitted" in banner
+    assert ("R0 is node 1, R1 is node 2" in banner) == ("engine" in keys)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,8 +14,8 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.client_runs import ClientProcess
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
-from tests.cluster_tools import check_output
-from tests.relaxed_timeouts import program_argv
+from tests.cluster_tools import check_output, run
+from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv
 
 pytestmark = pytest.mark.integration
 
@@ -132,3 +133,25 @@ def test_one_shot_commands_print_results(chat: LocalCluster, tmp_path: Path) -> 
     assert run("rooms").startswith("hall\t1 messages")
     history = json.loads(run("--output", "json", "history", "hall"))
     assert history["result"]["messages"][0]["body"] == "hello"
+
+
+def test_skipped_slot_is_reported_and_then_filled(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path / "chat", application="chat", extra_config=RELAXED_CONFIG) as cluster:
+        cluster.options[NodeId(3)] = ["--skip-slots", "1"]
+        cluster.start()
+        cluster.wait_ready()
+        assert cluster.leader() == 3
+        arguments = ["talk", "--count", "2", "--timeout", "100s"]
+        with ClientProcess("chatclient", arguments, cluster.config_path, tmp_path / "talk") as sender:
+            cluster.wait_until(lambda: getattr(cluster.statuses()[NodeId(3)], "findings", []), 60, "no gap is reported")
+            assert "node 3: skipped slot 1" in run("paxosctl", "-c", cluster.config_path, "status").stdout
+            assert "skipped slot 1" in (cluster.directory / "logs" / "node-3.log").read_text()
+            cluster.kill(NodeId(3))
+            assert sender.wait(100) == 0, sender.errors.read_text()
+        listing = run("paxosctl", "-c", cluster.config_path, "log", cluster.leader()).stdout
+    assert re.search(r"0 +\d +\w{8}/1 +post hall .*\n +1 +\d +no-op", listing), listing
+
+
+def test_chat_tests_keep_one_directory_per_experiment(tmp_path: Path) -> None:
+    check_output("paxoscluster", "chat-tests", "--only", 2, "-n", 20, "--clients", 1, "--dir", tmp_path)
+    assert (tmp_path / "2-the-primary-crashes" / "logs" / "applied-1.jsonl").exists()

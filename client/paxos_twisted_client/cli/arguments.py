@@ -27,13 +27,7 @@ class DataCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Move the positional arguments after `--`, then let Click parse the result."""
-        params = self.get_params(ctx)
-        takes_value = {
-            name
-            for param in params
-            if isinstance(param, click.Option) and not (param.is_flag or param.count)
-            for name in param.opts
-        }
+        takes_value = list_value_options(self, ctx)
         options: list[str] = []
         positional: list[str] = []
         tokens = iter(args)
@@ -50,6 +44,16 @@ class DataCommand(click.Command):
             else:
                 positional.append(token)
         return super().parse_args(ctx, [*options, "--", *positional, *tokens])
+
+
+def list_value_options(command: click.Command, ctx: click.Context) -> set[str]:
+    """Return the spellings of the options that consume the next argument."""
+    return {
+        name
+        for param in command.get_params(ctx)
+        if isinstance(param, click.Option) and not (param.is_flag or param.count)
+        for name in param.opts
+    }
 
 
 def parse_prompt_tokens(tokens: Sequence[str]) -> list[str]:

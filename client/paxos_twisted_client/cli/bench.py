@@ -36,6 +36,8 @@ class BenchPlan:
     """The node selection strategy; see `paxos_twisted_client.node_selection`."""
     pools_per_client: int = 1
     """The number of pools over which each client distributes its requests round-robin."""
+    duration_s: float | None = None
+    """The time after which to stop sending, even if requests remain, or None for no limit."""
     workload: Mapping[str, Any] = field(default_factory=dict)
     """Application-specific options from `AppCli.pop_workload_options`."""
 
@@ -153,7 +155,7 @@ class BenchClient:
         bench = self._bench
         if not self.in_flight and request.outcome == OK:
             self.gap.end()
-        if self.completed == bench.plan.requests:
+        if self.completed == bench.plan.requests or (bench.is_out_of_time and not self.in_flight):
             bench.on_client_done()
         self.fill_window()
 
@@ -188,8 +190,8 @@ class Bench:
         The assignment wraps around, so clients share pools if there are too few.
         """
         self.plan = plan
-        self.total = plan.requests * plan.clients
-        """The planned number of requests across all clients."""
+        self.is_out_of_time = False
+        """Whether `plan.duration_s` has passed, so that only the requests in flight remain."""
         self.is_batched = plan.batch > 1
         self.app_cli = app_cli
         self.pools = pools
@@ -213,6 +215,7 @@ class Bench:
         self._reply_count = 0  # Counted only if there are triggers.
         self._clients_left = plan.clients
         self._send_timer: IDelayedCall | None = None
+        self._duration_timer: IDelayedCall | None = None
         self._is_started = False
         self._is_stopped = False
         if history is not None:
@@ -221,6 +224,13 @@ class Bench:
             history.on_failure = lambda: reactor.callLater(0, self.stop)
         if triggers:
             self.observers.append(self._count_reply)
+
+    @property
+    def total(self) -> int:
+        """The planned number of requests across all clients. With a time limit, only those that were sent count."""
+        if self.plan.duration_s is not None:
+            return sum(client.sent for client in self.clients)
+        return self.plan.requests * self.plan.clients
 
     @property
     def answered(self) -> int:
@@ -243,6 +253,8 @@ class Bench:
         self.started_ns = self.now_ns()
         self.cpu_s = -time.process_time()
         self._fire_triggers()
+        if self.plan.duration_s is not None:
+            self._duration_timer = self._reactor.callLater(self.plan.duration_s, self._on_time_limit)
         if self.plan.rate is not None:
             self._send_due()
             return
@@ -254,16 +266,28 @@ class Bench:
         if self._is_stopped:
             return
         self._is_stopped = True
-        self.closed_loop_limit = 0
+        self._stop_sending()
         self.stopped_ns = self.now_ns()
         if not self._is_started:
             self.started_ns = self.stopped_ns
             self.cpu_s = -time.process_time()
         self.cpu_s += time.process_time()
-        if self._send_timer is not None:
-            self._send_timer.cancel()
-            self._send_timer = None
         self.finished.callback(None)
+
+    def _stop_sending(self) -> None:
+        self.closed_loop_limit = 0
+        for timer in self._send_timer, self._duration_timer:
+            if timer is not None:
+                timer.cancel()
+        self._send_timer = self._duration_timer = None
+
+    def _on_time_limit(self) -> None:
+        self._duration_timer = None
+        self.is_out_of_time = True
+        self._stop_sending()
+        self._clients_left = sum(1 for client in self.clients if client.in_flight)
+        if not self._clients_left:
+            self.stop()
 
     def count_rejections(self, op: Any, result: Any) -> int:
         """Count the operations in a request that the application rejected."""

@@ -13,6 +13,7 @@ import click
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address, parse_address
+from paxos_twisted.common.click_support import output_options
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, find_config
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.security.identity import Identity, IdentityError, load_client_identity, make_token_identity
@@ -90,7 +91,7 @@ def prompt_for_identity(certs: Path, user: str) -> Identity:
 def shared_options(function: Function) -> Function:
     """Add the shared options to a Click command. They are accepted both before and after a subcommand."""
     defaults = Timeouts()
-    options = [
+    options: list[Callable[[Function], Function]] = [
         click.option("--endpoints", metavar="HOST:PORT,…", help="Addresses of the nodes.  [env: PAXOS_ENDPOINTS]"),
         click.option(
             "--node",
@@ -128,11 +129,7 @@ def shared_options(function: Function) -> Function:
             help="Have followers forward requests, without trying redirects first.  [env: PAXOS_FORWARD]",
         ),
         click.option("--user", metavar="NAME", help="User name for password authentication."),
-        click.option(
-            "--output",
-            type=click.Choice(["table", "json"]),
-            help="Output format. Default: table.  [env: PAXOS_OUTPUT]",
-        ),
+        output_options("Output format. Default: table.  [env: PAXOS_OUTPUT]"),
         click.option(
             "-v",
             "--verbose",

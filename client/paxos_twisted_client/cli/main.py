@@ -27,15 +27,16 @@ from paxos_twisted import __version__
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.click_support import add_completion_command, add_help_command
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX, OP_BATCH_MAX
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED, OutputError, report_output_error
 from paxos_twisted_client.adapters.twisted import close_pool, connect_pool, make_reactor_io
-from paxos_twisted_client.cli.arguments import DataCommand
+from paxos_twisted_client.cli.arguments import DataCommand, list_value_options
 from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
-from paxos_twisted_client.cli.cli_options import ClientSettings, shared_options
+from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from paxos_twisted_client.core.codec import validate_idempotency_key
@@ -104,6 +105,15 @@ class ManualModeFactory(Protocol):
 class ClientGroup(click.Group):
     """A Click group whose help lists commands first and benchmark options in a separate, final section."""
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Accept `bench` in the place of a command as a spelling of `--bench`."""
+        value_options, index = list_value_options(self, ctx), 0
+        while index < len(args) and args[index].startswith("-"):
+            index += 2 if args[index] in value_options else 1
+        if args[index : index + 1] == ["bench"] and "bench" not in self.commands:
+            args = [*args[:index], "--bench", *args[index + 1 :]]
+        return super().parse_args(ctx, args)
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.format_commands(ctx, formatter)
         records, bench_records = [], []
@@ -136,6 +146,8 @@ def build_cli(app_cli: AppCli, manual_factory: ManualModeFactory | None = None) 
                 raise click.UsageError(f"--bench and {ctx.invoked_subcommand} are mutually exclusive")
             return
         if params["bench"]:
+            if params["duration"] and ctx.get_parameter_source("requests") is ParameterSource.DEFAULT:
+                params["requests"] = BENCH_REQUESTS_MAX
             _run_bench(app_cli, settings, **params)
         else:
             _run_manual(app_cli, settings, manual_factory)
@@ -154,7 +166,8 @@ def build_cli(app_cli: AppCli, manual_factory: ManualModeFactory | None = None) 
     for spec in app_cli.commands:
         _add_command(group, app_cli, spec)
     if " " not in app_cli.program:  # Completion is registered per executable, so skip `paxosclient APP`.
-        _add_completion(group, app_cli)
+        add_completion_command(group, app_cli.program)
+    add_help_command(group)
     return group
 
 
@@ -187,6 +200,12 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
             show_default=True,
             cls=BenchOption,
             help=f"Bench: {units} per client.",
+        ),
+        click.option(
+            "--duration",
+            type=DurationType(),
+            cls=BenchOption,
+            help="Bench: stop sending after this time, such as 10s. It lifts the default of -n.",
         ),
         click.option(
             "--clients",
@@ -351,20 +370,6 @@ def _read_stdin(argument: CliArgument) -> str:
     return text.removesuffix("\n") if argument.strip_newline else text
 
 
-def _add_completion(group: click.Group, app_cli: AppCli) -> None:
-    def completion(shell: str) -> None:
-        from click.shell_completion import get_completion_class  # noqa: PLC0415 - keeps startup fast
-
-        completion_class = get_completion_class(shell)
-        assert completion_class is not None
-        click.echo(completion_class(group, {}, app_cli.program, f"_{app_cli.program.upper()}_COMPLETE").source())
-
-    completion.__doc__ = (
-        f"Print a shell completion script.\n\nFor ~/.bashrc: source <({app_cli.program} completion bash)"
-    )
-    group.command()(click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))(completion))
-
-
 def _run_command(
     app_cli: AppCli, settings: ClientSettings, make_pool: Callable[..., Pool], op: Any, idempotency_key: str | None
 ) -> None:
@@ -490,6 +495,7 @@ def _run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None
         seed,
         target=params["target"],
         pools_per_client=pools_per_client,
+        duration_s=params["duration"],
         workload=app_cli.pop_workload_options(params),
     )
     triggers = [
@@ -639,7 +645,9 @@ async def _wait_with_progress(reactor: Any, bench: Bench, console: Console, show
         auto_refresh=False,  # Refresh from the reactor instead of a thread.
         transient=console.is_terminal,
     )
-    bar = progress.add_task(f"{bench.app_cli.unit}s", total=bench.total, rate="", where="")
+    bar = progress.add_task(
+        f"{bench.app_cli.unit}s", total=None if bench.plan.duration_s else bench.total, rate="", where=""
+    )
 
     def show() -> None:
         rate = f"{bench.completed / bench.seconds:,.0f}/s" if bench.seconds else ""

@@ -50,6 +50,7 @@ def build_json_report(bench: Bench) -> dict[str, Any]:
             "shared_connection": shared,
             "target": plan.target,
         }
+        | ({"duration_s": plan.duration_s} if plan.duration_s else {})
         | ({"workload": dict(plan.workload)} if plan.workload else {}),
         "methods": {
             "deviation": DEVIATION_METHOD,
@@ -118,7 +119,8 @@ def print_tables(bench: Bench, console: Console) -> None:
     """Print the latency table, followed by throughput and request outcomes."""
     plan = bench.plan
     batches = f"batches of {plan.batch:,} " if bench.is_batched else ""
-    size = f"{plan.clients} client{'s' * (plan.clients != 1)} x {plan.requests} {batches}{bench.app_cli.unit}s"
+    amount = f"up to {plan.duration_s:g} s of" if plan.duration_s else plan.requests
+    size = f"{plan.clients} client{'s' * (plan.clients != 1)} x {amount} {batches}{bench.app_cli.unit}s"
     load = f"{plan.outstanding} in flight per client" if plan.rate is None else f"{plan.rate:g} per second, open loop"
     if plan.workload:
         load += f", {bench.app_cli.describe_workload(plan.workload)}"

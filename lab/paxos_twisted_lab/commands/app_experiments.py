@@ -14,6 +14,7 @@ from paxos_twisted.cli.command_line import DurationType
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab.commands.runner import (
     experiment_options,
+    keep_option,
     make_step_reporter,
     report_and_exit,
     require_processes,
@@ -110,12 +111,13 @@ def chat(
 @click.option("--clients", type=click.IntRange(1, 64), default=3, show_default=True)
 @click.option("--only", type=click.IntRange(1, 5), multiple=True, help="Run only this experiment. May be repeated.")
 @click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True)
+@keep_option
 @_chat_backend_option
-def chat_tests(messages: int, clients: int, only: tuple[int, ...], output: str) -> None:
+def chat_tests(messages: int, clients: int, only: tuple[int, ...], output: str, directory: Path | None) -> None:
     """Run the five experiments of the chat assignment.
 
     They are: (1) normal operation, (2) a leader crash, (3) f leader crashes, (4) skipped slots and (5) message loss.
-    Each starts a new cluster and compares the logs of all nodes.
+    Each starts a new cluster and compares the logs of all nodes. With --dir, each has its own subdirectory.
     """
     console = Console(markup=False, highlight=False, quiet=output == "json")
     results = []
@@ -124,7 +126,8 @@ def chat_tests(messages: int, clients: int, only: tuple[int, ...], output: str) 
         for title, options in chats.EXPERIMENTS.items():
             if not only or int(title[0]) in only:
                 click.echo(title, err=True)
-                arguments = {"directory": None, "messages": messages, "clients": clients, **options}
+                subdirectory = directory and directory / re.sub(r"\W+", "-", title)
+                arguments = {"directory": subdirectory, "messages": messages, "clients": clients, **options}
                 results.append(pool.submit(partial(run_chat, title, **arguments)).result())
     scenarios = [scenario for result in results for scenario in result.scenarios]
     report_and_exit(

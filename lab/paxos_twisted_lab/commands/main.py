@@ -64,6 +64,7 @@ OPTION_ALIASES: Final = {
 
 @click.group(
     cls=ProgramGroup,
+    program="paxoscluster",
     lazy_commands=LAZY_COMMANDS,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES_HELP,
@@ -239,7 +240,7 @@ def _supervise(cluster: LocalCluster, directory: Path, console: Console, *, show
         signal.signal(signum, stop)
     name = cluster.config.shared.cluster
     hints = _build_hints(cluster, directory, "")
-    traces, screen = TraceMerger(cluster.apis), TracePrinter(cluster.members, console=console)
+    traces, screen = TraceMerger(cluster.apis), TracePrinter(cluster.members, names_replicas=True, console=console)
     try:
         if show_trace or not console.is_terminal:
             _print_when_available(cluster, console)

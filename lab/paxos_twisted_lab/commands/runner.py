@@ -40,6 +40,11 @@ SIMULATED: Final = "simulated"
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
+keep_option: Final = click.option(
+    "--dir", "directory", type=click.Path(file_okay=False, path_type=Path), help="Keep logs and data in this directory."
+)
+
+
 def experiment_options(command: Command) -> Command:
     """Add the options that are common to the experiment commands."""
     for option in (
@@ -49,12 +54,7 @@ def experiment_options(command: Command) -> Command:
             type=click.Path(file_okay=False, path_type=Path),
             help="Write an HTML report to this directory.",
         ),
-        click.option(
-            "--dir",
-            "directory",
-            type=click.Path(file_okay=False, path_type=Path),
-            help="Keep logs and data in this directory.",
-        ),
+        keep_option,
         click.option("--seed", type=int, envvar="PAXOS_SEED", help="Random seed for faults and requests."),
         f_option,
     ):

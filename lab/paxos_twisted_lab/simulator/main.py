@@ -76,6 +76,7 @@ def _make_config(engine: str, application: str, nodes: int, membership_changes: 
 
 @click.group(
     cls=ProgramGroup,
+    program="paxossim",
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES,
     invoke_without_command=True,

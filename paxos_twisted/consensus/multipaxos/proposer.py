@@ -160,6 +160,11 @@ class Proposer:
         """The number of client commands that are queued or in flight."""
         return self._queue.count + max(self._next_slot - 1 - max(self.adu, self.bound_to), 0)
 
+    @property
+    def gaps(self) -> list[Slot]:
+        """The members of `skipped_slots` that have been skipped so far, in order."""
+        return sorted(slot for slot in self.skipped_slots if self.adu < slot < self._next_slot)
+
     def propose(self, batch: Batch) -> None:
         """Queue client commands. `take_accepts` releases them after phase 1, as the window allows."""
         self._queue.add(batch)

@@ -38,6 +38,7 @@ from paxos_twisted.consensus.events import (
     Phase1Started,
     RecordRepaired,
     ReproposalFinished,
+    SlotSkipped,
     SteppedDown,
     Suspected,
 )
@@ -152,6 +153,7 @@ class MultiPaxos(LogReplica):
         self._round_hint: Round = NO_ROUND
         self._is_initial_leader = False
         self._announced_adu = NO_SLOT
+        self._last_reported_gap = NO_SLOT
 
     # Properties
 
@@ -389,6 +391,7 @@ class MultiPaxos(LogReplica):
                 "first_slot": self.first_log_slot,
                 "buffered_slots": sum(run.count for run in self._buffered_decisions),
                 "in_flight_runs": len(self.proposer.in_flight),
+                "skipped_slots": self.proposer.gaps,
             },
             "corrupt_slots": [[start, stop] for start, stop in self.acceptor.corrupt_slots],
         }
@@ -826,6 +829,11 @@ class MultiPaxos(LogReplica):
     def _propose_queued(self) -> None:
         """Send Accepts for as many queued commands as fit in the window."""
         accepts = self.proposer.take_accepts()
+        if self.proposer.skipped_slots:
+            for slot in self.proposer.gaps:
+                if slot > self._last_reported_gap:
+                    self._last_reported_gap = slot
+                    self.outbox.output.events.append(SlotSkipped(slot))
         if accepts and not self._progress_ms:
             self._progress_ms = self.now_ms
         for accept in accepts:

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import MemberStatus, SettingsStatus
+from paxos_twisted.admin.admin_client import LogPage, MemberStatus, SettingsStatus
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import (
@@ -49,6 +49,7 @@ from paxos_twisted.server.peers.faults import FaultLayer, format_rule, parse_fau
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS, Authorizer
 from paxos_twisted.server.web.http import AdminAction, AdminRequestError, HttpResponse, ProposalTimeoutError
+from paxos_twisted.server.web.log_listing import list_log
 from paxos_twisted.server.web.stream import StreamingBody
 from paxos_twisted.server.web.trace_stream import TraceStream
 from paxos_twisted.statemachine.replicated_state import SnapshotBuilder
@@ -320,6 +321,13 @@ class AdminApi:
         if self._trace_stream is None or self._trace_stream.is_stopped:
             self._trace_stream = TraceStream(components, self._event_log, self._clock)
         return self._trace_stream.read(stream_id, cursor)
+
+    def log(self, params: dict[str, Any]) -> LogPage:
+        """Return a page of the applied slots from `first` to before `stop`, for `paxosctl log`."""
+        first, stop = params.pop("first", None), params.pop("stop", None)
+        if type(first) is not int or type(stop) is not int:
+            raise ValueError("first and stop are required")
+        return list_log(self._require_running(params).driver, Slot(first), Slot(stop))
 
     def audit(self, params: dict[str, Any]) -> dict[str, Any]:
         """Return the entries of this node's audit log."""

@@ -18,6 +18,7 @@ from paxos_twisted.statemachine.users import UserTable
 
 ACTION_PERMISSIONS: Final = {
     "watch": "backup",  # Traces include command payloads.
+    "log": "backup",
     "audit": "observe",
     "prepare": "members",
     "members": "members",
@@ -31,10 +32,10 @@ ACTION_PERMISSIONS: Final = {
 }
 """The permission that each admin action requires."""
 
-UNAUDITED_ACTIONS: Final = ("watch", "audit", "archive")
+UNAUDITED_ACTIONS: Final = ("watch", "log", "audit", "archive")
 """Read-only actions that are polled frequently, and are therefore not audited."""
 
-DATA_ACTIONS: Final = ("watch", "backup", "archive")
+DATA_ACTIONS: Final = ("watch", "log", "backup", "archive")
 """Actions whose responses contain application data."""
 
 ARCHIVE_GRACE_MS: Final = 60_000

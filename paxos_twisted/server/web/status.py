@@ -1,6 +1,7 @@
 """Collection of node state for `/status`, `/readyz`, `/members` and `/events`."""
 
 import os
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -92,6 +93,7 @@ class NodeStatusProvider:
         }
         driver_status["commands"]["from_snapshot"] = driver.state.slots_from_snapshot
         reason = self.not_ready_reason()
+        gaps = _describe_gaps(driver_status.get("log", {}).get("skipped_slots", ()))
         return {
             "cluster": config.shared.cluster,
             "node": driver.node,
@@ -129,7 +131,7 @@ class NodeStatusProvider:
             "last_known_members": _to_member_statuses(reconfigurator.last_known_members),
             "since_ms": self._storage.record_join_times(driver.status.metadata),
             "learner": reconfigurator.learner_status,
-            "findings": [*self._storage.findings, *driver.status.join_problems, *links.rejections()],
+            "findings": [*self._storage.findings, *driver.status.join_problems, *links.rejections(), *gaps],
         }
 
     def render_members(self) -> HttpResponse:
@@ -168,6 +170,15 @@ def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) ->
         reason = f"no quorum: connected to {connected_count} of {peer_count} peers"
         return f"{reason}{_format_link_errors(links)}"
     return driver.not_ready_reason or None
+
+
+def _describe_gaps(slots: Sequence[int]) -> list[str]:
+    if not slots:
+        return []
+    return [
+        f"skipped slot{'s' * (len(slots) > 1)} {', '.join(map(str, slots))} (--skip-slots); clients wait until the "
+        "next leader fills the gap, so kill this node or run paxosctl move-leader"
+    ]
 
 
 def _format_link_errors(links: PeerManager) -> str:

@@ -7,7 +7,9 @@ from click.testing import CliRunner, Result
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.bank.cli import BANK_CLI
+from paxos_twisted_client.cli import main
 from paxos_twisted_client.cli.bankclient import cli
+from paxos_twisted_client.limits import BENCH_REQUESTS_MAX
 
 COMMAND_ARGUMENTS = {
     command.name: tuple(argument.name for argument in command.arguments) for command in BANK_CLI.commands
@@ -37,6 +39,46 @@ def test_subcommand_help_shows_arguments(kind: str) -> None:
     result = run(kind, "--help")
     assert result.exit_code == 0
     assert " ".join(argument.upper() for argument in COMMAND_ARGUMENTS[kind]) in result.stdout
+
+
+@pytest.mark.parametrize("command", [(), ("deposit",)])
+def test_help_command_equals_help_option(command: tuple[str, ...]) -> None:
+    result = run("help", *command)
+    assert (result.exit_code, result.stdout) == (0, run(*command, "--help").stdout)
+
+
+@pytest.mark.parametrize(
+    ("line", "is_json"),
+    [
+        ("balance 1", False),
+        ("--json balance 1", True),
+        ("balance 1 --json", True),
+        ("-o json balance 1", True),
+        ("balance -o json 1", True),
+        ("--json balance 1 --output table", False),
+    ],
+)
+def test_output_spellings(monkeypatch: pytest.MonkeyPatch, line: str, is_json: bool) -> None:
+    calls = []
+    monkeypatch.setattr(main, "_run_command", lambda app_cli, settings, *args: calls.append(settings.is_json))
+    run("--endpoints", "a:1", "--plaintext", *line.split())
+    assert calls == [is_json]
+
+
+@pytest.mark.parametrize(
+    ("line", "requests", "duration"),
+    [
+        ("bench", 500, None),
+        ("--cluster bench -v bench -n 7", 7, None),
+        ("--bench --duration 10s", BENCH_REQUESTS_MAX, 10),
+        ("bench --duration 1m -n 7", 7, 60),
+    ],
+)
+def test_bench_spellings(monkeypatch: pytest.MonkeyPatch, line: str, requests: int, duration: float | None) -> None:
+    calls = []
+    monkeypatch.setattr(main, "_run_bench", lambda *args, **params: calls.append(params))
+    run(*line.split())
+    assert [(params["requests"], params["duration"]) for params in calls] == [(requests, duration)]
 
 
 def test_version() -> None:
@@ -72,6 +114,7 @@ def test_subcommand_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:
             ("balance", "17", "--config", "no.yml"), "no.yml: No such file or directory", id="there is no such file"
         ),
         pytest.param(("balanse", "17"), "No such command 'balanse'", id="a command is mistyped"),
+        pytest.param(("help", "balanse"), "No such command 'balanse'", id="help for a mistyped command"),
         pytest.param(("balance",), "Missing argument 'ACCOUNT'", id="no account"),
         pytest.param(("deposit", "17"), "Missing argument 'AMOUNT'", id="no amount"),
         pytest.param(("deposit", "17", "1", "2"), "unexpected extra argument", id="extra argument"),

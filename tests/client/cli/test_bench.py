@@ -86,6 +86,23 @@ def test_each_client_sends_requests_sequentially() -> None:
     scenario.harness.end()
 
 
+@pytest.mark.parametrize("delay_s", [0.002, 0.3])
+@pytest.mark.parametrize("options", [{}, {"outstanding": 4}, {"rate": 20.0}], ids=str)
+def test_time_limit_waits_for_requests_in_flight(options: dict[str, Any], delay_s: float) -> None:
+    scenario = BenchScenario(BenchPlan(requests=10**6, clients=2, duration_s=0.5, **options), delay_s).run(2)
+    assert scenario.bench.finished.called
+    assert 0.5 <= scenario.bench.seconds < 0.51 + delay_s
+    assert scenario.bench.answered == len(scenario.received) > 2
+    assert get_bench_exit_code(scenario.bench) == 0
+    scenario.harness.end()
+
+
+def test_request_limit_can_precede_time_limit() -> None:
+    scenario = BenchScenario(BenchPlan(requests=5, duration_s=30)).run()
+    assert (scenario.bench.answered, scenario.bench.seconds < 1) == (5, True)
+    scenario.harness.end()
+
+
 def test_outstanding_sets_requests_in_flight() -> None:
     scenario = BenchScenario(BenchPlan(requests=30, clients=2, outstanding=8)).run()
     assert scenario.peak_in_flight == 16

@@ -8,6 +8,7 @@ import pytest
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
+from paxos_twisted.consensus.events import SlotSkipped
 from paxos_twisted.consensus.multipaxos import Accept, Learn, MultiPaxos, Prepare, Promise, Settings, Vote
 from paxos_twisted.consensus.multipaxos.election import YIELD_MS
 from paxos_twisted.consensus.multipaxos.messages import CatchUpReply, Decided, PreVote, PreVoteReply, Reject, Resign
@@ -307,6 +308,17 @@ def test_skipped_slots_leave_gaps_for_one_term() -> None:
     assert list_proposals(engine) == [(0, b"\x01"), (3, b"\x02\x03")]
     engine.resign("requested")
     assert not engine.proposer.skipped_slots
+
+
+def test_each_skipped_slot_is_reported_once_it_is_reached() -> None:
+    engine = elect_monarch()
+    engine.proposer.skipped_slots = frozenset({1, 4})
+    for skipped, gaps in ([], []), ([1], [1]), ([], [1]), ([4], [1, 4]):
+        engine.on_propose(Batch(b"\x01", 1))
+        assert [event.slot for event in engine.take_output().events if isinstance(event, SlotSkipped)] == skipped
+        assert engine.status()["log"]["skipped_slots"] == gaps
+    engine.resign("requested")
+    assert engine.status()["log"]["skipped_slots"] == []
 
 
 def test_leader_that_installs_a_snapshot_returns_its_commands() -> None:
