@@ -85,11 +85,6 @@ class Instance:
         """The `(body, count)` that is accepted or committed."""
         return (NOOP, 1) if self.is_noop else (self.body, self.count)
 
-    @property
-    def is_committed(self) -> bool:
-        """Whether the instance is committed or executed."""
-        return self.status >= COMMITTED
-
     def __repr__(self) -> str:
         return (
             f"<{self.replica}.{self.slot} status {self.status} bal {self.bal} vbal {self.vbal} deps {self.deps} "

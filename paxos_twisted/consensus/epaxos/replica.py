@@ -249,7 +249,7 @@ class EPaxos(BaseReplica):
             return "this node has lost votes and is abstaining until all peers have executed the affected instances"
         if self.awaiting_snapshot:
             return "peers have compacted instances that this node is missing, so it needs a snapshot"
-        return self.readiness.not_ready_reason
+        return super().not_ready_reason
 
     # Inputs
 

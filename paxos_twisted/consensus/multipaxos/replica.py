@@ -200,7 +200,7 @@ class MultiPaxos(LogReplica):
         """The reason this node has not caught up, or "" if it has."""
         if self.acceptor.corrupt_slots:
             return "this node has corrupt votes and has not yet learned the decided values from its peers"
-        return self.readiness.not_ready_reason
+        return super().not_ready_reason
 
     @property
     def unapplied_bytes(self) -> int:
