@@ -140,7 +140,6 @@ class Driver:
         self._verifier = components.verifier
         self._recorder = components.recorder
         self._is_stopping = False
-        self._snapshot_floor = recovered.floor  # A state before this slot lacks the contents of a lost snapshot.
         self._progress = components.progress
         self._status_reader = components.status_reader
         self._flow_control = components.flow_control
@@ -321,16 +320,11 @@ class Driver:
             return self.join_guard.describe_problem()
         if self.is_replaying:
             return REPLAYING_REASON
-        if self._has_lost_snapshot:
+        if self.snapshots.is_state_lost:
             return f"node {self.node} has lost its snapshot"
         for peer in filter(self.join_guard.is_established, self.divergence.disputing_peers):
             return f"the states of nodes {self.node} and {peer} differ and no majority agrees; stop the wrong node"
         return ""
-
-    @property
-    def _has_lost_snapshot(self) -> bool:
-        """Whether the state only appears to be in use, because EPaxos executes no-ops even without its snapshot."""
-        return not self.is_ordered and NO_SLOT < self.state.applied < self._snapshot_floor
 
     @property
     def admission_budget(self) -> int:
@@ -597,7 +591,6 @@ class Driver:
         if self.apply_queue.command_count and not self.is_ordered:
             return  # Clients may be waiting for these results. The engine has paused, so a later tick can install it.
         if self.snapshots.install():
-            self._snapshot_floor = NO_SLOT
             self._verifier.on_installed()
             self.forwarder.abandon_all("installed a snapshot")
             # The snapshot may include commands that were waiting to be applied. If they stayed pending until the end of

@@ -64,9 +64,24 @@ class SnapshotStore:
         """Tracks the peers that depend on the latest snapshot and the log after it."""
         self.min_slot = max(floor, 0) if latest is None else latest.slot + 1
         """The lowest slot of a snapshot that the disk would keep."""
+        self.lost_slot = floor if state.applied < floor else None
+        """Slot of the snapshot that was unreadable at startup, until a peer's snapshot replaces the state."""
+        self._state = state
         self._backoff_ms = config.limits.snapshot_backoff_ms * (1 + (config.node - 1) % NODES_MAX)
         self._disk = disk
         self._writes = writes
+
+    @property
+    def is_state_lost(self) -> bool:
+        """Whether the state may lack the contents of a lost snapshot, so that it must be neither stored nor copied.
+
+        The slot alone does not tell, because EPaxos executes any number of no-ops without that snapshot. Only a command
+        depends on the state that the log started from.
+        """
+        state = self._state
+        if self.lost_slot is None:
+            return False
+        return state.applied < self.lost_slot or not (state.is_ordered or state.commands_applied)
 
     def on_tick(self, now_ms: int, catch_up_bytes: int) -> None:
         """Record the monotonic time and the total catch-up bytes that the engine has sent."""
@@ -216,7 +231,7 @@ class SnapshotWriter:
         """Return whether a new snapshot should start."""
         if self._state.applied < self._store.min_slot or self._store.now_ms < self._store.not_before_ms:
             return False
-        if self._is_saving or self.is_starting:
+        if self._is_saving or self.is_starting or self._store.is_state_lost:
             return False
         if self._store.catch_up_throttle.should_retain_log(self.unscaled_log_bytes) and (
             self._store.catch_up_throttle.is_snapshot_in_use or not self._store.is_requested
@@ -502,6 +517,7 @@ class SnapshotReceiver:
         is_ahead = snapshot.slot > self._engine.adu
         if is_ahead:
             self._state.install_from(loader)
+            self._store.lost_slot = None
             self._store.base_slot = snapshot.slot if is_retained else None
         if self._partial_order_engine is not None:
             self._partial_order_engine.on_installed(snapshot.slot, loader.engine_state)
@@ -545,6 +561,11 @@ class SnapshotManager:
     def base_slot(self) -> Slot | None:
         """Slot of the stored snapshot once queued writes complete, or None if the state does not derive from it."""
         return self._store.base_slot
+
+    @property
+    def is_state_lost(self) -> bool:
+        """Whether the state may lack the contents of a lost snapshot."""
+        return self._store.is_state_lost
 
     @property
     def should_throttle_for_peer(self) -> bool:

@@ -144,8 +144,6 @@ class AdminApi:
 
         if not driver.status.metadata.initial_members and driver.state.applied == NO_SLOT:
             raise AdminRequestError(f"node {driver.node} is not a member yet and has no state to back up")
-        if allow_stale and driver.state.applied == NO_SLOT and driver.snapshots.base_slot is None:
-            raise AdminRequestError(f"node {driver.node} has lost its snapshot and has no state to back up")
         if driver.export_blocker:
             raise AdminRequestError(driver.export_blocker)
         if not (allow_stale or driver.is_ordered) and driver.not_ready_reason:

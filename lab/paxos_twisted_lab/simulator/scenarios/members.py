@@ -381,19 +381,23 @@ def best_source_fenced(harness: Harness) -> None:
 
 @scenario(35, "source-lost-snapshot", "durability", engine="epaxos")
 def source_lost_snapshot(harness: Harness) -> None:
-    """Leave a member that missed a change with a peer that has lost its snapshot, but can still execute a no-op."""
+    """Leave a member that missed a change with a peer that has lost its snapshot, but can still execute no-ops."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=10**9)
-    cluster.add_clients(1, WorkloadProfile(requests=8, reads=False, restart_share=0))
-    harness.wait_for_replies(cluster, 8)
+    cluster.add_clients(1, WorkloadProfile(requests=3, reads=False, restart_share=0))
+    harness.wait_for_replies(cluster, 3)
     corrupt, healthy, lagging = cluster.ids
     cluster.kill(lagging)
     cluster.operator.set_members(cluster.ids)
     cluster.run_until(lambda: cluster.nodes[corrupt].epoch == cluster.nodes[healthy].epoch == 1, 9000, "both enter it")
     cluster.run(1500)
     engine = get_epaxos_engine(cluster, corrupt)
-    cluster.nodes[corrupt].run_admin_request(
-        lambda driver: engine.recoveries.start(engine.instances.get_or_create(2, Slot(1), driver.now_ms))
-    )
+    last_noop = Slot(cluster.adu(corrupt) + 1)  # The no-ops alone lead past the slot of the snapshot.
+
+    def commit_noops(driver: Driver) -> None:
+        for slot in range(1, last_noop + 2):
+            engine.recoveries.start(engine.instances.get_or_create(2, slot, driver.now_ms))
+
+    cluster.nodes[corrupt].run_admin_request(commit_noops)
     cluster.run(1500)
     cluster.kill(corrupt)
     image = cluster.disk(corrupt).image
@@ -401,8 +405,11 @@ def source_lost_snapshot(harness: Harness) -> None:
     image.chunks = {key: (flip_bit(data, harness.rng), crc) for key, (data, crc) in image.chunks.items()}
     cluster.network.filter = lambda src, dst, message: None if isinstance(message, SnapshotOffer) else 0
     cluster.restart(corrupt)
-    cluster.run_until(lambda: cluster.adu(corrupt) == 0, 5000, "the no-op is executed")
+    cluster.run_until(lambda: cluster.adu(corrupt) == last_noop, 5000, "the no-ops are executed")
+    cluster.run(1000)
     cluster.kill(healthy)
+    cluster.kill(corrupt)
+    cluster.restart(corrupt)
     cluster.restart(lagging)
     cluster.run(4000)
     harness.check(not cluster.nodes[lagging].epoch, "the lagging member does not exchange its state for an empty one")
