@@ -68,6 +68,23 @@ class PeerTracker:
         peers = [self.by_id[node] for node in view.members if node != self.node]
         return all(peer.has_reported and peer.view_number <= view.number for peer in peers)
 
+    def is_view_unknown(self, view_number: ViewNumber) -> bool:
+        """Return whether all peers have reported since startup and know only of views before `view_number`."""
+        return all(peer.has_reported and peer.view_number < view_number for peer in self.by_id.values())
+
+    def select_uninformed(self, primary: PrimaryState, now_ms: int) -> frozenset[NodeId]:
+        """Return the nodes in `primary.uninformed` that are still running and have not confirmed the view.
+
+        A diverged node never does, so the wait ends after the time within which this mode assumes delivery.
+        """
+        if now_ms - primary.announced_ms > self.failure_detector.delay_ms:
+            return frozenset()
+        return frozenset(
+            node
+            for node in primary.uninformed & self.failure_detector.connected()
+            if not primary.followers[node].has_entered and self.by_id[node].view_number != primary.view.number
+        )
+
     # Backup selection
 
     def select_members(

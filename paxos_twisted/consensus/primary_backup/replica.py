@@ -113,7 +113,7 @@ class PrimaryBackup(LogReplica):
 
         If its record is corrupt, it has no members, and the node accepts no updates until it receives a `NewView`.
         """
-        if self.view_service.needs_majority and restored.lost_view_number > self.entered_view.number:
+        if restored.lost_view_number > self.entered_view.number:
             self.entered_view = View(restored.lost_view_number, ())
         self.lineage: deque[tuple[ViewNumber, Slot]] = deque(restored.lineage, LINEAGE_MAX)
         self.is_diverged = False
@@ -231,7 +231,7 @@ class PrimaryBackup(LogReplica):
             return "this node has committed entries that the primary does not have"
         if self.log.corrupt_slots:
             return "this node has corrupt log entries that have not yet been repaired from its peers"
-        return self.readiness.not_ready_reason
+        return super().not_ready_reason
 
     # Inputs
 
@@ -542,7 +542,7 @@ class PrimaryBackup(LogReplica):
         return Heartbeat(
             self.node,
             is_reply,
-            self.view.number,
+            self.round,
             self.entered_view.number if self.entered_view.members else 0,
             self.primary is not None,
             self.can_be_backup,
@@ -635,7 +635,7 @@ class PrimaryBackup(LogReplica):
         The first view in the primary's lineage that this node did not enter started without the slots from its `stop`
         onward. If this node committed any of them, two primaries were active at once.
         """
-        if self.view_service.needs_majority:
+        if self.view_service.needs_majority or new_view.view.number == self.entered_view.number:
             return False
         stop = next(
             (stop for view_number, stop in new_view.lineage if view_number > self.entered_view.number), new_view.stop
@@ -762,6 +762,9 @@ class PrimaryBackup(LogReplica):
     def _start_streaming(self, primary: PrimaryState) -> None:
         """Start sending updates to the backups, which would have ignored any that overtook the NewView."""
         primary.is_view_durable = True
+        if not self.view_service.needs_majority:
+            primary.uninformed = self.failure_detector.connected() - set(primary.view.members)
+            primary.announced_ms = self.now_ms
         if self.primary is primary:
             for backup in primary.view.backups:
                 primary.followers[backup].is_streaming = True
@@ -869,6 +872,8 @@ class PrimaryBackup(LogReplica):
 
     def _advance_commit(self, primary: PrimaryState) -> None:
         """Commit the slots that all required nodes have acknowledged, and refill the window."""
+        if primary.uninformed:
+            return
         commit = primary.commit_point()
         primary.committed = max(primary.committed, commit)
         if commit > self.log.adu:
@@ -890,13 +895,15 @@ class PrimaryBackup(LogReplica):
                 self._pause_takeovers(4 * self.failure_detector.delay_ms)
             self._step_down(cause)
             return
+        if primary.uninformed:
+            primary.uninformed = self.peer_tracker.select_uninformed(primary, self.now_ms)
+            self._advance_commit(primary)
         for node, follower in primary.followers.items():
             if not follower.is_streaming:
                 continue
             if follower.is_overdue(self.now_ms):
                 follower.rewind(self.log.first, self.settings.delay_ms)
-            if follower.has_entered or node in primary.view.members:
-                self._stream(primary, node, follower)
+            self._stream(primary, node, follower)
         if self._announced_commit < primary.committed:
             receivers = tuple(node for node, follower in primary.followers.items() if follower.has_entered)
             self.outbox.send(receivers, Commit(self.node, primary.view.number, primary.committed))
@@ -993,8 +1000,11 @@ class PrimaryBackup(LogReplica):
         if primary is not None:
             self._advance_joins(primary)
             self._reconcile_members(primary)
-        else:
+        elif self.view_service.needs_majority or self.entered_view.number <= self.view.number:
             self._take_over_if_due()
+        elif self.peer_tracker.is_view_unknown(self.entered_view.number):
+            # The view's record is corrupt. Its primary stored it first, so this node led it, and no other node entered.
+            self._on_view(View(self.entered_view.number, (self.node,)))
 
     # View changes: takeover
 

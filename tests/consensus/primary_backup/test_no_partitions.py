@@ -7,6 +7,7 @@ from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.events import SplitBrainDetected
 from paxos_twisted.consensus.primary_backup.messages import NewView
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
+from paxos_twisted.consensus.records import ViewEnteredRecord
 from tests.consensus.primary_backup.helpers import SETTINGS, PrimaryBackupCluster
 
 NO_PARTITIONS_SETTINGS = msgspec.structs.replace(SETTINGS, mode=NO_PARTITIONS)
@@ -215,3 +216,80 @@ def test_takeover_supersedes_a_view_that_was_stored_but_never_announced(first_cr
         cluster.restart(node)
     cluster.run_until(cluster.is_converged)
     assert cluster.primary is cluster[survivor]
+
+
+def remove_node_2_for_its_full_disk_unnoticed() -> tuple[PrimaryBackupCluster, bytes]:
+    """Return a cluster in which the announcement of the removal has not arrived, and a command proposed after it."""
+    cluster = start_cluster(2)
+    cluster.should_drop = lambda _, message: isinstance(message, NewView)
+    cluster[2].on_disk(DiskState.FULL)
+    cluster.run_until(lambda: cluster[1].view.members == (1,))
+    (command,) = cluster.propose(1)
+    cluster.run(100)
+    return cluster, command
+
+
+def test_power_loss_that_drops_the_announcement_of_a_removal_loses_no_write() -> None:
+    cluster, _ = remove_node_2_for_its_full_disk_unnoticed()
+    cluster.cut_power(1)
+    cluster[2].on_disk(DiskState.GOOD)
+    cluster.run_until(lambda: cluster.primary is cluster[2])
+    assert len(cluster.hosts[2].applied) == cluster.acknowledged
+
+
+@pytest.mark.parametrize(("outcome", "limit_ms"), [("confirms", 160), ("crashes", 40), ("ignores it", 400)])
+def test_commits_resume_after_a_removal(outcome: str, limit_ms: int) -> None:
+    cluster, command = remove_node_2_for_its_full_disk_unnoticed()
+    if outcome == "confirms":
+        cluster.should_drop = None
+    elif outcome == "crashes":
+        cluster.kill(2)
+    cluster.run_until(lambda: command in cluster.committed, limit_ms)
+
+
+def restart_with_corrupt_view(cluster: PrimaryBackupCluster, node: int) -> None:
+    host = cluster.hosts[node]
+    host.corrupt(max(index for index, record in enumerate(host.records) if isinstance(record, ViewEnteredRecord)))
+    cluster.restart(node)
+
+
+def test_last_primary_resumes_although_the_record_of_its_view_is_corrupt() -> None:
+    cluster = start_cluster(2)
+    cluster.kill(1)
+    cluster.run_until(lambda: cluster.primary is cluster[2])
+    (command,) = cluster.propose(2)
+    cluster.run_until(lambda: command in cluster.committed)
+    cluster.kill(2)
+    restart_with_corrupt_view(cluster, 2)
+    cluster.run(1000)
+    assert cluster.primary is None, "node 1 could have been in that view"
+    cluster.restart(1)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.hosts[1].applied == [command]
+
+
+def test_node_with_a_corrupt_view_does_not_resume_an_earlier_one() -> None:
+    cluster = start_cluster(2)
+    cluster.kill(1)
+    cluster.run_until(lambda: cluster.primary is cluster[2])
+    cluster.kill(2)
+    restart_with_corrupt_view(cluster, 1)  # Node 1 was alone in the view before.
+    cluster.run(1000)
+    assert cluster.primary is None
+    cluster.restart(2)
+    cluster.run_until(cluster.is_converged)
+
+
+@pytest.mark.parametrize("stopped", [(2,), (1,), (1, 2)], ids=["backup", "primary", "both"])
+def test_member_with_a_corrupt_view_rejoins(stopped: tuple[int, ...]) -> None:
+    cluster = start_cluster(2)
+    (command,) = cluster.propose(1)
+    cluster.run(1000)
+    for node in stopped:
+        cluster.cut_power(node)
+    restart_with_corrupt_view(cluster, stopped[0])
+    for node in stopped[1:]:
+        cluster.restart(node)
+    cluster.run(1000)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.hosts[1].applied == cluster.hosts[2].applied == [command]
