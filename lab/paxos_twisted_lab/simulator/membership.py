@@ -100,8 +100,10 @@ class MembershipTracker:
                     "agreement",
                     f"node {node} participates in epoch {metadata.epoch}, but no reconfiguration admitted it",
                 )
-            self.epochs[metadata.epoch].view(node).snapshot = slot
             self.banned.discard(node)
+        # A copied directory also has the state, although it becomes a member only when its peers confirm it.
+        if (node, storage_id) in metadata.initial_members:
+            self.epochs[metadata.epoch].view(node).snapshot = slot
 
     def on_disk_read(self, node: NodeId, disk: RecoveryResult) -> None:
         """Pass the contents of a member's disk to the checker of the epoch that they belong to."""

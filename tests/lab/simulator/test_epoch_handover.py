@@ -67,3 +67,28 @@ def test_logged_read_is_awaited_only_where_its_client_is_connected() -> None:
     (client,) = cluster.add_clients(1, STEADY)
     wait_for_replies(cluster, 1)
     assert sorted(host.state.is_awaited(client.client) for host in cluster.nodes.values()) == [False, False, True]
+
+
+@pytest.mark.parametrize("engine", sorted(ADAPTERS))
+def test_copied_directory_enters_an_epoch_before_its_peers_confirm_it(engine: str) -> None:
+    """The checker must credit the node with the epoch's initial state, although it is not a member yet."""
+    cluster = start_cluster(engine)
+    cluster.add_clients(1, STEADY)
+    wait_for_replies(cluster, 3)
+    node = cluster.ids[0]
+    disk = cluster.disk(node)
+    cluster.lose_disk(node)
+    cluster.restart(node)
+    cluster.run_until(lambda: bool(disk.read_metadata().file_id), 5000, "the directory is in use")
+    copy = disk.backup()
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: cluster.membership.epoch == 1, 10_000, "the node is readmitted")
+    cluster.cut_power(node)
+    cluster.ban(node)
+    disk.restore(copy)
+    cluster.restart(node)
+    cluster.run_until(lambda: disk.read_metadata().epoch == 1, 10_000, "the copy enters the epoch")
+    assert not disk.read_metadata().is_member
+    wait_for_epoch(cluster, 1)
+    wait_for_replies(cluster, 3)
+    cluster.finish()
