@@ -479,3 +479,46 @@ def test_announcement_after_idling_is_kept_until_leader_replies_or_stalls(
         harness.advance(1.1 * stall_s)
     assert (first.is_connected, len(third.read_commands())) == (not is_hung, is_hung)
     harness.end()
+
+
+def search_during_election(harness: ClientHarness) -> None:
+    """Leave a hung node 1 and find no leader at nodes 2 and 3, so that the client dials node 1 again."""
+    first, second, third = harness.nodes
+    harness.submit(harness.establish_session(first), OP)
+    harness.advance(1.01)
+    for follower in second, third:
+        follower.welcome()
+        follower.send_no_leader(*follower.read_commands())
+
+
+@pytest.mark.parametrize("has_connected", [False, True], ids=["connecting", "handshake"])
+def test_announcement_ends_the_wait_for_a_dial(harness: ClientHarness, has_connected: bool) -> None:
+    first, second, third = harness.nodes
+    search_during_election(harness)
+    assert harness.dialed_nodes == [first]
+    if has_connected:
+        first.accept()
+    second.send(second.make_redirect(third))
+    third.send_result(*third.read_commands())
+    assert harness.pool.is_confirmed
+    assert TIMEOUT_DIAL not in count_reconnects(harness)
+    harness.end()
+
+
+def test_announcement_of_the_dialed_node_keeps_the_dial(harness: ClientHarness) -> None:
+    first, second, _ = harness.nodes
+    search_during_election(harness)
+    second.send(second.make_redirect(first))
+    assert len(first.welcome().read_commands()) == 1
+    assert first.dial_count == 2
+
+
+def test_announced_leader_is_retried_in_the_same_round(harness: ClientHarness) -> None:
+    first, second, third = harness.nodes
+    harness.submit(harness.establish_session(first), OP)
+    harness.advance(1.01)
+    second.welcome().send_no_leader(*second.read_commands())
+    (command,) = third.welcome().read_commands()
+    third.send(third.make_redirect(second)).redirect(command, second)
+    assert second.read_commands() == [command]
+    assert not harness.dialed_nodes

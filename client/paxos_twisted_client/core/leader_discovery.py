@@ -54,6 +54,13 @@ class LeaderFinder:
         self.tried.clear()
         self._not_before_ns.clear()
 
+    def prefer(self, leader: Address) -> None:
+        """Try `leader` next, regardless of its earlier failures, because it has just been elected."""
+        self.leader_hint = leader
+        self.tried.discard(leader)
+        self._not_before_ns.pop(leader, None)
+        self._suspected_until_ns.pop(leader, None)
+
     def postpone(self, address: Address, wait_ms: int, now_ns: int) -> None:
         """Honor a node's retry-after delay, capped at the request timeout."""
         self._not_before_ns[address] = now_ns + min(max(wait_ms, 0), int(self._timeouts.request_s * 1000)) * 1_000_000

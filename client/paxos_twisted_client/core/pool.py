@@ -13,7 +13,7 @@ If the leader is unreachable, the pool asks another node to forward its requests
 the leader only in the background, and returns to it once that succeeds.
 
 A hung leader neither closes its connections nor redirects. The pool leaves it as soon as a follower announces its
-successor on a standby connection, and otherwise after the read timeout.
+successor on a standby connection, and otherwise after the read timeout. An announcement also ends the wait for a dial.
 """
 
 from collections import deque
@@ -457,9 +457,12 @@ class Pool:
             self._record_redirect(reply)
             self._schedule_probe()
             return
-        if reply.seq == 0 and isinstance(reply, Redirect) and connection is not self.current:
-            self._leave_deposed_leader(reply)
-            return
+        if reply.seq == 0 and isinstance(reply, Redirect):
+            is_current = connection is self.current
+            self._prefer_announced_leader(reply)
+            if not is_current:
+                self._leave_deposed_leader(reply)
+                return
         if reply.seq == 0:
             # If requests are in flight, wait for their replies before leaving the node.
             is_idle = _get_oldest_pending_ns(self.sessions, connection) is None
@@ -567,6 +570,23 @@ class Pool:
         if current is None or not self.is_confirmed or current.uses_forwarding or self.max_staleness_ms is not None:
             return None
         return current
+
+    def _prefer_announced_leader(self, notice: Redirect) -> None:
+        """During discovery, try a newly elected leader next, even if it was no leader earlier in this round.
+
+        A dial of another node, which may be the unreachable old leader, continues in the background.
+        """
+        if self.is_confirmed or self._forwarding.is_active or self.max_staleness_ms is not None:
+            return
+        address, candidate = self._record_redirect(notice), self._candidate
+        if address is None or (candidate is not None and candidate.address == address):
+            return
+        self._finder.prefer(address)
+        if candidate is not None:
+            self._candidate = None
+            text = f"node {notice.leader} became the leader during the dial of {candidate.address}"
+            self._record_reconnect(candidate.address, REDIRECT, text, 0.0)
+            self._try_next_node()
 
     def _leave_deposed_leader(self, notice: Redirect) -> None:
         """Follow another node's notice of a different leader. It may be stale, so a responsive node takes priority."""
