@@ -146,6 +146,10 @@ class BaseReplica:
         """Emit an event for a peer that is no longer suspected."""
         self.outbox.output.events.append(restored)
 
+    def reset_failure_timeout(self) -> None:
+        """Return the failure detector's timeout to its configured value."""
+        self.failure_detector.reset_delay()
+
     def is_quorum_active(self) -> bool:
         """Return whether a quorum, including this node, has replied recently enough for a leader to continue."""
         delay = max(self.failure_detector.delay_ms, CHECK_QUORUM_MS_MIN)

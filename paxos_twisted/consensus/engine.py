@@ -289,6 +289,10 @@ class Engine(Protocol):
         """
         ...
 
+    def reset_failure_timeout(self) -> None:
+        """Return the failure detector's timeout, which grows after false suspicions, to its configured value."""
+        ...
+
     def on_disk(self, state: DiskState) -> None:
         """Handle a change in the disk's state.
 

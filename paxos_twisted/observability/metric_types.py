@@ -9,7 +9,7 @@ For example::
 On the class, `transfers` is a `MetricFamily` (name, type, help and labels). On an instance it is the value itself, so
 hot paths can write `metrics.transfers += 1`, `metrics.errors["deposit"] += 1` or `metrics.duration.observe(0.003)`. A
 family with several labels is keyed by tuples, in declaration order. Every label combination is initialized to zero.
-`Collector` exposes the values to prometheus_client.
+A value of None is not exported. `Collector` exposes the values to prometheus_client.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class MetricFamily(msgspec.Struct, frozen=True, kw_only=True):
             ]
             if isinstance(value, Histogram):
                 metric.add_metric(row, value.get_cumulative_buckets(), value.sum)
-            else:
+            elif value is not None:
                 metric.add_metric(row, value)
         assert isinstance(metric, Metric)
         return metric

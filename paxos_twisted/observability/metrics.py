@@ -248,7 +248,9 @@ class DiskMetrics(MetricGroup):
         "paxos_snapshot_duration_seconds", "Time from the start of a snapshot until it is durable.", GAP_BOUNDS
     )
     snapshot_slot: int = gauge("paxos_snapshot_slot", "Slot of the latest durable snapshot, or -1 if there is none.")
-    disk_free: int = gauge("paxos_disk_free_bytes", "Free space on the file system of the data directory.")
+    disk_free: int | None = gauge(
+        "paxos_disk_free_bytes", "Free space on the file system of the data directory, absent until it is measured."
+    )
 
 
 class ProcessMetrics(MetricGroup):

@@ -146,7 +146,7 @@ def _refresh_disk(metrics: Metrics, store: SqliteStore) -> None:
     """Copy the statistics that the store maintains in its own thread."""
     store_metrics = store.metrics
     metrics.wal_size = store_metrics.size_bytes + store_metrics.wal_bytes
-    metrics.disk_free = store_metrics.free_bytes
+    metrics.disk_free = store_metrics.free_bytes if store_metrics.size_bytes else None  # Both are sampled together.
     metrics.wal_errors = store_metrics.errors
     metrics.write_queue = store.queued_bytes
     durations = metrics.fsync_duration

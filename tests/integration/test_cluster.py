@@ -351,6 +351,23 @@ def test_partitioned_node_catches_up_after_fault_is_cleared(cluster: LocalCluste
     assert "all nodes agree" in paxosctl(cluster, "verify", "--wait", "60s")
 
 
+def test_clearing_faults_resets_the_failure_timeout(cluster: LocalCluster) -> None:
+    leader = cluster.leader()
+    follower = next(node for node in cluster.members if node != leader)
+    api, configured_ms = cluster.apis[leader], cluster.config.settings.delay_ms
+
+    def get_timeout_ms() -> int:
+        return int(json.loads(api.get("/status"))["detector"]["delay_ms"])
+
+    paxosctl(cluster, "fault", follower, "set", f"{follower}<->* partition")
+    cluster.wait_until(lambda: api.status().peers[str(follower)].suspected, TIMEOUT_S, "no suspicion")
+    paxosctl(cluster, "fault", follower, "clear")
+    cluster.wait_until(lambda: not api.status().peers[str(follower)].suspected, TIMEOUT_S, "the suspicion remains")
+    assert get_timeout_ms() > configured_ms
+    paxosctl(cluster, "fault", "all", "clear")
+    assert get_timeout_ms() == configured_ms
+
+
 def test_crashed_node_is_reported_while_cluster_keeps_serving(faultable_cluster: LocalCluster) -> None:
     leader = faultable_cluster.leader()
     survivors = [node for node in faultable_cluster.members if node != leader]

@@ -70,6 +70,18 @@ def test_storage_that_stops_during_recovery_closes_the_store(config: Config, rea
     assert storage.store.join(10)
 
 
+def test_free_space_is_exported_only_once_it_is_measured(config: Config, reactor: Any, pump: Pump) -> None:
+    lifecycle = Lifecycle(NODE)
+    storage = StorageService(config, NODE, reactor, lifecycle, FailStopDriver(lifecycle.fail))
+    registry = MonitorService(config, NODE, reactor, Bank(), storage, None).registry
+    assert registry.get_sample_value("paxos_disk_free_bytes") is None
+    try:
+        wait_for(pump, Deferred.fromCoroutine(storage.recover()))
+        pump(lambda: registry.get_sample_value("paxos_disk_free_bytes"))
+    finally:
+        wait_for(pump, storage.stopService())
+
+
 def test_loaded_replica_uses_the_network_only_once_its_siblings_start(config: Config, reactor: Any, pump: Pump) -> None:
     lifecycle, application = Lifecycle(NODE), Bank()
     inputs = FailStopDriver(lifecycle.fail)

@@ -36,7 +36,7 @@ class FailureDetector:
         self.peers = tuple(sorted(member for member in members if member != node))
         self.delay_ms = delay_ms
         self.delta_ms = delta_ms
-        self._delay_max_ms = DELAY_GROWTH_MAX * delay_ms
+        self._initial_delay_ms = delay_ms
         self._last_reply_ms: dict[NodeId, int] = dict.fromkeys(self.peers, 0)
         self.suspected: set[NodeId] = set()
         self._crashed: set[NodeId] = set()
@@ -44,6 +44,10 @@ class FailureDetector:
     def start(self, now_ms: int) -> None:
         """Start every peer's timeout at `now_ms`."""
         self._last_reply_ms = dict.fromkeys(self.peers, now_ms)
+
+    def reset_delay(self) -> None:
+        """Undo the growth of the timeout."""
+        self.delay_ms = self._initial_delay_ms
 
     def on_reply(self, node: NodeId, now_ms: int) -> Restored | None:
         """Record a heartbeat reply, and return an event if it clears a suspicion."""
@@ -54,7 +58,7 @@ class FailureDetector:
         if node in self._crashed:
             self._crashed.discard(node)  # The suspicion was correct, so keep the timeout.
         else:
-            self.delay_ms = min(self.delay_ms + self.delta_ms, self._delay_max_ms)
+            self.delay_ms = min(self.delay_ms + self.delta_ms, DELAY_GROWTH_MAX * self._initial_delay_ms)
         return Restored(node, self.delay_ms)
 
     def on_refused(self, node: NodeId) -> Suspected | None:

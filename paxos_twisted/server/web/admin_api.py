@@ -292,6 +292,8 @@ class AdminApi:
     def fault(self, params: dict[str, Any]) -> dict[str, Any]:
         """Replace the message fault rules. An empty list disables fault injection.
 
+        It also resets the failure detector's timeout, which grows when injected faults cause false suspicions.
+
         Raises:
             FaultError: The rules are invalid.
         """
@@ -304,6 +306,8 @@ class AdminApi:
         message_types = [message_type.__name__ for message_type in links.message_types]
         seed, rules = parse_fault_request(params, links.local_node.members, message_types)
         links.set_faults(FaultLayer(rules, random.Random(seed), links.now_ms()) if rules else None)
+        if not rules:
+            components.driver.engine.reset_failure_timeout()
         rule_texts = [format_rule(rule) for rule in rules]
         log.warn("message fault rules set: {rules} (seed {seed})", rules="; ".join(rule_texts) or "none", seed=seed)
         return {"rules": rule_texts, "seed": seed}
