@@ -105,7 +105,7 @@ def adapt_command(command: str) -> str:
             return f"{{ {command}}} >{log} 2>&1 &\n{wait}"
     # A busy host may miss the timing target.
     if report := re.match(r"paxoscluster failover .*--report (\S+)", command):
-        return f"{{ {command}}} || grep -m 1 verdict {report[1]}/report.json | grep missed\n"
+        return f"{{ {command}}} || grep -m 1 verdict {report[1]}/report.json | grep 'over limit'\n"
     if command == "paxosctl config generate --out cluster.yml\n":  # Other examples use the default ports.
         return f"{command.rstrip()} --base-port $((PAXOS_BASE_PORT + 90))\n"
     if command.startswith("paxoscluster up --application etcd"):  # The reader pastes the printed variables.

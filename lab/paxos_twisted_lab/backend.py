@@ -6,7 +6,7 @@ processes, on remote hosts and in the simulator, provided that the backend suppo
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Protocol, TypeVar, runtime_checkable
+from typing import NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
 
@@ -18,6 +18,7 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted_lab.faults import Fault, InjectedFault
+from paxos_twisted_lab.host_load import HostSample
 
 Value = TypeVar("Value")
 
@@ -72,6 +73,14 @@ class Backend(Protocol):
         """Return the trace lines produced since the previous call, with times on the `now_ns` clock."""
         ...
 
+    async def sample_hosts(self) -> Mapping[str, HostSample]:
+        """Return the CPU counters of the hosts that run nodes or clients, by name."""
+        ...
+
+    async def fetch_metrics(self, nodes: Sequence[NodeId]) -> Mapping[NodeId, str]:
+        """Return the metrics of those `nodes` that respond, in the Prometheus text format."""
+        ...
+
     async def export_recording(self) -> str:
         """Return an HTML page that replays recent activity, or "" if no recording is available."""
         ...
@@ -111,10 +120,20 @@ class Backend(Protocol):
         ...
 
 
+class RemoteHistory(NamedTuple):
+    """The history of a client on another host."""
+
+    host: str
+    lines: Sequence[bytes]
+    """The lines of the history, with times on the `Backend.now_ns` clock."""
+    reads: int
+    """The number of reads that bypassed the log."""
+
+
 @runtime_checkable
 class RemoteClientRunner(Protocol):
     """A backend that can also run clients on separate hosts."""
 
-    async def run_remote_clients(self, requests: int, seed: int) -> tuple[Path, int]:
-        """Run one client per host. Return their history file and the number of reads that bypassed the log."""
+    async def run_remote_clients(self, requests: int, seed: int) -> Sequence[RemoteHistory]:
+        """Run one client per host, and return their histories."""
         ...

@@ -4,13 +4,14 @@ Consistency between quiescent nodes is checked in `paxos_twisted.admin.consisten
 """
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import NamedTuple
 
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import CheckResult, Statuses, Verdict
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted_lab.report.model import ScenarioResult
+from paxos_twisted_lab.windowed_checker import WindowVerdict
 
 
 class CommandCounts(NamedTuple):
@@ -29,12 +30,13 @@ def check_all_completed(completed: int, expected: int, rejected: int, unknown: i
     return CheckResult("all requests completed", Verdict.OK if completed == expected else Verdict.VIOLATION, text)
 
 
-def make_linearizability_check(
-    verdict: Verdict, operations: int, clients: int, explanation: Sequence[str]
-) -> CheckResult:
+def make_linearizability_check(result: WindowVerdict, clients: int, verification_reads: int) -> CheckResult:
     """Convert a linearizability verdict to a `CheckResult`."""
-    text = "\n".join(explanation) or f"{operations:,} operations from {clients} clients"
-    return CheckResult("the client history is linearizable", verdict, text)
+    text = "\n".join(result.explanation) or (
+        f"{result.operations - verification_reads:,} operations from {clients} client{'s' * (clients != 1)}, "
+        f"and {verification_reads:,} verification reads"
+    )
+    return CheckResult("the client history is linearizable", Verdict(result.outcome.value), text)
 
 
 def check_exactly_once(before: Statuses, after: Statuses, counts: CommandCounts) -> CheckResult:
@@ -49,7 +51,7 @@ def check_exactly_once(before: Statuses, after: Statuses, counts: CommandCounts)
         return CheckResult(name, Verdict.SKIPPED, "every node loaded a snapshot, so the counts are not comparable")
     observed = " and ".join(f"{count:,}" for count in sorted(set(applied.values())))
     range_suffix = f" to {counts.completed + counts.indeterminate:,}" if counts.indeterminate else ""
-    text = f"{counts.completed:,}{range_suffix} writes, {observed} on {len(applied)} nodes"
+    text = f"{counts.completed:,}{range_suffix} commands, {observed} on {len(applied)} nodes"
     statuses = [status for status in after.values() if isinstance(status, NodeStatus)]
     proposes_commands = any(APPLICATIONS[status.application].state_machine().has_deadlines for status in statuses)
     maximum = math.inf if proposes_commands else counts.completed + counts.indeterminate
@@ -58,14 +60,26 @@ def check_exactly_once(before: Statuses, after: Statuses, counts: CommandCounts)
 
 
 def check_one_slot_each(before: Statuses, after: Statuses, completed: int) -> CheckResult:
-    """Check that the log grew by exactly one slot per write, as it should in a run without faults."""
-    slots = {
-        current.applied - previous.applied
+    """Check that the log grew by exactly one slot per command, as it should in a run without faults.
+
+    Retries and no-ops are safe. They only show that a timeout expired, so they count toward the timing verdict.
+    """
+    pairs = [
+        (previous, current)
         for node, current in after.items()
         if isinstance(current, NodeStatus) and isinstance(previous := before.get(node), NodeStatus)
-    }
-    text = f"{completed:,} writes, {' and '.join(f'{count:,}' for count in sorted(slots))} slots"
-    return CheckResult("each request used one slot", Verdict.OK if slots == {completed} else Verdict.VIOLATION, text)
+    ]
+    slots = {current.applied - previous.applied for previous, current in pairs}
+    text = f"{completed:,} commands, {' and '.join(f'{count:,}' for count in sorted(slots))} slots"
+    verdict = Verdict.OK if slots == {completed} else Verdict.VIOLATION
+    useful_slots = {_count_useful_slots(current) - _count_useful_slots(previous) for previous, current in pairs}
+    if verdict is Verdict.VIOLATION and useful_slots == {completed}:
+        verdict, text = Verdict.OVER_LIMIT, f"{text}; the others contain retries or no-ops"
+    return CheckResult("each request used one slot", verdict, text, is_timing=verdict is Verdict.OVER_LIMIT)
+
+
+def _count_useful_slots(status: NodeStatus) -> int:
+    return status.applied - status.commands.duplicates - status.commands.noops
 
 
 def count_applied(before: Statuses, after: Statuses) -> dict[int, int]:
@@ -80,35 +94,40 @@ def count_applied(before: Statuses, after: Statuses) -> dict[int, int]:
 
 
 def check_limits(
-    scenario: ScenarioResult, median_ms: float | None, worst_ms: float | None, changes: int | None
+    scenario: ScenarioResult,
+    median_ms: float | None,
+    worst_ms: float | None,
+    changes: int | None,
+    derivation: str = "",
 ) -> list[CheckResult]:
-    """Check outage durations and the number of leader changes against the limits that are not None."""
+    """Check outage durations and the number of leader changes against the limits that are not None.
+
+    `derivation` explains the value of `worst_ms`.
+    """
     leader_changes = sum(impact.leader_changed for impact in scenario.faults)
     observed = (
-        ("median outage", scenario.median_ms, median_ms, " ms"),
-        ("longest outage", scenario.worst_ms, worst_ms, " ms"),
-        ("leader changes", leader_changes, changes, ""),
+        ("median outage", scenario.median_ms, median_ms, " ms", ""),
+        ("longest outage", scenario.worst_ms, worst_ms, " ms", derivation and f" ({derivation})"),
+        ("leader changes", leader_changes, changes, "", ""),
     )
     return [
         CheckResult(
             name,
-            Verdict.OK if value <= limit else Verdict.MISSED,
-            f"{value:.0f}{unit}, limit {limit:.0f}{unit}",
+            Verdict.OK if round(value) <= limit else Verdict.OVER_LIMIT,
+            f"{value:.0f}{unit}, limit {limit:.0f}{unit}{note}",
+            is_timing=True,
         )
-        for name, value, limit, unit in observed
+        for name, value, limit, unit, note in observed
         if limit is not None
     ]
 
 
-def check_leader_changes(
-    before: Statuses, after: Statuses, faulted: Collection[int], minimum: int, maximum: int
-) -> CheckResult:
-    """Check that the number of leader changes is within the expected range.
+def count_leader_changes(before: Statuses, after: Statuses, faulted: Collection[int]) -> int | None:
+    """Return the highest number of leader changes that a node saw, or None if no node can tell.
 
     Restarted nodes are ignored. So are faulted nodes, unless the fault affected all nodes, because a partitioned node
     counts rediscovering the same leader as a change.
     """
-    name = "the leader changed as expected"
     observed = [
         current.leader_changes - previous.leader_changes
         for node, current in after.items()
@@ -117,25 +136,19 @@ def check_leader_changes(
         and previous.pid == current.pid
         and previous.uptime_s <= current.uptime_s
     ]
-    if not observed:
-        return CheckResult(
-            name,
-            Verdict.SKIPPED if maximum > 1 else Verdict.UNKNOWN,
-            "cannot be determined: every node was faulted or restarted",
-        )
-    leader_changes = max(observed)
-    expected = f"{minimum}" if minimum == maximum else f"{minimum} to {maximum}"
-    text = f"{leader_changes} time{'s' * (leader_changes != 1)}, expected {expected}"
-    return CheckResult(name, Verdict.OK if minimum <= leader_changes <= maximum else Verdict.VIOLATION, text)
+    return max(observed, default=None)
 
 
-def check_breakdowns(scenario: ScenarioResult) -> list[CheckResult]:
-    """Check that the phases of each failover account for the outage."""
-    if not scenario.breakdowns:
-        return []
-    text = "; ".join(
-        f"{breakdown.gap_ms:.1f} ms, of which {abs(breakdown.remainder_ms):.1f} ms are unattributed"
-        for breakdown in scenario.breakdowns
-    )
-    passed = all(breakdown.is_explained for breakdown in scenario.breakdowns)
-    return [CheckResult("the phases account for the outage", Verdict.OK if passed else Verdict.MISSED, text)]
+def check_leader_changes(changes: int | None, minimum: int, maximum: int) -> CheckResult:
+    """Check that the number of leader changes is within the expected range.
+
+    An extra election is safe, and a busy host can cause one. Without the expected election, nothing was tested.
+    """
+    expected = f"expected {minimum}" if minimum == maximum else f"expected {minimum} to {maximum}"
+    if changes is None:
+        verdict, text = Verdict.UNKNOWN, "not counted, because every node was faulted or restarted"
+    elif changes < minimum:
+        verdict, text = Verdict.UNKNOWN, f"{changes}, {expected}: the fault did not have its intended effect"
+    else:
+        verdict, text = Verdict.OK if changes <= maximum else Verdict.OVER_LIMIT, f"{changes}, {expected}"
+    return CheckResult("leader changes", verdict, text, is_timing=verdict is not Verdict.UNKNOWN)

@@ -39,10 +39,13 @@ from paxos_twisted_lab.checkers import (
     CommandCounts,
     check_all_completed,
     check_exactly_once,
+    check_leader_changes,
     check_limits,
+    count_leader_changes,
     make_linearizability_check,
 )
 from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault
+from paxos_twisted_lab.host_load import find_longest_lag_s, measure_load, parse_reactor_lag
 from paxos_twisted_lab.load import Load, LoadError
 from paxos_twisted_lab.report.analysis import Observations, analyze
 from paxos_twisted_lab.report.model import FaultImpact, Report, ScenarioResult
@@ -90,6 +93,9 @@ class Reporter:
     def on_verified(self, title: str, experiment: "Experiment", checks: Sequence[CheckResult]) -> None:
         """Report the results of `Experiment.verify`."""
 
+    def on_injected(self, experiment: "Experiment") -> None:
+        """Report that a fault has been injected."""
+
     def on_healed(self, experiment: "Experiment") -> None:
         """Report that a fault has been healed."""
 
@@ -125,6 +131,7 @@ class Experiment:
         self._start_ns = backend.now_ns()
         self.initial_statuses: Statuses = {}
         """Node statuses from just before the clients started."""
+        self._counted_leader_changes: int | None = None
 
     # Scripting API
 
@@ -161,6 +168,8 @@ class Experiment:
             request_suffix = f", {self.load.requests:,} requests each" if self.load.requests else ""
             self.reporter.on_step(f"{clients} {application} clients{request_suffix}")
         await self.reporter.attach(self.load)
+        self._initial_metrics = await self.backend.fetch_metrics(self.backend.config.members)
+        self._initial_host_samples = await self.backend.sample_hosts()
         self.load.run()
         return self.load
 
@@ -188,13 +197,15 @@ class Experiment:
             self.rng, self.backend.config.shared.engine, lambda fault: not self.backend.unsupported_reason(fault)
         )
 
-    async def inject(self, name: str, *, until_served: bool = False) -> FaultImpact:
+    async def inject(self, name: str, *, until_served: bool = False, observe_s: float = 0.0) -> FaultImpact:
         """Inject a fault, and wait until every client is served again if a quorum remains.
 
         Args:
             name: The name of the fault in `paxos_twisted_lab.faults`.
             until_served: Wait for the clients even if the fault has its own duration. By default, this method waits for
                 that duration instead.
+            observe_s: The time for which waits still count toward the outage once the clients have been served. It is
+                meant for faults that cause no failover, but can delay any request.
 
         Raises:
             UnsupportedFaultError: The fault is unknown, or the backend does not support it.
@@ -215,20 +226,27 @@ class Experiment:
         self.observations.add_events(await self.backend.fetch_events())  # A crash would discard the node's event log.
         injected = await self.backend.inject(fault)
         reply_counts = self.load.count_replies()
-        self.observations.injected_faults.append(injected)
         timestamp = datetime.fromtimestamp(to_wall_time_ns(injected.start_ns) / 1e9, UTC).strftime("%H:%M:%S.%f")[:-3]
         impact = FaultImpact(name, timestamp, injected, (int(leader), rnd))
         self.scenario.faults.append(impact)
+        self.observations.impacts.append(impact)
+        self.reporter.on_injected(self)
         if spec.duration_s is not None and not until_served:
             await self.sleep(self.rng.uniform(*spec.duration_s))
         elif len(self._faulted_nodes()) <= (len(self.backend.config.members) - 1) // 2:
             await self._wait_until_served(reply_counts)
-            impact.gap_ms = self.load.longest_outage_ms(injected.start_ns)
-            impact.is_served = True
-            await self._save_recording(impact)
+            if observe_s:
+                await self.sleep(observe_s)
+                await self._wait_until_served(self.load.count_replies())
+            served_ns = self.backend.now_ns()
             impact.leader_changed = self._has_leader_changed(impact.previous_leader, await self._wait_for_leader())
+            if impact.leader_changed:  # The old leader may have kept serving for a while, as with a full disk.
+                await self._wait_until_served(self.load.count_replies())
+                served_ns = self.backend.now_ns()
+            impact.is_served = True
+            await self._measure_outage(impact, served_ns)
         nodes = ", ".join(map(str, targets))
-        detail = f"client outage: {impact.gap_ms:.0f} ms" if impact.gap_ms else ""
+        detail = f"outage: {impact.gap_ms:.0f} ms" if impact.gap_ms else ""
         self.reporter.on_step(f"Injected {name}: node {nodes}", detail)
         return impact
 
@@ -244,10 +262,9 @@ class Experiment:
             await self.backend.heal(impact.injected)
             await self._wait_until_served(reply_counts)
             if impact.is_served:
-                impact.heal_gap_ms = self.load.longest_outage_ms(start_ns)
+                impact.heal_gap_ms = self.load.longest_wait_ms(start_ns, self.backend.now_ns())
             else:
-                impact.gap_ms = self.load.longest_outage_ms(impact.injected.start_ns)
-                await self._save_recording(impact)
+                await self._measure_outage(impact, self.backend.now_ns())
             current = await self._wait_for_leader()
         impact.leader_changed = self._has_leader_changed(impact.previous_leader, current)
         self.observations.add_events(await self.backend.fetch_events())
@@ -255,12 +272,30 @@ class Experiment:
         await self._report_statuses()
         self.reporter.on_healed(self)
 
-    async def verify(self, title: str = "Correctness checks", *, discard: bool = False) -> None:
+    async def record_load(self) -> None:
+        """Record how busy the hosts have been since the start, and the reactor lag of the nodes that kept running."""
+        scenario, backend = self.scenario, self.backend
+        scenario.hosts = measure_load(self._initial_host_samples, await backend.sample_hosts())
+        injected = [impact.injected.fault for impact in scenario.faults]
+        stopped = {node for fault in injected if fault.kind in faults.UNRESPONSIVE_FAULTS for node in fault.nodes}
+        metrics = await backend.fetch_metrics([node for node in self._initial_metrics if node not in stopped])
+        lag_s = find_longest_lag_s(
+            (parse_reactor_lag(self._initial_metrics[node]), parse_reactor_lag(text)) for node, text in metrics.items()
+        )
+        scenario.reactor_lag_ms = None if lag_s is None else round(lag_s * 1000)
+
+    async def verify(
+        self, title: str = "Correctness checks", *, discard: bool = False, resume: bool = True
+    ) -> Statuses:
         """Pause the clients, read the whole state, check the history since the last call, and resume.
 
         Args:
             title: The heading for the results.
             discard: Drop the collected timing data afterward, to bound memory use in long runs.
+            resume: Whether to resume the clients.
+
+        Returns:
+            The statuses of the healthy nodes while the clients were paused.
 
         Raises:
             CheckFailedError: A check found a violation. The history is saved in the backend's directory.
@@ -273,13 +308,13 @@ class Experiment:
             checks.append(check_all_completed(sum(load.count_replies()), expected, load.rejected, load.unknown))
         with self.reporter.track_step("Checking the history and comparing the replicas ..."):
             if load.history.operations:
+                earlier_reads = load.verification_reads
                 final_reads = await load.audit()
                 window = load.take_history()
-                self._checker.save_history(self.backend.directory, window)
+                self._checker.save_history(self.backend.directory / self.scenario.history_name, window)
                 result = self._checker.check(window, final_reads)
-                verdict = Verdict(result.outcome.value)
                 checks.append(
-                    make_linearizability_check(verdict, result.operations, len(load.clients), result.explanation)
+                    make_linearizability_check(result, load.active_clients, load.verification_reads - earlier_reads)
                 )
             statuses = await self.wait_quiescent()
             self.observations.add_events(await self.backend.fetch_events())
@@ -300,7 +335,9 @@ class Experiment:
         if discard:
             self.observations.clear()
             load.clear_timelines()
-        load.run()
+        if resume:
+            load.run()
+        return statuses
 
     async def verify_backup(self) -> None:
         """Take a backup under load, restore it into a second cluster, and compare the state digests.
@@ -344,12 +381,41 @@ class Experiment:
             before = current
             await self.sleep(STATUS_POLL_INTERVAL_S)
 
+    async def wait_connected(self) -> Statuses:
+        """Return the statuses once no node suspects a peer or lacks a connection, or after a short timeout."""
+        statuses: list[Statuses] = []
+
+        async def is_fully_connected() -> bool:
+            statuses[:] = [await self.backend.fetch_statuses()]
+            reachable = [status for status in statuses[0].values() if isinstance(status, NodeStatus)]
+            return all(peer.up and not peer.suspected for status in reachable for peer in status.peers.values())
+
+        with contextlib.suppress(ClusterError):
+            await self._poll_until(is_fully_connected, PEER_CONNECT_TIMEOUT_S, "", STATUS_POLL_INTERVAL_S)
+        return statuses[0]
+
     def expect(
-        self, *, median_ms: float | None = None, worst_ms: float | None = None, changes: int | None = None
+        self,
+        *,
+        median_ms: float | None = None,
+        worst_ms: float | None = None,
+        changes: int | None = None,
+        derivation: str = "",
     ) -> None:
-        """Check outage durations and leader changes against limits. Do nothing for a leaderless engine."""
+        """Check outage durations and leader changes against limits. Do nothing for a leaderless engine.
+
+        `derivation` explains the value of `worst_ms` in the report.
+        """
         if not self.is_leaderless:
-            self.add_checks(check_limits(self.scenario, median_ms, worst_ms, changes))
+            self.scenario.limit_ms = worst_ms
+            self.add_checks(check_limits(self.scenario, median_ms, worst_ms, changes, derivation))
+
+    def expect_leader_changes(self, statuses: Statuses, minimum: int, maximum: int) -> None:
+        """Check the number of leader changes that the nodes saw from the start until `statuses` were fetched."""
+        if not self.is_leaderless:
+            faulted = {node for impact in self.scenario.faults for node in impact.injected.fault.nodes}
+            self._counted_leader_changes = count_leader_changes(self.initial_statuses, statuses, faulted)
+            self.add_checks([check_leader_changes(self._counted_leader_changes, minimum, maximum)])
 
     # Reporting
 
@@ -390,8 +456,9 @@ class Experiment:
             self.observations.timelines = load.timelines
         scenario.seconds = round(self.elapsed_s, 3)
         analyze(self.observations, scenario)
-        scenario.gap_ms = scenario.worst_ms if scenario.faults else None
-        if not self.is_leaderless:
+        if self._counted_leader_changes is not None:
+            scenario.leader_changes = self._counted_leader_changes
+        elif not self.is_leaderless:
             scenario.leader_changes = sum(impact.leader_changed for impact in scenario.faults)
         return self.report
 
@@ -422,8 +489,10 @@ class Experiment:
         injected_faults = [impact.injected for impact in self.scenario.faults if impact.injected.healed_ns is None]
         return {node for injected in injected_faults for node in injected.fault.nodes}
 
-    async def _save_recording(self, impact: FaultImpact) -> None:
-        """Save a recording if this fault caused the longest outage so far."""
+    async def _measure_outage(self, impact: FaultImpact, served_ns: int) -> None:
+        """Measure a fault's outage, which has ended, and save a recording if it is the longest so far."""
+        impact.served_ns = served_ns
+        impact.gap_ms = self.load.longest_wait_ms(impact.injected.start_ns, served_ns)
         if impact.gap_ms >= self.scenario.worst_ms:
             self.scenario.recording = await self.backend.export_recording() or self.scenario.recording
 
@@ -468,18 +537,8 @@ class Experiment:
             await self.sleep(poll_s)
 
     async def _report_statuses(self) -> None:
-        if not self.reporter.is_detailed:
-            return
-        statuses: list[Statuses] = []
-
-        async def is_fully_connected() -> bool:
-            statuses[:] = [await self.backend.fetch_statuses()]
-            reachable = [status for status in statuses[0].values() if isinstance(status, NodeStatus)]
-            return all(peer.up and not peer.suspected for status in reachable for peer in status.peers.values())
-
-        with contextlib.suppress(ClusterError):
-            await self._poll_until(is_fully_connected, PEER_CONNECT_TIMEOUT_S, "", STATUS_POLL_INTERVAL_S)
-        self.reporter.on_statuses(self.backend.config.shared.cluster, statuses[0])
+        if self.reporter.is_detailed:
+            self.reporter.on_statuses(self.backend.config.shared.cluster, await self.wait_connected())
 
 
 def pick_worse(first: CheckResult, second: CheckResult) -> CheckResult:

@@ -24,6 +24,9 @@ VERSION_CHANGE: Final = "version-change"
 UPGRADE: Final = "upgrade"
 POWER_LOSS: Final = "power-loss"
 
+UNRESPONSIVE_FAULTS: Final = (KILL, STOP, PAUSE, POWER_LOSS)
+"""Fault kinds that leave a node unable to respond."""
+
 LEADER: Final = "leader"
 FOLLOWER: Final = "follower"
 TWO_FOLLOWERS: Final = "two followers"

@@ -25,6 +25,7 @@ from paxos_twisted.security.identity import load_client_identity
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_lab.backend import ClusterError, Value
 from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault, build_message_rules
+from paxos_twisted_lab.host_load import HostSample, sample_host
 from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.load_factor import load_factor
 
@@ -88,6 +89,13 @@ class LiveBackend:
         ]
         return sorted(lines, key=lambda line: line.time_ns)
 
+    async def sample_hosts(self) -> Mapping[str, HostSample]:
+        return {"this host": sample} if (sample := sample_host()) else {}
+
+    async def fetch_metrics(self, nodes: Sequence[NodeId]) -> Mapping[NodeId, str]:
+        responses = await deferToThread(query_all, [self.apis[node] for node in nodes], AdminClient.metrics)
+        return {node: text for node, text in responses.items() if isinstance(text, str)}
+
     async def save_recordings(self) -> None:
         """Save the nodes' flight recordings before a fault, because a crash discards them."""
         self._saved_recordings = await deferToThread(self._fetch_recordings)
@@ -95,7 +103,10 @@ class LiveBackend:
 
     async def export_recording(self) -> str:
         recordings = await deferToThread(self._fetch_recordings)
-        return render_recording(self.config, recordings, self._saved_recordings) if recordings else ""
+        if not recordings:
+            return ""
+        # Rendering would stall the clients, which share the reactor.
+        return await deferToThread(render_recording, self.config, recordings, self._saved_recordings)
 
     async def back_up_and_restore(self) -> tuple[str, str]:
         """Restore a new backup into a cluster on this host, and return both state digests."""

@@ -4,6 +4,7 @@ It uses the client library in the same way as `bankclient --bench`. In addition,
 resume, and return the history recorded since the previous pause.
 """
 
+import tempfile
 from array import array
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -25,7 +26,7 @@ from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.node_selection import FIRST, ROUND_ROBIN, make_address_orders
-from paxos_twisted_lab.backend import Backend
+from paxos_twisted_lab.backend import Backend, RemoteHistory
 from paxos_twisted_lab.windowed_checker import AnyHistory, AnyOperation, append_operations
 
 AUDIT_ATTEMPTS: Final = 5
@@ -93,6 +94,8 @@ class Load:
         """Number of successful requests. This and the other counters are cumulative."""
         self.rejected = 0
         self.unknown = 0
+        self.verification_reads = 0
+        """Number of requests that `audit` has sent."""
         self.reads = 0
         """Number of successful reads that bypassed the log."""
         self.read_retries = 0
@@ -100,7 +103,7 @@ class Load:
         self.is_paused = True
         self.history: AnyHistory = History()
         """Operations recorded since the last call to `take_history`."""
-        self.remote_timelines: Sequence[ClientTimeline] = ()
+        self.remote_timelines: list[ClientTimeline] = []
         """Timelines of clients on other hosts. See `merge_remote_history`."""
         self.observers: list[Callable[[_Client, Request], object]] = []
         """Callbacks for each completed request."""
@@ -136,6 +139,11 @@ class Load:
     def is_done(self) -> bool:
         """Whether every client has finished all of its requests."""
         return all(client.issued == self.requests and not client.in_flight for client in self.clients)
+
+    @property
+    def active_clients(self) -> int:
+        """The number of local and remote clients that have sent requests other than verification reads."""
+        return sum(client.issued > 0 for client in self.clients) + len(self.remote_timelines)
 
     @property
     def timelines(self) -> list[ClientTimeline]:
@@ -177,18 +185,23 @@ class Load:
             operations.append(operation)
         return operations
 
-    def merge_remote_history(self, path: Path, reads: int) -> None:
-        """Merge a history from clients on other hosts. `reads` is the number of requests that bypassed the log."""
-        history = read_history([path], APPLICATIONS[self.backend.config.shared.application].make_model())
+    def merge_remote_history(self, remote: RemoteHistory) -> None:
+        """Merge the history of a client on another host."""
+        with tempfile.NamedTemporaryFile() as file:
+            file.writelines(remote.lines)
+            file.flush()
+            history = read_history([Path(file.name)], APPLICATIONS[self.backend.config.shared.application].make_model())
         for operation in history.operations:  # Widen each interval by the clock uncertainty.
             operation.call -= self.backend.uncertainty_ns
             operation.end = None if operation.end is None else operation.end + self.backend.uncertainty_ns
         append_operations(self.history, history.operations)
-        self.remote_timelines = load_timelines(path.read_bytes().splitlines())
+        (timeline,) = load_timelines(remote.lines)
+        timeline.client = remote.host
+        self.remote_timelines.append(timeline)
         self.completed += history.count("ok")
         self.rejected += history.count("fail")
         self.unknown += history.count("unknown") + history.count("open")
-        self.reads += reads
+        self.reads += remote.reads
 
     def take_history(self) -> AnyHistory:
         """Return the history and start a new one. The clients must be paused and idle."""
@@ -202,14 +215,10 @@ class Load:
         for client in self.clients:
             client.timeline = ClientTimeline(client.name)
 
-    def longest_outage_ms(self, from_ns: int) -> float:
-        """Return the longest time that any client waited for a reply, counting only time after `from_ns`."""
-        now_ns = self.backend.now_ns()
-        outages = [timeline.find_longest_outage(from_ns, now_ns) for timeline in self.timelines]
-        return (
-            max((outage.end_ns - max(outage.start_ns, from_ns) for outage in outages if outage is not None), default=0)
-            / NS_PER_MS
-        )
+    def longest_wait_ms(self, from_ns: int, until_ns: int) -> float:
+        """Return the full length of the longest wait for a reply that ended in the interval."""
+        waits = (timeline.find_longest_outage(from_ns, until_ns) for timeline in self.timelines)
+        return max((wait.duration_ns for wait in waits if wait is not None), default=0) / NS_PER_MS
 
     def count_replies(self) -> list[int]:
         """Return the number of replies that each client has received."""
@@ -307,6 +316,7 @@ class _Client:
 
     def _submit(self, op: Any, done: "Deferred[Request] | None" = None) -> None:
         self.in_flight += 1
+        self._load.verification_reads += done is not None
 
         def on_done(request: Request) -> None:
             self._on_done(request, is_audit=done is not None)

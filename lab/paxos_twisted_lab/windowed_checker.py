@@ -59,10 +59,10 @@ class WindowedChecker:
         explanation = [] if verdict.outcome is Outcome.OK else explain(verdict, combined, model)
         return WindowVerdict(verdict.outcome, len(history.operations), explanation)
 
-    def save_history(self, directory: Path, history: AnyHistory) -> None:
+    def save_history(self, path: Path, history: AnyHistory) -> None:
         """Save a window and its prefix, to be rechecked with `paxosctl check-history --initial-state any`."""
         lines = write_history(self._prepend_prefix(history), self._app.make_model())
-        (directory / "history.jsonl").write_bytes(b"".join(lines))
+        path.write_bytes(b"".join(lines))
 
     def _prepend_prefix(self, history: AnyHistory) -> AnyHistory:
         """Return the window preceded by the operations carried over from earlier windows."""

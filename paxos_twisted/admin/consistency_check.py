@@ -28,8 +28,8 @@ class Verdict(StrEnum):
     VIOLATION = "violation"
     UNKNOWN = "unknown"
     """The check was inconclusive, for example because a node is unreachable or the cluster is busy."""
-    MISSED = "missed"
-    """The behavior was correct, but a timing target was missed."""
+    OVER_LIMIT = "over limit"
+    """The behavior was correct, but slower than its limit allows."""
     SKIPPED = "skipped"
     """The check did not apply."""
 
@@ -38,19 +38,21 @@ VERDICT_SYMBOLS: Final[Mapping[str, str]] = {
     Verdict.OK: "✓",
     Verdict.VIOLATION: "✗",
     Verdict.UNKNOWN: "?",
-    Verdict.MISSED: "!",
+    Verdict.OVER_LIMIT: "!",
     Verdict.SKIPPED: "–",
 }
 """The symbol printed before a check's name."""
 
 
-class CheckResult(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True, omit_defaults=True):
     """The name, verdict and details of one check."""
 
     name: str
     verdict: Verdict
     text: str
     """Human-readable details."""
+    is_timing: bool = False
+    """Whether the check concerns speed rather than safety, so that a busy host can cause it to fail."""
 
 
 def check_consistency(statuses: Statuses) -> list[CheckResult]:
@@ -84,9 +86,9 @@ def overall_verdict(checks: Iterable[CheckResult]) -> Verdict:
 
 
 def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
-    """Return the most severe verdict, in the order violation, unknown, missed, ok."""
+    """Return the most severe verdict, in the order violation, unknown, over limit, ok."""
     present = set(verdicts)
-    by_severity = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.MISSED)
+    by_severity = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.OVER_LIMIT)
     return next((verdict for verdict in by_severity if verdict in present), Verdict.OK)
 
 

@@ -26,7 +26,7 @@ VERDICT_STYLES: Final[Mapping[str, str]] = {
     Verdict.OK: "green",
     Verdict.VIOLATION: "bold red",
     Verdict.UNKNOWN: "yellow",
-    Verdict.MISSED: "yellow",
+    Verdict.OVER_LIMIT: "yellow",
     Verdict.SKIPPED: "dim",
 }
 

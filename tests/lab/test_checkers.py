@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from paxos_twisted.admin.admin_client import NodeStatus, SlotCounts
 from paxos_twisted.admin.consistency_check import CheckResult, Statuses
@@ -13,6 +14,7 @@ from paxos_twisted_lab.checkers import (
     check_exactly_once,
     check_leader_changes,
     check_one_slot_each,
+    count_leader_changes,
 )
 
 
@@ -35,6 +37,14 @@ STATUSES_BEFORE = index_by_node(make_status(1, 10), make_status(2, 10), make_sta
 def statuses_after(commands: int = 110, changes: int = 2, slots: int = 110) -> Statuses:
     unaffected = [make_status(node, slots, commands=commands, changes=changes) for node in (1, 2)]
     return index_by_node(*unaffected, make_status(3, slots, commands=commands, pid=99, uptime_s=1.0))
+
+
+def statuses_with_retry(slots: int) -> Statuses:
+    return index_by_node(replace(make_status(1, slots), commands=SlotCounts(applied=110, duplicates=1)))
+
+
+def check_changes(after: Statuses, faulted: set[int]) -> CheckResult:
+    return check_leader_changes(count_leader_changes(STATUSES_BEFORE, after, faulted), 1, 1)
 
 
 @pytest.mark.parametrize(
@@ -66,21 +76,15 @@ def statuses_after(commands: int = 110, changes: int = 2, slots: int = 110) -> S
         pytest.param(
             check_one_slot_each(STATUSES_BEFORE, statuses_after(slots=111), 100), "violation", id="extra slot"
         ),
-        pytest.param(check_leader_changes(STATUSES_BEFORE, statuses_after(), {3}, 1, 1), "ok", id="one leader change"),
-        pytest.param(
-            check_leader_changes(STATUSES_BEFORE, statuses_after(changes=1), {3}, 1, 1),
-            "violation",
-            id="no leader change",
-        ),
-        pytest.param(
-            check_leader_changes(STATUSES_BEFORE, statuses_after(changes=5), {3}, 1, 1),
-            "violation",
-            id="leadership flaps",
-        ),
-        pytest.param(
-            check_leader_changes(STATUSES_BEFORE, statuses_after(), {1, 2}, 1, 1), "unknown", id="no unaffected node"
-        ),
+        pytest.param(check_one_slot_each(STATUSES_BEFORE, statuses_with_retry(111), 100), "over limit", id="retry"),
+        pytest.param(check_one_slot_each(STATUSES_BEFORE, statuses_with_retry(112), 100), "violation", id="and a slot"),
+        pytest.param(check_changes(statuses_after(), {3}), "ok", id="one leader change"),
+        pytest.param(check_changes(statuses_after(changes=1), {3}), "unknown", id="no leader change"),
+        pytest.param(check_changes(statuses_after(changes=5), {3}), "over limit", id="leadership flaps"),
+        pytest.param(check_changes(statuses_after(), {1, 2}), "unknown", id="no unaffected node"),
     ],
 )
 def test_check_verdict(check: CheckResult, verdict: str) -> None:
     assert check.verdict == verdict, check.text
+    if verdict != "ok":
+        assert check.is_timing == (verdict == "over limit")

@@ -19,7 +19,6 @@ import paxos_twisted
 import paxos_twisted_lab
 from paxos_twisted.admin.admin_client import SlotCounts
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict, check_consistency
-from paxos_twisted.checker.failover.breakdown import BEFORE_FAULT, FailoverBreakdown, Segment
 from paxos_twisted_lab import checkers, local_backend
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.commands.runner import run_experiment
@@ -101,12 +100,6 @@ async def exceed_limits(experiment: Any, patch: pytest.MonkeyPatch) -> None:
     experiment.expect(median_ms=1, worst_ms=1, changes=0)
 
 
-async def leave_outage_unexplained(experiment: Any, patch: pytest.MonkeyPatch) -> None:
-    segments = [Segment(BEFORE_FAULT, 0, 500, "")]
-    experiment.scenario.breakdowns = [FailoverBreakdown("client", 500, 500, 1, 2, 2002, 1, segments, 0)]
-    experiment.add_checks(checkers.check_breakdowns(experiment.scenario))
-
-
 async def fail_admin_command(experiment: Any, patch: pytest.MonkeyPatch) -> None:
     scheduler = OverlapScheduler(1.0)
     backend = AsyncMock(overlap_scheduler=scheduler, config=Mock(members=(1, 2, 3)), now_ns=lambda: 0)
@@ -157,7 +150,6 @@ async def run_examples_without_pauses(experiment: Any, patch: pytest.MonkeyPatch
 
 IDLE, LOG = make_statuses(), {0: "a", 1: "b"}
 LOGS_AGREE, ONE_WINNER = "the logs of all replicas agree", "no acknowledged bid is lost, and there is one winner"
-LEADER_CHANGED = "the leader changed as expected"
 
 CASES: list[tuple[list[str], str, Script]] = [
     (["all requests completed"], "violation", verify_after(lambda run: setattr(run.load, "requests", 11))),
@@ -171,13 +163,11 @@ CASES: list[tuple[list[str], str, Script]] = [
     (["the experiment ran to completion"], "violation", stall),
     (["the simulator's invariants hold"], "violation", stop_node),
     (["the restored cluster matches the backup"], "violation", restore_other_state),
-    (["median outage", "longest outage", "leader changes"], "missed", exceed_limits),
-    (["the phases account for the outage"], "missed", leave_outage_unexplained),
+    (["median outage", "longest outage", "leader changes"], "over limit", exceed_limits),
     (["admin commands succeed despite concurrent faults"], "violation", fail_admin_command),
     (["each request used one slot"], "violation", add_results(lambda: [checkers.check_one_slot_each(IDLE, IDLE, 1)])),
-    ([LEADER_CHANGED], "violation", add_results(lambda: [checkers.check_leader_changes(IDLE, IDLE, (), 1, 1)])),
-    ([LEADER_CHANGED], "unknown", add_results(lambda: [checkers.check_leader_changes({}, IDLE, (), 1, 1)])),
-    ([LEADER_CHANGED], "skipped", add_results(lambda: [checkers.check_leader_changes({}, IDLE, (), 0, 99)])),
+    (["leader changes"], "over limit", add_results(lambda: [checkers.check_leader_changes(2, 1, 1)])),
+    (["leader changes"], "unknown", add_results(lambda: [checkers.check_leader_changes(0, 1, 1)])),
     (["all nodes reachable"], "unknown", add_results(lambda: check_consistency(make_statuses(n3=UNREACHABLE)))),
     (["one leader"], "violation", compare_node(role="leader")),
     (["one leader"], "unknown", compare_node(leader=3)),
@@ -238,11 +228,11 @@ def test_every_check_has_a_trigger(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     """Each function that creates a `CheckResult` must be able to fail, and must do so in each of its ways."""
     untriggered: set[str] = set()
 
-    def record(name: str, verdict: Verdict, text: str) -> CheckResult:
+    def record(name: str, verdict: Verdict, text: str, is_timing: bool = False) -> CheckResult:
         if verdict not in PASSING:
             caller = sys._getframe(1)
             untriggered.discard(format_site(caller.f_code.co_filename, caller.f_lineno))
-        return CheckResult(name, verdict, text)
+        return CheckResult(name, verdict, text, is_timing)
 
     modules = set()
     for package in paxos_twisted, paxos_twisted_lab:

@@ -81,7 +81,7 @@ def test_lost_write_is_explained_and_history_is_saved(tmp_path: Any) -> None:
     verdict = checker.check(history, [])
     assert verdict.outcome is Outcome.VIOLATION
     assert any("get k0 -> old" in line for line in verdict.explanation)
-    checker.save_history(tmp_path, history)
+    checker.save_history(tmp_path / "history.jsonl", history)
     saved = read_history([tmp_path / "history.jsonl"], APPLICATIONS["kv"].make_model())
     assert [operation.op for operation in saved.operations[-2:]] == [Put("k0", b"new"), Get("k0")]
     assert len(saved.operations) == 3, "the saved history includes the previous window's final read"

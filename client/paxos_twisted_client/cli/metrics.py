@@ -1,7 +1,7 @@
 """Prometheus metrics for a running benchmark.
 
-All clients use the `bankclient_` prefix, and the `app` label distinguishes them. The failover phases are the
-client-side phases from `docs/fault-injection.md`, for the latest outage that required leader discovery.
+All clients use the `bankclient_` prefix, and the `app` label distinguishes them. The failover phases divide the
+latest outage that required leader discovery by what the client did, so they overlap the phases that nodes report.
 """
 
 from collections.abc import Callable, Sequence

@@ -144,6 +144,8 @@ def render_summary(scenario: ScenarioResult, *, is_brief: bool = False, is_inter
         ):
             parts += [Text(f"requests: {counts}", "dim"), Text()]
         parts += [render_checks(_truncate_checks(scenario.checks)), Text()]
+        if scenario.load_text:
+            parts += [Text(f"Load of {scenario.load_text}", "dim"), Text()]
     symbol, style, message = (
         VERDICT_SYMBOLS[scenario.verdict],
         VERDICT_STYLES[scenario.verdict],
@@ -196,7 +198,7 @@ def render_fault(experiment: Experiment, impact: FaultImpact) -> Group:
         table.add_row(f"+{first_reply_ms:.1f} ms", Text("the next request completes", "bold green"))
     if not reply_times_ns:
         return Group(table)
-    summary = ("Longest client outage: ", (f"{impact.gap_ms:.0f} ms", "bold"), ".")
+    summary = ("Outage: ", (f"{impact.gap_ms:.0f} ms", "bold"), ".")
     lines = render_timeline(
         make_timeline(reply_times_ns, start_ns, first_reply_ms), impact.injected.fault.kind, first_reply_ms
     )
@@ -220,7 +222,7 @@ def render_fault_table(scenario: ScenarioResult) -> Table:
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
     table.add_column("fault", no_wrap=True, min_width=16)
     table.add_column("description", style="dim")  # This column shrinks first on a narrow terminal.
-    for name in ("count", "median gap", "longest", "new leaders"):
+    for name in ("count", "median outage", "longest", "new leaders"):
         table.add_column(name, justify="right", no_wrap=True, min_width=max(len(name), 8))
     descriptions = {name: spec.description for name, spec in {**faults.FAULTS, **faults.LEADERLESS_FAULTS}.items()}
     for name in sorted({impact.name for impact in scenario.faults}):
@@ -250,7 +252,7 @@ def render_outage_table(scenario: ScenarioResult) -> Table:
         share = statistics.median(breakdown.timer_share for breakdown in scenario.breakdowns)
         table.add_row("timeouts", Text.assemble((f"{share:.0%}", "bold"), (" of an outage; see --report", "dim")))
     worst_ms = max(impact.heal_gap_ms for impact in scenario.faults)
-    table.add_row("during healing", f"longest outage {worst_ms:.0f} ms")
+    table.add_row("during healing", f"max gap {worst_ms:.0f} ms")
     return table
 
 

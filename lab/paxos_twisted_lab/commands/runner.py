@@ -144,7 +144,7 @@ def run_experiment(
         except InvariantError as error:
             experiment.add_checks([CheckResult("the simulator's invariants hold", Verdict.VIOLATION, str(error))])
             result = experiment.finish()
-        has_failed = result.verdict not in (Verdict.OK, Verdict.MISSED)
+        has_failed = result.verdict not in (Verdict.OK, Verdict.OVER_LIMIT)
         if has_failed:
             keep()
         if has_failed or directory is not None:

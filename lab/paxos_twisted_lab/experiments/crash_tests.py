@@ -1,12 +1,14 @@
 """The failover scenarios that `ansible/failover_test.yml` runs against deployed hosts."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from paxos_twisted.consensus.settings import Settings
 from paxos_twisted_lab.backend import RemoteClientRunner, UnsupportedFaultError
-from paxos_twisted_lab.checkers import check_all_completed, check_breakdowns, check_leader_changes, check_one_slot_each
+from paxos_twisted_lab.checkers import check_all_completed, check_one_slot_each
 from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.load import RELIABLE_LINK, ClientLink
+from paxos_twisted_lab.outage_limits import OutageLimit, crash_limit, silence_limit
 
 FAULT_AFTER_REPLIES: Final = 400
 """Number of replies after which a fault is injected. Using a count makes this independent of host speed."""
@@ -14,13 +16,11 @@ FAULT_AFTER_REPLIES: Final = 400
 REQUESTS_PER_CLIENT: Final = 500
 """Number of requests per client in the bank assignment's benchmarks."""
 
-DETECTOR_BOUND: Final = -1
-"""Sentinel outage limit that stands for the failure detector timeout plus `FAILOVER_MARGIN_MS`."""
+HOLD_S: Final = 2.0
+"""Time for which a fault stays active after the clients have recovered.
 
-FAILOVER_MARGIN_MS: Final = 300
-"""Time allowed for the election and client reconnection after a failure is detected."""
-
-UNLIMITED_CHANGES: Final = 99
+It spans two failure detector timeouts, so that a node that is cut off campaigns, and two scrapes by Prometheus.
+"""
 
 ROLE_NAMES: Final = {
     "epaxos": {"leader": "serving replica", "follower": "replica"},
@@ -35,14 +35,14 @@ class ScenarioSpec(NamedTuple):
     title: str
     fault: str = ""
     """Name of the fault in the catalog, or "" for a run without faults."""
-    leader_changes: tuple[int, int] = (0, 0)
-    """Minimum and maximum number of leader changes."""
-    outage_limit_ms: int | None = None
-    """Maximum client outage, `DETECTOR_BOUND`, or None for no limit.
+    leader_changes: tuple[int, int] | None = (0, 0)
+    """Minimum and maximum number of leader changes, or None if no node survives to count them."""
+    outage_limit: Callable[[Settings, int], OutageLimit] | None = None
+    """A function of the settings and the cluster size that returns the outage limit, or None for no limit.
 
     An inbound partition has no limit: the leader keeps sending heartbeats, so clients depend on their own timeouts.
     """
-    hold_s: float = 3.0
+    hold_s: float = HOLD_S
     """Time for which the fault stays active after the clients have recovered."""
     fault_count: int = 1
     after_replies: int = FAULT_AFTER_REPLIES
@@ -58,35 +58,35 @@ SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
         "Clients lose 2% of messages and retry",
         load={"clients": 16, "requests": 60, "link": ClientLink(loss=0.02)},
     ),
-    "leader-killed": ScenarioSpec("The leader's process is killed", "kill-leader", (1, 1), 150),
+    "leader-killed": ScenarioSpec("The leader's process is killed", "kill-leader", (1, 1), crash_limit),
     "leader-killed-lab": ScenarioSpec(
         "One client, 500 sequential commands; the leader's process is killed after 250",
-        *("kill-leader", (1, 1), 150),
+        *("kill-leader", (1, 1), crash_limit),
         after_replies=250,
         load=SINGLE_CLIENT_LOAD,
     ),
     "follower-killed": ScenarioSpec("A follower's process is killed", "kill-follower"),
     "leader-paused": ScenarioSpec(
-        "The leader's process is paused, then resumed", "pause-leader", (1, 1), DETECTOR_BOUND
+        "The leader's process is paused, then resumed", "pause-leader", (1, 1), silence_limit
     ),
     "leader-partitioned": ScenarioSpec(
-        "The leader is partitioned in both directions", "partition-leader", (1, 1), DETECTOR_BOUND
+        "The leader is partitioned in both directions", "partition-leader", (1, 1), silence_limit
     ),
     "leader-partitioned-inbound": ScenarioSpec(
         "The leader's inbound traffic is dropped", "partition-leader-inbound", (1, 1)
     ),
     "leader-partitioned-outbound": ScenarioSpec(
-        "The leader's outbound traffic is dropped", "partition-leader-outbound", (1, 1), DETECTOR_BOUND
+        "The leader's outbound traffic is dropped", "partition-leader-outbound", (1, 1), silence_limit
     ),
     "follower-partitioned": ScenarioSpec("A follower is partitioned in both directions", "partition-follower"),
-    "packet-loss": ScenarioSpec("All nodes lose 5% of packets", "packet-loss", (0, 1)),
-    "slow-links": ScenarioSpec("Every message between nodes takes 20 to 30 ms", "slow-links"),
+    "packet-loss": ScenarioSpec("All nodes lose 5% of packets", "packet-loss", (0, 1), hold_s=3.0),
+    "slow-links": ScenarioSpec("Every message between nodes takes 20 to 30 ms", "slow-links", hold_s=3.0),
     "disk-full": ScenarioSpec("The leader's disk is full", "disk-full-leader", (1, 1)),
-    "all-killed": ScenarioSpec("All processes are killed at the same time", "kill-all", (0, UNLIMITED_CHANGES)),
+    "all-killed": ScenarioSpec("All processes are killed at the same time", "kill-all", None),
     "leaders-killed-in-a-row": ScenarioSpec(
         "The leader is killed, and then its successor", "kill-leader", (2, 2), fault_count=2
     ),
-    "power-loss": ScenarioSpec("The leader's host loses power", "power-loss", (1, 1), DETECTOR_BOUND),
+    "power-loss": ScenarioSpec("The leader's host loses power", "power-loss", (1, 1), silence_limit),
 }
 """The scenarios by name, in execution order. Power loss comes last because it breaks Ansible's SSH connections."""
 
@@ -103,47 +103,36 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
     """Run a scenario: apply load, inject and heal its faults, and check the results."""
     config = experiment.backend.config
     load = await experiment.start(**spec.load)
+    # Without a failover, the outage is the longest wait while the fault is active.
+    expects_failover = spec.leader_changes is None or spec.leader_changes[0] > 0
+    observe_s = 0.0 if expects_failover else spec.hold_s
     impacts = []
     for index in range(spec.fault_count if spec.fault else 0):
         threshold = spec.after_replies * (index + 1)
         await experiment.wait_until(lambda threshold=threshold: load.completed >= threshold)  # type: ignore[misc]
-        impacts.append(await experiment.inject(spec.fault, until_served=True))
+        impacts.append(await experiment.inject(spec.fault, until_served=True, observe_s=observe_s))
     if impacts:
-        await experiment.sleep(spec.hold_s)
+        await experiment.record_load()  # Measure the failover, rather than the restarts that follow.
+        await experiment.sleep(spec.hold_s - observe_s)
     for impact in impacts:
         await experiment.heal(impact)
     if load.requests == 0:
         await _run_remote_load(experiment)
     if load.requests is not None:
         await experiment.wait_until(lambda: load.is_done)
+    if not impacts:
+        await experiment.record_load()
     if not spec.fault and not spec.load.get("link", RELIABLE_LINK).loss:
-        experiment.add_checks(
-            [
-                check_one_slot_each(
-                    experiment.initial_statuses, await experiment.wait_quiescent(), load.completed - load.reads
-                )
-            ]
-        )
-    await experiment.verify()
-    await load.pause()
-    if not experiment.is_leaderless:
+        statuses = await experiment.wait_quiescent()
+        experiment.add_checks([check_one_slot_each(experiment.initial_statuses, statuses, load.completed - load.reads)])
+    statuses = await experiment.verify(resume=False)
+    if spec.outage_limit is not None:
+        limit = spec.outage_limit(config.settings, len(config.members))
+        experiment.expect(worst_ms=limit.total_ms, derivation=limit.derivation)
+    if spec.leader_changes is not None:
         min_changes, max_changes = spec.leader_changes
-        faulted = {node for impact in impacts for node in impact.injected.fault.nodes}
         # With monarchical election, the node with the highest ID reclaims leadership when it returns.
-        max_changes += config.profile == "lab"
-        experiment.add_checks(
-            [
-                check_leader_changes(
-                    experiment.initial_statuses, await experiment.wait_quiescent(), faulted, min_changes, max_changes
-                )
-            ]
-        )
-    if spec.outage_limit_ms is not None:
-        detector_bound_ms = config.settings.delay_ms + FAILOVER_MARGIN_MS
-        experiment.expect(
-            worst_ms=detector_bound_ms if spec.outage_limit_ms == DETECTOR_BOUND else spec.outage_limit_ms
-        )
-    experiment.add_checks(check_breakdowns(experiment.finish().scenarios[0]))
+        experiment.expect_leader_changes(statuses, min_changes, max_changes + (config.profile == "lab"))
 
 
 async def _run_remote_load(experiment: Experiment) -> None:
@@ -151,13 +140,8 @@ async def _run_remote_load(experiment: Experiment) -> None:
     if not isinstance(experiment.backend, RemoteClientRunner):
         raise UnsupportedFaultError("this backend cannot run clients on separate hosts")
     load = experiment.load
-    load.merge_remote_history(
-        *await experiment.backend.run_remote_clients(REQUESTS_PER_CLIENT, experiment.rng.getrandbits(16))
-    )
-    experiment.add_checks(
-        [
-            check_all_completed(
-                load.completed, len(load.remote_timelines) * REQUESTS_PER_CLIENT, load.rejected, load.unknown
-            )
-        ]
-    )
+    histories = await experiment.backend.run_remote_clients(REQUESTS_PER_CLIENT, experiment.rng.getrandbits(16))
+    for history in histories:
+        load.merge_remote_history(history)
+    expected = len(histories) * REQUESTS_PER_CLIENT
+    experiment.add_checks([check_all_completed(load.completed, expected, load.rejected, load.unknown)])

@@ -26,6 +26,7 @@ async def failover(experiment: Experiment, fault: str = "kill", runs: int = 20, 
     for _ in range(runs):
         await experiment.sleep(experiment.rng.uniform(*FAULT_INTERVAL_S))
         await experiment.heal(await experiment.inject(name))
+    await experiment.record_load()
     await experiment.verify()
     if fault in ("kill", "stop"):
         experiment.expect(median_ms=100, worst_ms=300, changes=runs)

@@ -9,11 +9,17 @@ Exit codes: 0 all checks passed, 2 unknown scenario, 3 a check failed, 4 a scena
 import pickle
 import secrets
 import sys
+import time
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import Final
+from urllib.parse import urlencode
 
 import click
+from twisted.internet.threads import deferToThread
 
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Verdict
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -21,56 +27,79 @@ from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.experiment import Experiment, run_script
-from paxos_twisted_lab.experiments.crash_tests import (
-    DETECTOR_BOUND,
-    SCENARIOS,
-    ScenarioSpec,
-    format_title,
-    run_crash_test,
-)
-from paxos_twisted_lab.faults import STOP, Fault
+from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, ScenarioSpec, format_title, run_crash_test
+from paxos_twisted_lab.faults import MESSAGE_FAULT, Fault
 from paxos_twisted_lab.live_backend import ExperimentInterruptedError
 from paxos_twisted_lab.machines.backend import RemoteBackend
-from paxos_twisted_lab.machines.publisher import MetricsPublisher
-from paxos_twisted_lab.report.files import write_report
+from paxos_twisted_lab.machines.metrics import ResultMetrics, make_key
+from paxos_twisted_lab.machines.publisher import SCRAPE_INTERVAL_S, MetricsPublisher, RelayClient
 from paxos_twisted_lab.report.model import Report, ScenarioResult
 
-EXIT_CODES = {Verdict.VIOLATION: 3, Verdict.UNKNOWN: 4}
-RESULTS_FILE = "results.pickle"
+EXIT_CODES: Final = {Verdict.VIOLATION: 3, Verdict.UNKNOWN: 4}
+STATE_FILE: Final = "state.pickle"
+
+LINK_MARGIN_S: Final = 2 * SCRAPE_INTERVAL_S
+"""Time that a dashboard link shows around a scenario. It covers the scrape of the result, but not the next fault."""
 
 
-async def run_scenario(backend: RemoteBackend, name: str) -> Report:
-    """Run one scenario, heal its faults and print the verdict."""
-    spec = SCENARIOS[name]
-    publisher = MetricsPublisher(backend.clock, backend.agent_config.relay, backend.agent_config.relay_token)
-    experiment = Experiment(
-        backend, name, format_title(spec, backend.config.shared.engine), secrets.randbelow(2**31), publisher
+@dataclass
+class RunState:
+    """What the commands of one test share. Results are stored separately, because they are large."""
+
+    report: Report
+    """The report without its scenarios."""
+    relay: RelayClient
+    metrics: ResultMetrics = field(default_factory=ResultMetrics)
+    dashboard_url: str = ""
+    """The URL of the failover dashboard for this cluster, or "" if there is none."""
+
+
+def make_run_state(backend: RemoteBackend) -> RunState:
+    """Describe a test before its first scenario."""
+    name, config, agent_config = backend.directory.name, backend.config, backend.agent_config
+    settings = config.path.read_text("utf-8") if config.path else ""
+    state = RunState(
+        Report(name, f"Failover test: {name}", [], dict(backend.describe_environment()), settings),
+        RelayClient(agent_config.relay, agent_config.relay_token),
     )
+    if (grafana_url := agent_config.grafana_url or config.grafana_url) and agent_config.relay:
+        base_url = grafana_url.partition("/d/")[0].rstrip("/")  # The setting may name another dashboard.
+        state.dashboard_url = f"{base_url}/d/paxos-failover?{urlencode({'var-cluster': config.shared.cluster})}"
+    return state
+
+
+async def run_scenario(backend: RemoteBackend, name: str, state: RunState) -> ScenarioResult:
+    """Run one scenario, heal its faults and publish the result."""
+    spec, run_name, start_s = SCENARIOS[name], state.report.name, time.time()
+    title = format_title(spec, backend.config.shared.engine)
     if reason := get_skip_reason(backend, spec):
-        experiment.add_checks([CheckResult("the scenario ran", Verdict.SKIPPED, reason)])
-        experiment.scenario.verdict = Verdict.SKIPPED
-    else:
-        if (
-            spec.outage_limit_ms == DETECTOR_BOUND
-        ):  # Restart the nodes to reset timeouts that grew after false suspicions.
-            await backend.heal(await backend.inject(Fault(STOP, backend.config.members)))
-        await experiment.wait_quiescent()
-        await run_script(experiment, partial(run_crash_test, spec=spec))
-        for impact in experiment.scenario.faults:
-            if impact.injected.healed_ns is None:
-                await backend.heal(impact.injected)
-        await publisher.close()
-    print_summary(experiment.scenario)
-    if publisher.error:
-        print(f"warning: the dashboards have no client metrics: {publisher.error}")
-    run_name = backend.directory.name
-    return Report(
-        run_name,
-        f"Failover test: {run_name}",
-        [experiment.scenario],
-        dict(backend.describe_environment()),
-        experiment.report.settings,
-    )
+        skipped = ScenarioResult(name, title, Verdict.SKIPPED, skip_reason=reason, period_s=(start_s, start_s))
+        state.metrics.record(run_name, skipped)
+        return skipped
+    publisher = MetricsPublisher(backend.clock, state.relay, make_key(run_name, name), state.metrics)
+    experiment = Experiment(backend, name, title, secrets.randbelow(2**31), publisher)
+    await experiment.wait_quiescent()
+    if spec.fault:
+        await reset_failure_detectors(experiment, backend)
+    await run_script(experiment, partial(run_crash_test, spec=spec))
+    scenario = experiment.scenario
+    for impact in scenario.faults:
+        if impact.injected.healed_ns is None:
+            await backend.heal(impact.injected)
+    if (backend.directory / scenario.history_name).exists():
+        scenario.artifacts["client history"] = scenario.history_name
+    scenario.period_s = start_s, time.time()
+    state.metrics.record(run_name, scenario)
+    await publisher.close(state.metrics)
+    return scenario
+
+
+async def reset_failure_detectors(experiment: Experiment, backend: RemoteBackend) -> None:
+    """Undo the growth of the timeouts after earlier faults, which nodes do when their message faults are cleared."""
+    await experiment.wait_connected()  # A timeout grows when a suspicion is cleared.
+    for node in backend.config.members:
+        with suppress(ClusterError):  # The scenario reports a node that is down.
+            await deferToThread(partial(backend.send_fault_request, Fault(MESSAGE_FAULT, (node,)), heal=True))
 
 
 def get_skip_reason(backend: RemoteBackend, spec: ScenarioSpec) -> str:
@@ -102,23 +131,56 @@ def add_comparisons(scenarios: Sequence[ScenarioResult]) -> None:
         )
 
 
+def add_dashboard_links(results: Report, dashboard_url: str) -> None:
+    """Link the report and each scenario that ran to their time ranges on the dashboard."""
+
+    def link(start_s: float, end_s: float) -> str:
+        from_ms, to_ms = round((start_s - LINK_MARGIN_S) * 1000), round((end_s + LINK_MARGIN_S) * 1000)
+        return f"{dashboard_url}&from={from_ms}&to={to_ms}"
+
+    for scenario in results.scenarios:
+        if scenario.period_s and not scenario.skip_reason:
+            scenario.dashboard_url = link(*scenario.period_s)
+    if periods := [scenario.period_s for scenario in results.scenarios if scenario.period_s]:
+        results.dashboard_url = link(periods[0][0], periods[-1][1])
+
+
 def print_summary(scenario: ScenarioResult) -> None:
-    """Print a summary line, followed by each check that did not pass."""
-    gap = "" if scenario.gap_ms is None else f"{scenario.gap_ms:6.0f} ms"
-    share = f", {scenario.timeout_share:.0%} in timeouts" if scenario.timeout_share else ""
-    print(
-        f"{VERDICT_SYMBOLS[scenario.verdict]} {scenario.name:<29}{scenario.verdict:<10}{gap}{share}".rstrip(),
-        flush=True,
-    )
-    for check in scenario.checks:
-        if check.verdict is not Verdict.OK:
-            print(f"    {VERDICT_SYMBOLS[check.verdict]} {check.name}: {escape_control_chars(check.text)}", flush=True)
+    """Print a summary line, followed by each check that did not pass and, if a limit was exceeded, the load."""
+    parts = [f"skipped: {scenario.skip_reason}" if scenario.skip_reason else f"safety {scenario.safety}"]
+    if scenario.timing is not None:
+        parts.append(f"timing {scenario.timing_text}")
+    if scenario.gap_ms is not None:
+        share = f", {scenario.timeout_share:.0%} in timeouts" if scenario.timeout_share else ""
+        parts.append(f"outage {scenario.gap_ms:.0f} ms{share}")
+    lines = [f"{VERDICT_SYMBOLS[scenario.verdict]} {scenario.name:<29}{'; '.join(parts)}"]
+    failed = [check for check in scenario.checks if check.verdict is not Verdict.OK]
+    lines += [f"    {VERDICT_SYMBOLS[check.verdict]} {check.name}: {check.text}" for check in failed]
+    if failed and scenario.load_text:
+        lines.append(f"    load of {scenario.load_text}")
+    print("\n".join(map(escape_control_chars, lines)), flush=True)
 
 
-def load_results(work_dir: Path) -> Report | None:
-    """Return the results of the scenarios that have completed, or None if there are none."""
-    path = work_dir / RESULTS_FILE
+def save_result(work_dir: Path, scenario: ScenarioResult, state: RunState) -> None:
+    """Store the result of a scenario, and the state of the test after it."""
+    (work_dir / f"{scenario.name}.pickle").write_bytes(pickle.dumps(scenario))
+    (work_dir / STATE_FILE).write_bytes(pickle.dumps(state))
+
+
+def load_state(work_dir: Path) -> RunState | None:
+    """Return the state of the test, or None if no scenario has completed."""
+    path = work_dir / STATE_FILE
     return pickle.loads(path.read_bytes()) if path.exists() else None
+
+
+def load_result(work_dir: Path, name: str) -> ScenarioResult:
+    """Return the result of a scenario, which is inconclusive if it did not complete."""
+    try:
+        result: ScenarioResult = pickle.loads((work_dir / f"{name}.pickle").read_bytes())
+    except FileNotFoundError:
+        aborted = CheckResult("no result", Verdict.UNKNOWN, "the test was aborted")
+        return ScenarioResult(name, SCENARIOS[name].title, Verdict.UNKNOWN, [aborted])
+    return result
 
 
 @click.group(help=__doc__)
@@ -146,40 +208,50 @@ def run(work_dir: Path, report_dir: Path, name: str) -> None:
     report_dir.mkdir(parents=True, exist_ok=True)
     try:
         with RemoteBackend(work_dir, report_dir) as backend:
-            results = backend.run(partial(run_scenario, backend, name))
+            state = load_state(work_dir) or make_run_state(backend)
+            scenario = backend.run(partial(run_scenario, backend, name, state))
     except ExperimentInterruptedError:
         sys.exit(EXIT_INTERRUPTED)
     except ClusterError as error:
         print(escape_control_chars(str(error)))
         sys.exit(EXIT_CODES[Verdict.UNKNOWN])
-    if earlier := load_results(work_dir):
-        results.scenarios[:0] = earlier.scenarios
-    (work_dir / RESULTS_FILE).write_bytes(pickle.dumps(results))
+    save_result(work_dir, scenario, state)
+    print_summary(scenario)
+    if state.relay.error and not scenario.skip_reason:
+        print(f"warning: the dashboards do not show this scenario: {state.relay.error}")
 
 
 @main.command()
 @click.argument("work_dir", type=Path)
 @click.argument("report_dir", type=Path)
 @click.argument("names", nargs=-1)
-@click.option("--strict", is_flag=True, help="Also fail if an outage exceeded its limit.")
+@click.option("--strict", is_flag=True, help="Also fail if a timing check is over its limit.")
 def report(work_dir: Path, report_dir: Path, names: Sequence[str], *, strict: bool) -> None:
     """Write the report for the scenarios NAMES. A scenario without a result counts as inconclusive."""
-    results = load_results(work_dir)
-    if results is None:
+    from paxos_twisted_lab.report.files import write_report  # noqa: PLC0415 - slow, and `run` does not need it
+
+    state = load_state(work_dir)
+    if state is None:
         print("No scenario completed, so there is no report.")
         sys.exit(EXIT_CODES[Verdict.UNKNOWN])
-    aborted = CheckResult("the scenario completed", Verdict.UNKNOWN, "the test was aborted")
-    for name in names[len(results.scenarios) :]:
-        results.scenarios.append(ScenarioResult(name, SCENARIOS[name].title, Verdict.UNKNOWN, [aborted]))
+    metrics = state.metrics.render()
+    scrapes = state.relay.push(metrics)
+    results = state.report
+    results.scenarios = [load_result(work_dir, name) for name in names]
     add_comparisons(results.scenarios)
+    if state.dashboard_url:
+        add_dashboard_links(results, state.dashboard_url)
     write_report(results, report_dir)
+    state.relay.wait_until_scraped(metrics, scrapes)  # The playbook stops the relay next.
     for scenario in results.scenarios:
         print_summary(scenario)
     print(f"Report: {report_dir / 'index.html'}")
+    if results.dashboard_url:
+        print(f"Dashboard: {results.dashboard_url}")
     if all(scenario.verdict is Verdict.SKIPPED for scenario in results.scenarios):
         print("Every scenario was skipped, so nothing was tested.")
         sys.exit(EXIT_CODES[Verdict.UNKNOWN])
-    verdict = Verdict.VIOLATION if strict and results.verdict is Verdict.MISSED else results.verdict
+    verdict = Verdict.VIOLATION if strict and results.verdict is Verdict.OVER_LIMIT else results.verdict
     sys.exit(EXIT_CODES.get(verdict, 0))
 
 

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.portability import tune_keepalive
+from paxos_twisted_lab.host_load import read_boot_ns, sample_host
 
 UNIT: Final = "paxosnode.service"
 CLIENT_CONFIG: Final = "/etc/paxos-twisted/cluster.yml"
@@ -90,6 +91,8 @@ def handle_requests(stream: Stream) -> None:
             elif request["action"] == "heal":
                 heal()
                 send_reply(stream, {})
+            elif request["action"] == "sample-host":
+                send_reply(stream, {"sample": sample_host()})
             else:
                 args = [sys.executable, "-m", "paxos_twisted_lab.machines.remote_client", CLIENT_CONFIG]
                 send_reply(stream, json.loads(run(*args, str(request["requests"]), str(request["seed"]))))
@@ -108,7 +111,11 @@ def describe_host() -> dict[str, Any]:
     size_mb = shutil.disk_usage(DATA_DIR).total >> 20
     system = platform.freedesktop_os_release().get("PRETTY_NAME", platform.system())
     text = f"{system}, Linux {platform.release()}, {platform.machine()}, Python {platform.python_version()}"
-    return {"text": text, "has_small_disk": os.path.ismount(DATA_DIR) and size_mb <= DATA_MB_MAX}
+    return {
+        "text": text,
+        "has_small_disk": os.path.ismount(DATA_DIR) and size_mb <= DATA_MB_MAX,
+        "boot_ns": read_boot_ns(),
+    }
 
 
 def inject(kind: str, options: Mapping[str, Any]) -> None:

@@ -23,20 +23,19 @@ from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import load
-from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.backend import ClusterError, RemoteHistory
 from paxos_twisted_lab.faults import (
     DISK_FULL,
-    KILL,
     LEADER_TRANSFER,
     MESSAGE_FAULT,
     PACKET_LOSS,
     PARTITION,
-    PAUSE,
     POWER_LOSS,
-    STOP,
+    UNRESPONSIVE_FAULTS,
     Fault,
     InjectedFault,
 )
+from paxos_twisted_lab.host_load import HostSample, describe_placement, sample_host
 from paxos_twisted_lab.live_backend import LiveBackend
 
 READY_TIMEOUT_S: Final = 90.0
@@ -49,9 +48,6 @@ AGENT_TIMEOUT_S: Final = 60.0
 """Timeout for requests to an agent."""
 
 POLL_INTERVAL_S: Final = 0.05
-
-UNRESPONSIVE_FAULTS: Final = (KILL, STOP, PAUSE, POWER_LOSS)
-"""Fault kinds that leave a node unable to respond."""
 
 
 class AgentConfig(msgspec.Struct, forbid_unknown_fields=True):
@@ -68,6 +64,8 @@ class AgentConfig(msgspec.Struct, forbid_unknown_fields=True):
     relay: str = ""
     """The host:port of the metrics relay, or "" if there is none."""
     relay_token: str = ""
+    grafana_url: str = ""
+    """The base URL of Grafana, for links in the report, or "" to use that of the cluster configuration."""
 
 
 class RemoteBackend(LiveBackend):
@@ -176,35 +174,37 @@ class RemoteBackend(LiveBackend):
             self._unresponsive.pop(node, None)
         await self.start_nodes(*nodes)
 
-    async def run_remote_clients(self, requests: int, seed: int) -> tuple[Path, int]:
-        """Run one client on each host concurrently, with `requests` requests each.
-
-        Returns:
-            The path of their combined history, with times on the local clock, and the number of reads that bypassed the
-            log.
-        """
-        path, reads = self.directory / "remote-history.jsonl", 0
+    async def run_remote_clients(self, requests: int, seed: int) -> list[RemoteHistory]:
+        """Run one client on each host concurrently, with `requests` requests each."""
         agent_requests = {
             node: {"action": "run-client", "requests": requests, "seed": seed + node} for node in self._agents
         }
-        replies = await self._call_agents(agent_requests)
-        with path.open("w", encoding="utf-8") as file:
-            for process, (node, reply) in enumerate(replies.items(), 1):
-                reads += reply["reads"]
-                shift_ns = reply["ahead_ns"] - self.clock_offsets_ns.get(node, 0) - to_wall_time_ns(0)
-                for line in map(json.loads, reply["history"].splitlines()):
-                    line |= {"process": process, "time": line["time"] + shift_ns}
-                    file.write(json.dumps(line) + "\n")
-        return path, reads
+        histories = []
+        for process, (node, reply) in enumerate((await self._call_agents(agent_requests)).items(), 1):
+            shift_ns = reply["ahead_ns"] - self.clock_offsets_ns.get(node, 0) - to_wall_time_ns(0)
+            lines = [
+                json.dumps(line | {"process": process, "time": line["time"] + shift_ns}).encode() + b"\n"
+                for line in map(json.loads, reply["history"].splitlines())
+            ]
+            histories.append(RemoteHistory(self.agent_config.hosts[node], lines, reply["reads"]))
+        return histories
+
+    async def sample_hosts(self) -> Mapping[str, HostSample]:
+        powered = [node for node in self._agents if self._unresponsive.get(node) != POWER_LOSS]
+        replies = await self._call_agents({node: {"action": "sample-host"} for node in powered})
+        samples = {self.agent_config.hosts[node]: reply["sample"] for node, reply in replies.items()}
+        samples["controller"] = sample_host()
+        return {host: HostSample(*sample) for host, sample in samples.items() if sample}
 
     def describe_environment(self) -> Mapping[str, str]:
         shared = self.config.shared
+        boot_times_ns = {str(node): agent.host_info["boot_ns"] for node, agent in self._agents.items()}
         return {
             "paxos-twisted": paxos_twisted.__version__,
             "engine": shared.engine,
             "application": shared.application,
             **{self.agent_config.hosts[node]: agent.host_info["text"] for node, agent in self._agents.items()},
-            "nodes": f"{len(self.config.members)}, each on its own host",
+            "nodes": f"{len(self.config.members)}, {describe_placement(boot_times_ns)}",
         }
 
     async def _call_agents(self, agent_requests: Mapping[NodeId, Mapping[str, Any]]) -> dict[NodeId, dict[str, Any]]:

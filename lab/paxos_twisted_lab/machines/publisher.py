@@ -1,61 +1,101 @@
-"""Publication of a failover scenario's client metrics through `paxos_twisted_lab.machines.relay`."""
+"""Publication of a failover test's metrics through `paxos_twisted_lab.machines.relay`."""
 
+import time
 from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import LoopingCall, deferLater
+from twisted.internet.task import LoopingCall
 from twisted.internet.threads import deferToThread
 
 from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted_client.cli.metrics import BenchMetrics
-from paxos_twisted_lab.experiment import Reporter
+from paxos_twisted_lab.experiment import Experiment, Reporter
 from paxos_twisted_lab.load import Load
+from paxos_twisted_lab.machines.metrics import FAULT_ACTIVE, RUNNING, Key, ProgressMetrics, ResultMetrics
 
 SCRAPE_INTERVAL_S: Final = 1.0
+SCRAPE_WAIT_S: Final = 1.5 * SCRAPE_INTERVAL_S
+"""Maximum time to wait for a scrape, which never comes if Prometheus is down."""
+SCRAPE_POLL_INTERVAL_S: Final = 0.05
 PUSH_INTERVAL_S: Final = SCRAPE_INTERVAL_S / 4
 PUSH_TIMEOUT_S: Final = 2.0
 
 
-class MetricsPublisher(Reporter):
-    """An observer that pushes client metrics to a relay. A failed push never fails the scenario."""
+class RelayClient:
+    """A blocking client of the relay at `address` (host:port). An empty address disables it, and errors are stored."""
 
-    def __init__(self, reactor: Any, address: str, token: str) -> None:
-        """Prepare to push to the relay at `address` (host:port). An empty address disables publishing."""
+    def __init__(self, address: str, token: str) -> None:
+        self.address = address
         self.error = ""
         """The reason the last push failed, or "" if it succeeded."""
-        self._reactor = reactor
-        self._address = address
         self._token = token
-        self._loop: LoopingCall | None = None
+
+    def push(self, body: bytes) -> int | None:
+        """Replace the relay's metrics, and return the number of times that it has been scraped, or None on failure."""
+        if not self.address:
+            return None
+        try:
+            with closing(HTTPConnection(self.address, timeout=PUSH_TIMEOUT_S)) as connection:
+                connection.request("PUT", "/metrics", body, {"Authorization": f"Bearer {self._token}"})
+                response = connection.getresponse()
+                self.error = (
+                    "" if response.status == HTTPStatus.OK else f"{self.address} returned HTTP {response.status}"
+                )
+                return None if self.error else int(response.read(20))
+        except (OSError, HTTPException, ValueError) as error:
+            self.error = f"cannot push to {self.address}: {error}"
+            return None
+
+    def wait_until_scraped(self, body: bytes, scrapes: int | None) -> None:
+        """Wait briefly for a scrape of `body`, given the result of pushing it."""
+        deadline = time.monotonic() + SCRAPE_WAIT_S
+        while scrapes is not None and self.push(body) == scrapes and time.monotonic() < deadline:
+            time.sleep(SCRAPE_POLL_INTERVAL_S)
+
+
+class MetricsPublisher(Reporter):
+    """An observer that pushes a scenario's state and client metrics, together with the results of earlier scenarios."""
+
+    def __init__(self, reactor: Any, relay: RelayClient, key: Key, results: ResultMetrics) -> None:
+        self._relay = relay
+        self._key = key
+        self._results = results.render()
+        self._progress = ProgressMetrics()
+        self._clients: BenchMetrics | None = None
+        self._loop = LoopingCall(lambda: deferToThread(relay.push, self._render()))
+        self._loop.clock = reactor
 
     async def attach(self, load: Load) -> None:
-        """Start pushing, and give Prometheus time to scrape the counters at zero."""
-        if not self._address:
+        """Start pushing, once Prometheus has scraped the counters at zero."""
+        if not self._relay.address:
             return
         app = APPLICATIONS[load.backend.config.shared.application]
-        metrics = BenchMetrics(app.name, load.clients, load_app_cli(app).is_rejected)
-        load.observers.append(metrics.on_done)
-        self._loop = LoopingCall(lambda: deferToThread(self._push, metrics.render()))
-        self._loop.clock = self._reactor
-        self._stopped: Deferred[LoopingCall] = self._loop.start(PUSH_INTERVAL_S)
-        await deferLater(self._reactor, SCRAPE_INTERVAL_S)
+        self._clients = BenchMetrics(app.name, load.clients, load_app_cli(app).is_rejected)
+        load.observers.append(self._clients.on_done)
+        self._progress.state[self._key] = RUNNING
+        body = self._render()
+        await deferToThread(lambda: self._relay.wait_until_scraped(body, self._relay.push(body)))
+        self._stopped: Deferred[LoopingCall] = self._loop.start(PUSH_INTERVAL_S, now=False)
 
-    async def close(self) -> None:
-        """Push the final values and stop."""
-        if self._loop is not None:
+    def on_injected(self, experiment: Experiment) -> None:
+        """Publish whether any fault is active."""
+        is_active = any(impact.injected.healed_ns is None for impact in experiment.scenario.faults)
+        self._progress.state[self._key] = FAULT_ACTIVE if is_active else RUNNING
+
+    on_healed = on_injected
+
+    async def close(self, results: ResultMetrics) -> None:
+        """Push the final values of the client metrics, and `results`."""
+        if self._loop.running:
             self._loop.stop()
             await self._stopped
-            await self._loop.f()  # type: ignore[misc]
+        self._progress.state.clear()
+        self._results = results.render()
+        await deferToThread(self._relay.push, self._render())
 
-    def _push(self, body: bytes) -> None:
-        try:
-            with closing(HTTPConnection(self._address, timeout=PUSH_TIMEOUT_S)) as connection:
-                connection.request("PUT", "/metrics", body, {"Authorization": f"Bearer {self._token}"})
-                status = connection.getresponse().status
-            self.error = "" if status == HTTPStatus.OK else f"{self._address} returned HTTP {status}"
-        except (OSError, HTTPException) as error:
-            self.error = f"cannot reach {self._address}: {error}"
+    def _render(self) -> bytes:
+        return (self._clients.render() if self._clients else b"") + self._progress.render() + self._results

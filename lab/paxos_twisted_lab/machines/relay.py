@@ -22,7 +22,7 @@ from paxos_twisted.common.address import parse_address
 IDLE_TIMEOUT_S: Final = 120
 """The relay exits after this long without a push, so that an interrupted test leaves nothing running."""
 
-BODY_BYTES_MAX: Final = 64 * 1024
+BODY_BYTES_MAX: Final = 256 * 1024
 
 
 class MetricsRelay(Resource):
@@ -36,19 +36,21 @@ class MetricsRelay(Resource):
         self._timeout = reactor.callLater(IDLE_TIMEOUT_S, self.idle.callback, None)
         self._authorization = f"Bearer {token}".encode()
         self._metrics = b""
+        self._scrapes = 0
 
     def render_GET(self, request: Any) -> bytes:
         """Serve a scrape."""
         request.setHeader("content-type", CONTENT_TYPE_PLAIN_0_0_4)
+        self._scrapes += 1
         return self._metrics
 
     def render_PUT(self, request: Any) -> bytes:
-        """Replace the metrics."""
+        """Replace the metrics, and respond with the number of scrapes so far."""
         if hmac.compare_digest(request.getHeader(b"authorization") or b"", self._authorization):
             self._metrics = request.content.read()
             self._timeout.reset(IDLE_TIMEOUT_S)
-        else:
-            request.setResponseCode(http.FORBIDDEN)
+            return b"%d" % self._scrapes
+        request.setResponseCode(http.FORBIDDEN)
         return b""
 
 

@@ -12,6 +12,7 @@ from paxos_twisted_lab.report.model import (
     DOWN,
     PAUSED,
     Annotation,
+    FaultImpact,
     PlotData,
     ReplySample,
     ScenarioResult,
@@ -20,9 +21,6 @@ from paxos_twisted_lab.report.model import (
 
 NS_PER_S = 1_000_000_000
 NS_PER_MS = 1_000_000
-
-ATTRIBUTION_WINDOW_S = 30.0
-"""Time after the last fault beyond which new outages are not attributed to it."""
 
 OUTAGE_NS_MIN = 10 * NS_PER_MS
 """Minimum outage to break down. Shorter gaps are normal request latency."""
@@ -38,7 +36,7 @@ class Observations:
     timelines: Sequence[ClientTimeline] = ()
     """One timeline per client."""
     events: tuple[Event, ...] = ()
-    injected_faults: list[InjectedFault] = field(default_factory=list)
+    impacts: list[FaultImpact] = field(default_factory=list)
     is_leaderless: bool = False
     uncertainty_ns: int = 0
     """Maximum error of node clocks relative to the clients' clock, after offset correction."""
@@ -49,29 +47,19 @@ class Observations:
 
     def clear(self) -> None:
         """Discard all events and faults."""
-        self.events, self.injected_faults = (), []
+        self.events, self.impacts = (), []
 
 
 def analyze(observations: Observations, scenario: ScenarioResult) -> None:
     """Populate the scenario's breakdowns and plot data."""
-    injected_faults, plot_data = observations.injected_faults, PlotData()
+    injected_faults, plot_data = [impact.injected for impact in observations.impacts], PlotData()
     scenario.plot_data, scenario.breakdowns, scenario.client_breakdowns = plot_data, [], []
-    faults = [
-        model.Fault(injected.start_ns, injected.done_ns, frozenset(map(int, injected.fault.nodes)))
-        for injected in injected_faults
-    ]
-    add_breakdowns(
-        scenario,
-        faults,
-        observations.timelines,
-        observations.events,
-        observations.uncertainty_ns,
-        observations.addresses,
-    )
-    if scenario.breakdowns:
-        longest = max(scenario.breakdowns, key=lambda breakdown: breakdown.gap_ms)
-        scenario.timeout_share = round(longest.timer_share, 4)
-    origin_ns = faults[0].start_ns if faults else _find_first_request_ns(observations.timelines)
+    reasons = [_add_breakdown(scenario, impact, observations) for impact in observations.impacts]
+    scenario.no_breakdown_reason = reasons[-1] if reasons and not scenario.breakdowns else ""
+    scenario.gap_ms = scenario.worst_ms if any(impact.served_ns is not None for impact in scenario.faults) else None
+    longest = scenario.longest_breakdown
+    scenario.timeout_share = None if longest is None else round(longest.timer_share, 4)
+    origin_ns = injected_faults[0].start_ns if injected_faults else _find_first_request_ns(observations.timelines)
     if scenario.breakdowns and scenario.breakdowns[0].fault_ms is not None and plot_data.outage_starts_s:
         origin_ns = round(plot_data.outage_starts_s[0] * NS_PER_S + scenario.breakdowns[0].fault_ms * NS_PER_MS)
     plot_data.outage_starts_s = [begin_s - origin_ns / NS_PER_S for begin_s in plot_data.outage_starts_s]
@@ -96,43 +84,31 @@ def analyze(observations: Observations, scenario: ScenarioResult) -> None:
         _overlay_fault(plot_data, injected, observations.events, origin_ns)
 
 
-def add_breakdowns(
-    scenario: ScenarioResult,
-    faults: Sequence[model.Fault],
-    timelines: Sequence[ClientTimeline],
-    events: Sequence[Event],
-    uncertainty_ns: int,
-    addresses: Mapping[str, int],
-) -> None:
-    """Add a breakdown of each client's longest outage after each fault to `scenario`."""
-    for index, fault in enumerate(faults):
-        until_ns = (
-            faults[index + 1].start_ns
-            if index + 1 < len(faults)
-            else fault.done_ns + round(ATTRIBUTION_WINDOW_S * NS_PER_S)
-        )
-        wins = [event.time_ns for event in events if event.event == "leader" and event.peer == event.node]
-        # An outage that starts after a new leader has taken over is not caused by the fault.
-        until_ns = min([until_ns, *(win_ns for win_ns in wins if win_ns > fault.start_ns)])
-        candidates: list[tuple[FailoverBreakdown, int]] = []
-        for timeline in timelines:
-            outage = timeline.find_longest_outage(fault.start_ns, until_ns)
-            if outage is None or outage.duration_ns < OUTAGE_NS_MIN:
-                continue
-            try:
-                context = OutageContext(outage, tuple(events), fault, uncertainty_ns, dict(addresses))
-                candidates.append((split_outage(context), outage.start_ns))
-            except NoFailoverError as reason:
-                scenario.no_breakdown_reason = str(reason)
-        if candidates:
-            candidates.sort(key=lambda pair: -pair[0].gap_ms)
-            scenario.breakdowns.append(candidates[0][0])
-            scenario.plot_data.outage_starts_s.append(candidates[0][1] / NS_PER_S)
-            scenario.client_breakdowns.append([breakdown for breakdown, _ in candidates])
-    if scenario.breakdowns:
-        scenario.no_breakdown_reason = ""
-    elif faults and not scenario.no_breakdown_reason:
-        scenario.no_breakdown_reason = "no client saw a significant outage"
+def _add_breakdown(scenario: ScenarioResult, impact: FaultImpact, observations: Observations) -> str:
+    """Split a fault's outage, and the longest wait of each other client. Return why that is impossible, or ""."""
+    injected = impact.injected
+    if impact.served_ns is None:
+        return "the clients did not recover"
+    fault = model.Fault(injected.start_ns, injected.done_ns, frozenset(map(int, injected.fault.nodes)))
+    found = (timeline.find_longest_outage(fault.start_ns, impact.served_ns) for timeline in observations.timelines)
+    waits = [wait for wait in found if wait is not None and wait.duration_ns >= OUTAGE_NS_MIN]
+    if not waits:
+        return "no client saw a significant outage"
+    waits.sort(key=lambda wait: -wait.duration_ns)
+    breakdowns: list[FailoverBreakdown] = []
+    for wait in waits:
+        addresses = dict(observations.addresses)
+        try:
+            breakdowns.append(
+                split_outage(OutageContext(wait, observations.events, fault, observations.uncertainty_ns, addresses))
+            )
+        except NoFailoverError as reason:
+            if not breakdowns:
+                return str(reason)
+    scenario.breakdowns.append(breakdowns[0])
+    scenario.client_breakdowns.append(breakdowns)
+    scenario.plot_data.outage_starts_s.append(waits[0].start_ns / NS_PER_S)
+    return ""
 
 
 def collect_replies(timelines: Sequence[ClientTimeline], origin_ns: int) -> list[ReplySample]:

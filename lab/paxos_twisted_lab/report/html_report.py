@@ -10,8 +10,9 @@ from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.report.model import (
-    MISSED,
+    MAX_GAP_NOTE,
     OK,
+    OVER_LIMIT,
     PHASE_COLORS,
     SKIPPED,
     UNKNOWN,
@@ -20,7 +21,7 @@ from paxos_twisted_lab.report.model import (
     Report,
 )
 
-VERDICT_CLASSES: Final = {OK: "good", VIOLATION: "bad", UNKNOWN: "odd", MISSED: "late", SKIPPED: "none"}
+VERDICT_CLASSES: Final = {OK: "good", VIOLATION: "bad", UNKNOWN: "odd", OVER_LIMIT: "late", SKIPPED: "none"}
 
 LISTED_CLIENTS_MAX: Final = 6
 """Maximum number of clients whose outages are listed individually."""
@@ -44,18 +45,18 @@ def render_html(report: Report) -> str:
     return environment.get_template("html_report.html.j2").render(
         report=report,
         plots=_import_plots(),
-        passed=sum(scenario.verdict in (OK, MISSED) for scenario in report.scenarios),
+        passed=sum(scenario.safety is OK for scenario in report.scenarios),
         skipped=sum(scenario.verdict == SKIPPED for scenario in report.scenarios),
         classes=VERDICT_CLASSES,
         symbols=VERDICT_SYMBOLS,
         messages=VERDICT_MESSAGES,
+        max_gap_note=MAX_GAP_NOTE,
         phases=PHASES,
         phase_labels=PHASE_LABELS,
         phase_colors=PHASE_COLORS,
         phase_descriptions=_describe_phases(report),
         listed_clients_max=LISTED_CLIENTS_MAX,
         detailed_failovers_max=DETAILED_FAILOVERS_MAX,
-        SKIPPED=SKIPPED,
         VIOLATION=VIOLATION,
     )
 
@@ -85,14 +86,20 @@ def _quantile(values: Iterable[float], rank: float) -> float:
 
 def _describe_phases(report: Report) -> Iterable[tuple[str, str]]:
     """Return `(phase, description)` for each phase that can occur with the report's engine."""
+    common = (
+        ("before", "the request is already in flight when the fault takes effect"),
+        ("down", "the node that ends the outage is not running yet"),
+    )
     if report.is_leaderless:
         return (
+            *common,
             ("fill", "the request's dependencies are committed, or recovered from a failed replica"),
             ("client_timeout", "other replicas are available, but the client is waiting for a timeout"),
             ("reconnect", "the client switches to another replica"),
             ("first_commit", "the new replica recovers the request's dependencies, commits it and replies"),
         )
     return (
+        *common,
         ("detect", "until a node suspects the old leader, after a connection failure or a heartbeat timeout"),
         ("elect", "until a candidate sends Prepare, including its election backoff and pre-vote"),
         ("phase1", "until a quorum has durably promised the new round and reported its votes"),

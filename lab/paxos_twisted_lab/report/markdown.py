@@ -3,24 +3,27 @@
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES, FailoverBreakdown
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted_lab.report.model import VERDICT_MESSAGES, Report, ScenarioResult
+from paxos_twisted_lab.report.model import MAX_GAP_NOTE, VERDICT_MESSAGES, Report, ScenarioResult
 
 
 def render_markdown(report: Report) -> str:
     """Render the complete Markdown document."""
     lines = [f"# {report.title}", "", f"**{VERDICT_MESSAGES[report.verdict]}**", ""]
-    lines += [
-        "| scenario | verdict | longest outage | in timeouts |" + " leader changes |" * (not report.is_leaderless)
-    ]
-    lines += ["| --- | --- | --- | --- |" + " --- |" * (not report.is_leaderless)]
+    if report.dashboard_url:
+        lines += [f"[The whole test on the failover dashboard]({report.dashboard_url})", ""]
+    columns = ["scenario", "safety", "timing", "outage", "limit", "in timeouts", "leader changes"]
+    columns = columns[:-1] if report.is_leaderless else columns
+    lines += [_render_row(columns), _render_row(["---"] * len(columns))]
     for scenario in report.scenarios:
-        gap = "" if scenario.gap_ms is None else f"{scenario.gap_ms:.0f} ms"
-        share = "" if scenario.timeout_share is None else f"{scenario.timeout_share:.0%}"
-        changes = "" if scenario.leader_changes is None else scenario.leader_changes
-        lines.append(
-            f"| [{scenario.name}](#{scenario.name}) | {VERDICT_SYMBOLS[scenario.verdict]} {scenario.verdict} "
-            f"| {gap} | {share} |" + f" {changes} |" * (not report.is_leaderless)
-        )
+        cells = [
+            f"[{scenario.name}](#{scenario.name})",
+            f"{VERDICT_SYMBOLS[scenario.safety]} {scenario.safety}",
+            "" if scenario.timing is None else f"{VERDICT_SYMBOLS[scenario.timing]} {scenario.timing_text}",
+            *("" if ms is None else f"{ms:.0f} ms" for ms in (scenario.gap_ms, scenario.limit_ms)),
+            "" if scenario.timeout_share is None else f"{scenario.timeout_share:.0%}",
+            "" if scenario.leader_changes is None else str(scenario.leader_changes),
+        ]
+        lines.append(_render_row(cells[: len(columns)]))
     for scenario in report.scenarios:
         lines += _render_scenario(scenario)
     if report.environment:
@@ -33,21 +36,28 @@ def render_markdown(report: Report) -> str:
 
 def _render_scenario(scenario: ScenarioResult) -> list[str]:
     lines = ["", f"## {scenario.name}", "", f"{scenario.title}.", ""]
-    lines += [
-        f"- {VERDICT_SYMBOLS[check.verdict]} {check.name}" + (f": {check.text}" if check.text else "")
-        for check in scenario.checks
-    ]
+    if scenario.skip_reason:
+        return [*lines, f"Skipped: {scenario.skip_reason}."]
+    for heading, is_timing in ("Safety", False), ("Timing", True):
+        if checks := [check for check in scenario.checks if check.is_timing == is_timing]:
+            lines += [f"{heading}:", ""]
+            for check in checks:
+                lines.append(f"- {VERDICT_SYMBOLS[check.verdict]} {check.name}" + (check.text and f": {check.text}"))
+            lines.append("")
+    lines = [*lines, f"Load of {scenario.load_text}."] if scenario.load_text else lines[:-1]
+    if scenario.dashboard_url:
+        lines += ["", f"[Dashboard]({scenario.dashboard_url})"]
     if scenario.recording:
         lines += ["", f"[Recording]({scenario.recording_name})"]
     if scenario.breakdowns:
         lines += ["", *_render_phase_table(scenario.breakdowns)]
     if scenario.clients:
-        lines += ["", "| client | completed | mean | min | max | median | std dev | p99 | longest outage |"]
+        lines += ["", "| client | completed | mean | min | max | median | std dev | p99 | max gap |"]
         lines += ["| --- |" + " --- |" * 8]
         for row in scenario.clients:
             times = " | ".join(f"{row[key]:.2f}" for key in ("mean", "min", "max", "median", "stdev", "p99", "gap_ms"))
             lines.append(f"| {row['client']} | {row['count']} | {times} |")
-        lines += ["", "Round-trip times in milliseconds; sample standard deviation (n-1)."]
+        lines += ["", "Round-trip times in milliseconds; sample standard deviation (n-1). " + MAX_GAP_NOTE]
         if scenario.comparison:
             lines += ["", scenario.comparison]
     if scenario.artifacts:
@@ -57,11 +67,13 @@ def _render_scenario(scenario: ScenarioResult) -> list[str]:
 
 def _render_phase_table(breakdowns: list[FailoverBreakdown]) -> list[str]:
     """Render a table with one row per failover and one column per phase."""
-    lines = ["| outage | " + " | ".join(PHASE_LABELS[phase] for phase in PHASES) + " | other | in timeouts |"]
-    lines += ["| --- |" + " --- |" * (len(PHASES) + 2)]
+    columns = ["outage", *(PHASE_LABELS[phase] for phase in PHASES), "in timeouts"]
+    lines = [_render_row(columns), _render_row(["---"] * len(columns))]
     for breakdown in breakdowns:
-        phases = breakdown.phases_ms
-        cells = [f"{breakdown.gap_ms:.1f} ms", *(f"{phases[phase]:.1f}" for phase in PHASES)]
-        cells += [f"{breakdown.remainder_ms:.1f}", f"{breakdown.timer_share:.0%}"]
-        lines.append("| " + " | ".join(cells) + " |")
+        phases = (f"{ms:.1f}" for ms in breakdown.phases_ms.values())
+        lines.append(_render_row([f"{breakdown.gap_ms:.1f} ms", *phases, f"{breakdown.timer_share:.0%}"]))
     return lines
+
+
+def _render_row(cells: list[str]) -> str:
+    return f"| {' | '.join(cells)} |"

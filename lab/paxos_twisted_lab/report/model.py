@@ -7,18 +7,29 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES, CheckResult, Verdict, worst_verdict
+from paxos_twisted.admin.consistency_check import (
+    LEADERLESS_ENGINES,
+    CheckResult,
+    Verdict,
+    overall_verdict,
+    worst_verdict,
+)
 from paxos_twisted.checker.failover import breakdown
 from paxos_twisted.checker.failover.breakdown import FailoverBreakdown
 from paxos_twisted_lab.faults import InjectedFault
+from paxos_twisted_lab.host_load import HostLoad
 
-OK, VIOLATION, UNKNOWN, MISSED, SKIPPED = Verdict
+OK, VIOLATION, UNKNOWN, OVER_LIMIT, SKIPPED = Verdict
 VERDICT_MESSAGES = {
     OK: "No requests were lost or duplicated, and all replicas agree.",
     VIOLATION: "A property was VIOLATED.",
     UNKNOWN: "Some checks were inconclusive.",
-    MISSED: "No requests were lost or duplicated, but an outage limit was exceeded.",
+    OVER_LIMIT: "No requests were lost or duplicated, but a timing limit was exceeded.",
 }
+
+OVER_LIMIT_SATURATED = f"{OVER_LIMIT}, host saturated"
+
+MAX_GAP_NOTE = "The max gap is the longest wait for a reply at any time, not only during a fault."
 
 PHASE_COLORS = {
     breakdown.BEFORE_FAULT: "#d7dce2",
@@ -51,9 +62,11 @@ class FaultImpact:
     is_served: bool = False
     """Whether clients were confirmed to be served before the fault was healed."""
     gap_ms: float = 0.0
-    """The longest client outage that the fault caused."""
+    """The outage: the longest time that a client waited for a reply, among the waits from the fault to `served_ns`."""
+    served_ns: int | None = None
+    """The time by which every client had been served again, or None if that has not happened."""
     heal_gap_ms: float = 0.0
-    """The longest client outage during healing, or 0 if `is_served` is False."""
+    """The longest wait for a reply during healing, or 0 if `is_served` is False."""
     leader_changed: bool = False
 
 
@@ -107,7 +120,12 @@ class ScenarioResult:
     checks: list[CheckResult] = field(default_factory=list)
     clients: list[dict[str, Any]] = field(default_factory=list)
     """Latency statistics: one row per client, followed by the total."""
+    skip_reason: str = ""
+    """Why the scenario was skipped, or "" if it was not."""
     gap_ms: float | None = None
+    """The longest outage of any fault, or None if there was no fault."""
+    limit_ms: float | None = None
+    """The limit on `gap_ms`, or None if there is none."""
     timeout_share: float | None = None
     leader_changes: int | None = None
     breakdowns: list[FailoverBreakdown] = field(default_factory=list)
@@ -130,8 +148,52 @@ class ScenarioResult:
     """Number of client reconnections by cause."""
     recording: str = ""
     """An HTML recording of the longest outage or of the events before a violation, or "" if there is none."""
+    hosts: list[HostLoad] = field(default_factory=list)
+    """The load of the machines that ran nodes or clients."""
+    reactor_lag_ms: float | None = None
+    """A lower bound on the longest reactor lag of any node that kept running, or None if it was not measured."""
+    dashboard_url: str = ""
+    """A link to the failover dashboard for the time of the scenario, or "" if there is none."""
+    period_s: tuple[float, float] | None = None
+    """The Unix times at which the scenario started and ended, or None if it was not published."""
     seconds: float | None = None
     plot_data: PlotData = field(default_factory=PlotData)
+
+    @property
+    def safety(self) -> Verdict:
+        """The verdict of the checks that hold on a host of any speed."""
+        return SKIPPED if self.skip_reason else overall_verdict(check for check in self.checks if not check.is_timing)
+
+    @property
+    def timing(self) -> Verdict | None:
+        """The verdict of the checks that a busy host can fail, or None if there are none."""
+        checks = [check for check in self.checks if check.is_timing]
+        return overall_verdict(checks) if checks else None
+
+    @property
+    def timing_text(self) -> str:
+        """The timing verdict in words, which mention a saturated host if a limit was exceeded."""
+        is_overloaded = self.timing is OVER_LIMIT and any(host.is_saturated for host in self.hosts)
+        return OVER_LIMIT_SATURATED if is_overloaded else str(self.timing or "")
+
+    @property
+    def load_text(self) -> str:
+        """A description of the hosts' load and the nodes' reactor lag, or "" if they were not measured."""
+        parts = [f"{host}{' (saturated)' * host.is_saturated}" for host in self.hosts]
+        if self.reactor_lag_ms is not None:
+            lag = f"at least {self.reactor_lag_ms:.0f} ms" if self.reactor_lag_ms else "under 1 ms"
+            parts.append(f"longest reactor lag: {lag}")
+        return "; ".join(parts)
+
+    @property
+    def longest_breakdown(self) -> FailoverBreakdown | None:
+        """The breakdown of the outage `gap_ms`, or None if no failover caused it."""
+        return next((failover for failover in self.breakdowns if failover.gap_ms == self.gap_ms), None)
+
+    @property
+    def history_name(self) -> str:
+        """The file name of the most recently checked history in the backend's directory."""
+        return f"{self.name.replace(' ', '-')}-history.jsonl"
 
     @property
     def recording_name(self) -> str:
@@ -160,6 +222,8 @@ class Report:
     """Version and host information."""
     settings: str = ""
     """The contents of the cluster's configuration file."""
+    dashboard_url: str = ""
+    """A link to the failover dashboard for the time of all scenarios, or "" if there is none."""
 
     @property
     def verdict(self) -> Verdict:
@@ -177,6 +241,8 @@ class Report:
         for scenario in self.scenarios:
             excluded = ("checks", "faults", "plot_data", "breakdowns", "client_breakdowns", "recording")
             entry = {item.name: getattr(scenario, item.name) for item in fields(scenario) if item.name not in excluded}
+            entry["safety"], entry["timing"] = scenario.safety, scenario.timing
+            entry["hosts"] = [{**asdict(host), "is_saturated": host.is_saturated} for host in scenario.hosts]
             entry["recording"] = scenario.recording_name
             entry["checks"] = msgspec.to_builtins(scenario.checks)
             entry["faults"] = msgspec.to_builtins(scenario.faults)
@@ -186,7 +252,7 @@ class Report:
             }
             scenarios.append(entry)
         header: Mapping[str, Any] = {"run": self.name, "verdict": self.verdict, "environment": self.environment}
-        return {**header, "settings": self.settings, "scenarios": scenarios}
+        return {**header, "settings": self.settings, "dashboard_url": self.dashboard_url, "scenarios": scenarios}
 
 
 def breakdown_to_json(failover: FailoverBreakdown) -> dict[str, Any]:
@@ -196,6 +262,4 @@ def breakdown_to_json(failover: FailoverBreakdown) -> dict[str, Any]:
         "phases_ms": {phase: round(ms, 3) for phase, ms in failover.phases_ms.items()},
         "timers_ms": {timer: round(ms, 3) for timer, ms in failover.timers_ms.items()},
         "timer_share": round(failover.timer_share, 4),
-        "remainder_ms": round(failover.remainder_ms, 3),
-        "is_explained": failover.is_explained,
     }

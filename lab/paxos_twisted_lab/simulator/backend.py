@@ -39,6 +39,7 @@ from paxos_twisted_lab.faults import (
     InjectedFault,
     build_message_rules,
 )
+from paxos_twisted_lab.host_load import HostSample
 from paxos_twisted_lab.simulator.applications import Workload
 from paxos_twisted_lab.simulator.clients import dial
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -125,6 +126,13 @@ class SimulatedBackend:
             self.cluster.tracer.trace_messages(self._lines.append)
         lines, self._lines[:] = self._lines[:], []
         return lines
+
+    async def sample_hosts(self) -> Mapping[str, HostSample]:
+        return {}
+
+    async def fetch_metrics(self, nodes: Sequence[NodeId]) -> Mapping[NodeId, str]:
+        del nodes
+        return {}
 
     async def export_recording(self) -> str:
         return ""

@@ -24,12 +24,12 @@ CLIENT_TIMEOUT = "client_timeout"
 RECONNECT = "reconnect"
 FIRST_COMMIT = "first_commit"
 
-PHASES = (DETECT, ELECT, PHASE1, FILL, CLIENT_TIMEOUT, RECONNECT, FIRST_COMMIT)
-"""The failover phases in order. `BEFORE_FAULT` and `DOWN` segments can precede them."""
+PHASES = (BEFORE_FAULT, DOWN, DETECT, ELECT, PHASE1, FILL, CLIENT_TIMEOUT, RECONNECT, FIRST_COMMIT)
+"""The phases of an outage, in order."""
 
 PHASE_LABELS = {
     BEFORE_FAULT: "before the fault",
-    DOWN: "nodes were down",
+    DOWN: "nodes down",
     DETECT: "detection",
     ELECT: "election",
     PHASE1: "phase 1",
@@ -40,8 +40,7 @@ PHASE_LABELS = {
 }
 
 TOLERANCE_MS = 5.0
-TOLERANCE_FRACTION = 0.02
-"""Relative tolerance for unattributed time. The larger of the absolute and relative tolerances applies."""
+"""Uncertainty of a timestamp above which a breakdown has a note."""
 
 BACKOFF_THRESHOLD_NS = 2_000_000
 """Delay before a campaign above which the time is attributed to the election backoff timer."""
@@ -93,7 +92,7 @@ class FailoverBreakdown:
 
     @property
     def phases_ms(self) -> dict[str, float]:
-        """The total duration of each of `PHASES`, or 0 for a phase that did not occur."""
+        """The duration of each of `PHASES`, or 0 for a phase that did not occur. They add up to `gap_ms`."""
         return {phase: self._sum_phase(phase) for phase in PHASES}
 
     @property
@@ -109,16 +108,6 @@ class FailoverBreakdown:
     def timer_share(self) -> float:
         """The fraction of the outage spent waiting for timers."""
         return sum(self.timers_ms.values()) / self.gap_ms if self.gap_ms else 0.0
-
-    @property
-    def remainder_ms(self) -> float:
-        """The time attributed to neither a failover phase nor node downtime."""
-        return self.gap_ms - sum(self.phases_ms.values()) - self._sum_phase(DOWN)
-
-    @property
-    def is_explained(self) -> bool:
-        """Whether the unattributed time is within tolerance."""
-        return abs(self.remainder_ms) <= max(TOLERANCE_MS, TOLERANCE_FRACTION * self.gap_ms)
 
     def _sum_phase(self, phase: str) -> float:
         return sum(segment.duration_ms for segment in self.segments if segment.phase == phase)
@@ -292,7 +281,7 @@ def _find_election(context: OutageContext, start_ns: int, old_leader: int | None
     if not wins:
         if not context.events:
             raise NoFailoverError("no events were collected from the nodes")
-        raise NoFailoverError("the leader did not change")
+        raise NoFailoverError("the leader did not change during the outage")
     winner, rnd = wins[-1].node, wins[-1].rnd
 
     def find_latest(names: tuple[str, ...], until_ns: int, default_ns: int) -> int:

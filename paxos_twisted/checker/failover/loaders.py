@@ -86,9 +86,9 @@ class ClientTimeline:
         return outage.duration_ns
 
     def find_longest_outage(self, from_ns: int, until_ns: int) -> ClientOutage | None:
-        """Return the longest outage that overlaps `[from_ns, until_ns)`, or None if there is none."""
+        """Return the longest outage that ended in `(from_ns, until_ns]`, or None if there is none."""
         first = bisect_right(self._outages, from_ns, key=lambda outage: outage.end_ns)
-        overlapping = takewhile(lambda outage: outage.start_ns < until_ns, islice(self._outages, first, None))
+        overlapping = takewhile(lambda outage: outage.end_ns <= until_ns, islice(self._outages, first, None))
         outage = max(overlapping, key=lambda outage: outage.duration_ns, default=None)
         if outage is None:
             return None

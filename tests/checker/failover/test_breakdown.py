@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.checker.failover.breakdown import (
+    BEFORE_FAULT,
     CLIENT_TIMEOUT,
     DETECT,
     DETECTOR_TIMER,
@@ -82,12 +83,11 @@ RECONNECT_STEPS = (step(2, "left", "a:3", "closed"), step(2, "dial", "a:2"), ste
 def test_killed_leader_is_detected_without_timeouts() -> None:
     breakdown = split_outage(make_context(KILLED_LEADER_EVENTS, 36, 4, *RECONNECT_STEPS))
     assert breakdown.phases_ms == {
+        BEFORE_FAULT: 1, DOWN: 0,
         DETECT: 13, ELECT: 3, PHASE1: 10, FILL: 5, CLIENT_TIMEOUT: 0, RECONNECT: 0, FIRST_COMMIT: 4,
     }  # fmt: skip
     assert (breakdown.old_leader, breakdown.new_leader, breakdown.rnd, breakdown.attempts) == (3, 2, 2002, 1)
     assert breakdown.timer_share == 0
-    assert breakdown.remainder_ms == 1  # The time before the fault.
-    assert breakdown.is_explained
 
 
 def test_unresponsive_leader_incurs_detector_and_client_timeouts() -> None:
@@ -101,6 +101,7 @@ def test_unresponsive_leader_incurs_detector_and_client_timeouts() -> None:
     )
     breakdown = split_outage(make_context(UNRESPONSIVE_LEADER_EVENTS, 1010, 1005, *steps))
     assert breakdown.phases_ms == {
+        BEFORE_FAULT: 1, DOWN: 0,
         DETECT: 799, ELECT: 8, PHASE1: 10, FILL: 5, CLIENT_TIMEOUT: 177, RECONNECT: 5, FIRST_COMMIT: 5,
     }  # fmt: skip
     assert breakdown.timers_ms == {DETECTOR_TIMER: 799 + 5, "client read timeout": 177}
@@ -173,8 +174,7 @@ def test_monarchical_election_has_no_pre_vote() -> None:
 def test_node_downtime_is_reported_separately() -> None:
     events = [*INITIAL_EVENTS, event(2000, 2, "started"), *election_events(2100)]
     breakdown = split_outage(make_context(events, 2130, 2125))
-    assert sum(segment.duration_ms for segment in breakdown.segments if segment.phase == DOWN) == 1999
-    assert breakdown.is_explained
+    assert breakdown.phases_ms[DOWN] == 1999
 
 
 @pytest.mark.parametrize(
@@ -265,7 +265,7 @@ def test_segments_are_contiguous_and_cover_outage(
     assert breakdown.segments[-1].stop_ms == breakdown.gap_ms
     assert all(before.stop_ms == after.start_ms for before, after in pairwise(breakdown.segments))
     assert all(segment.duration_ms > 0 for segment in breakdown.segments)
-    assert sum(segment.duration_ms for segment in breakdown.segments) == pytest.approx(breakdown.gap_ms)
+    assert sum(breakdown.phases_ms.values()) == pytest.approx(breakdown.gap_ms)
     assert set(breakdown.phases_ms) == set(PHASES)
     assert 0 <= breakdown.timer_share <= 1 + 1e-9
 
@@ -291,7 +291,6 @@ def test_leaderless_failover_has_no_election() -> None:
     assert breakdown.phases_ms[RECONNECT] == 3
     assert breakdown.phases_ms[FIRST_COMMIT] == 36
     assert breakdown.new_leader == 2
-    assert breakdown.is_explained
     assert split_outage(make_context(events, 40, 4)).phases_ms[FILL] == 39, (
         "a client of a healthy replica waits for conflicting commands"
     )
@@ -304,5 +303,4 @@ def test_leaderless_downtime_is_reported_separately() -> None:
         make_context(events, 2300, 2250, *steps, step(2210, "dial", "a:2"), step(2240, "welcome", "a:2"))
     )
     assert [segment.text for segment in breakdown.segments][1] == "node 2 is not running"
-    assert sum(segment.duration_ms for segment in breakdown.segments if segment.phase == DOWN) == 1999
-    assert breakdown.is_explained
+    assert breakdown.phases_ms[DOWN] == 1999

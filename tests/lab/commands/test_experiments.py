@@ -22,8 +22,8 @@ def test_demo_passes_checks_and_saves_svg(tmp_path: Path) -> None:
     svg_path = tmp_path / "demo.svg"
     args = ("--clients", 3, "-n", 100, "--seed", 3, "--dir", tmp_path / "demo", "--svg", svg_path)
     text = check_output("paxoscluster", "demo", *args)
-    assert re.search(r"each request was applied exactly once +(\d+) writes, \1 on 2 nodes", text)
-    assert re.search(r"each request was applied exactly once +(\d+) writes, \1 on 3 nodes", text)
+    assert re.search(r"each request was applied exactly once +(\d+) commands, \1 on 2 nodes", text)
+    assert re.search(r"each request was applied exactly once +(\d+) commands, \1 on 3 nodes", text)
     assert "the client history is linearizable" in text
     assert "No requests were lost or duplicated, and all replicas agree." in text
     assert "the next request completes" in text
@@ -157,7 +157,7 @@ def test_soak_detects_injected_bug_and_keeps_artifacts(tmp_path: Path, patch: st
     assert result.returncode == 3, result.stdout + result.stderr
     report = json.loads(result.stdout)
     assert report["verdict"] == "violation"
-    artifacts = {"report.json", "history.jsonl", "logs", "data", "soak-recording.html"}
+    artifacts = {"report.json", "soak-history.jsonl", "logs", "data", "soak-recording.html"}
     assert artifacts <= {entry.name for entry in (tmp_path / "soak").iterdir()}
     assert 'href="soak-recording.html"' in (tmp_path / "soak/index.html").read_text()
 

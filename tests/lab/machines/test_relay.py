@@ -22,3 +22,12 @@ def test_only_an_authenticated_push_updates_metrics_and_defers_exit(token: str |
     clock.advance(1)
     assert relay.render_GET(DummyRequest([])) == (b"up 1" if is_accepted else b"")
     assert relay.idle.called != is_accepted
+
+
+def test_push_reports_the_number_of_scrapes() -> None:
+    relay, request = MetricsRelay(Clock(), "secret"), DummyRequest([])
+    request.content = BytesIO()
+    request.requestHeaders.addRawHeader("authorization", "Bearer secret")
+    assert relay.render_PUT(request) == b"0"
+    relay.render_GET(DummyRequest([]))
+    assert relay.render_PUT(request) == b"1"

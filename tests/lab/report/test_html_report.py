@@ -12,12 +12,12 @@ import pytest
 from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.checker.failover.loaders import load_timelines
-from paxos_twisted.checker.failover.model import Event, Fault
+from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab import faults as lab_faults
 from paxos_twisted_lab.faults import InjectedFault
 from paxos_twisted_lab.report import files, plots
-from paxos_twisted_lab.report.analysis import Observations, add_breakdowns, analyze, build_lanes, overlay_span
+from paxos_twisted_lab.report.analysis import Observations, analyze, build_lanes, overlay_span
 from paxos_twisted_lab.report.model import DOWN, FaultImpact, ReplySample, Report, ScenarioResult, Span
 
 NS_PER_MS = 1_000_000
@@ -65,18 +65,17 @@ def write_sample_report(directory: Path, title: str, engine: str, events: tuple[
     is_leaderless = engine in LEADERLESS_ENGINES
     nodes = [1, 2, 3]
     injected = InjectedFault(lab_faults.Fault("kill", (NodeId(3),)), 505 * NS_PER_MS, 525 * NS_PER_MS, 900 * NS_PER_MS)
+    impact = FaultImpact("kill", "", injected, (3, 1003), gap_ms=55.0, served_ns=600 * NS_PER_MS)
     observations = Observations(
         nodes,
         {f"10.0.0.{node}:7101": node for node in nodes},
         load_timelines(make_history()),
         events,
-        [injected],
+        [impact],
         is_leaderless=is_leaderless,
         uncertainty_ns=NS_PER_MS // 2,
     )
-    scenario = ScenarioResult(
-        "killed", title, faults=[FaultImpact("kill", "", injected, (3, 1003), gap_ms=55.0)], gap_ms=55.0
-    )
+    scenario = ScenarioResult("killed", title, faults=[impact])
     scenario.artifacts = {"all files": "report.md"}
     analyze(observations, scenario)
     files.write_report(
@@ -104,10 +103,10 @@ def test_outage_is_split_by_node_events(scenario_json: dict[str, Any]) -> None:
     assert breakdown["gap_ms"] == 55.0
     assert breakdown["phases_ms"] == {
         "detect": 6.0, "elect": 7.0, "phase1": 17.0, "fill": 20.0, "client_timeout": 0.0, "reconnect": 0.0,
-        "first_commit": 5.0,
+        "first_commit": 5.0, "before": 0.0, "down": 0.0,
     }  # fmt: skip
     assert breakdown["uncertainty_ms"] == 0.5
-    assert abs(sum(breakdown["phases_ms"].values()) - breakdown["gap_ms"]) <= max(5.0, 0.02 * breakdown["gap_ms"])
+    assert sum(breakdown["phases_ms"].values()) == breakdown["gap_ms"] == scenario_json["gap_ms"]
 
 
 def test_lanes_show_each_nodes_leader(scenario_json: dict[str, Any]) -> None:
@@ -117,7 +116,7 @@ def test_lanes_show_each_nodes_leader(scenario_json: dict[str, Any]) -> None:
 
 def test_markdown_includes_phases_and_environment(report_dir: Path) -> None:
     text = (report_dir / "report.md").read_text()
-    assert "| 55.0 ms | 6.0 | 7.0 | 17.0 | 20.0 | 0.0 | 0.0 | 5.0 | 0.0 | 7% |" in text
+    assert "| 55.0 ms | 0.0 | 0.0 | 6.0 | 7.0 | 17.0 | 20.0 | 0.0 | 0.0 | 5.0 | 7% |" in text
     assert "| node1 | Debian 12 |" in text
     assert "cluster: lab" in text
 
@@ -224,6 +223,8 @@ def test_later_slow_request_is_not_attributed_to_failover() -> None:
         Event(12 * NS_PER_MS, 2, "phase1"),
         Event(30 * NS_PER_MS, 2, "leader", 2),
     ]
-    scenario = ScenarioResult("leader-killed", "")
-    add_breakdowns(scenario, [Fault(1 * NS_PER_MS, 2 * NS_PER_MS, frozenset({3}))], timelines, events, 0, {})
+    injected = InjectedFault(lab_faults.Fault("kill", (NodeId(3),)), 1 * NS_PER_MS, 2 * NS_PER_MS)
+    impact = FaultImpact("kill", "", injected, (3, 1003), gap_ms=40.0, served_ns=45 * NS_PER_MS)
+    scenario = ScenarioResult("leader-killed", "", faults=[impact])
+    analyze(Observations([1, 2, 3], {}, timelines, tuple(events), [impact]), scenario)
     assert [breakdown.gap_ms for breakdown in scenario.breakdowns] == [40.0]

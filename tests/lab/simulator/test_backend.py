@@ -56,6 +56,9 @@ def test_crash_test_causes_one_leader_change(tmp_path: Path, name: str) -> None:
     )
     assert report.leader_changes == 1
     assert report.seconds < QUIESCENCE_TIMEOUT_S, "the experiment timed out waiting for quiescence"
+    assert [sum(breakdown.phases_ms.values()) for breakdown in report.breakdowns] == [pytest.approx(report.gap_ms)]
+    assert report.gap_ms == report.clients[-1]["gap_ms"]
+    assert (tmp_path / "experiment-history.jsonl").exists()
 
 
 @pytest.mark.parametrize("name", ["one-client", "lossy-clients"])

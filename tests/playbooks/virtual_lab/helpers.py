@@ -54,7 +54,8 @@ def empty_panels(metric_pattern: str, since: float) -> set[str]:
     assert expressions
     empty = set()
     for entry in expressions:
-        query = Template(entry.expr).substitute(cluster="virtual", node=".*", __rate_interval="4s")
+        variables = {"cluster": "virtual", "node": ".*", "__rate_interval": "4s", "__range": "60s", "__range_s": 60}
+        query = Template(entry.expr).safe_substitute(variables)
         form = urlencode({"query": query, "start": since, "end": time.time(), "step": 0.5}).encode()
         with urllib.request.urlopen("http://10.79.79.100:9090/api/v1/query_range", form, timeout=60) as response:
             result = json.load(response)["data"]["result"]
@@ -78,7 +79,8 @@ def run_failover_test(run: Run, scenario_names: list[str], report_dir: Path) -> 
     report = json.loads((report_dir / "report.json").read_text())
     verdicts = {scenario["name"]: scenario["verdict"] for scenario in report["scenarios"]}
     assert verdicts.keys() == set(scenario_names)
-    assert set(verdicts.values()) <= {"ok", "missed"}
+    assert set(verdicts.values()) <= {"ok", "over limit"}
+    assert {path.name for path in report_dir.glob("*.jsonl")} == {f"{name}-history.jsonl" for name in scenario_names}
     assert_archive_has_no_secrets(report_dir)
     return output
 

@@ -35,7 +35,7 @@ def test_cluster_passes_a_failover_test(run: Run, environment: dict[str, str], t
     options = f"crash_test_scenarios=leader-killed crash_test_report_dir={tmp_path}"
     print(run(*playbook("failover_test", *SETTINGS, "-e", options))[-2000:])
     (scenario,) = json.loads((tmp_path / "report.json").read_text())["scenarios"]
-    assert scenario["verdict"] in ("ok", "missed")
+    assert scenario["verdict"] in ("ok", "over limit")
     assert run("etcdctl", "get", "greeting", **environment) == "greeting\nhello\n"
     assert "paxos-test/" in run("etcdctl", "get", "--prefix", "--keys-only", "paxos-test/", **environment)
 
