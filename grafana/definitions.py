@@ -11,6 +11,8 @@ from paxos_twisted.statemachine.application import Application
 SCRAPE_HEALTH: Final = section("Scrape health", panel_row(6, (12, p.SCRAPES), (12, p.SCRAPE_TIME)))
 """The last section of every dashboard."""
 
+HOSTS: Final = section("Hosts", panel_row(7, (8, p.HOST_CPU), (8, p.HOST_PRESSURE), (8, p.HOST_DISK_LATENCY)))
+
 OVERVIEW: Final = DashboardSpec(
     uid="paxos-overview",
     title="Paxos: Overview",
@@ -25,6 +27,7 @@ OVERVIEW: Final = DashboardSpec(
         ),
         section("Throughput and latency", panel_row(8, (12, p.REPLIES), (12, p.LATENCY))),
         section("Node status", panel_row(6, (24, p.NODES)), panel_row(8, (12, p.APPLIED), (12, p.REPLICA_LAG))),
+        HOSTS,
         SCRAPE_HEALTH,
     ),
 )
@@ -33,8 +36,8 @@ FAILOVER: Final = DashboardSpec(
     uid="paxos-failover",
     title="Paxos: Failover",
     description=(
-        "Failover phases, leadership changes and client impact. Purple annotations are timestamps reported "
-        "by nodes; orange ones come from benchmark clients."
+        "Failover phases, leadership changes and client impact. Each scenario of a failover test is a shaded region, "
+        "and has the same figures as in its report."
     ),
     all_phases=True,
     client_phases=True,
@@ -42,13 +45,23 @@ FAILOVER: Final = DashboardSpec(
         section(
             "Last failover",
             panel_row(4, (6, p.LEADER), (6, p.LAST_ELECTION), (6, p.FAILOVER_DURATION), (6, p.CHANGES_NOW)),
-            panel_row(8, (8, p.PHASES), (16, p.EVENTS)),
+            panel_row(9, (10, p.PHASES), (14, p.EVENTS)),
         ),
-        section("Leadership and connectivity", panel_row(6, (12, p.KNOWN_LEADER), (12, p.LINKS))),
-        section("Client impact", panel_row(8, (8, p.BENCH_WAITING), (8, p.REQUESTS_BY_NODE), (8, p.REQUESTS_UNSERVED))),
+        section(
+            "Timeline",
+            panel_row(10, (24, p.SCENARIO_TIMELINE)),
+            panel_row(5, (24, p.KNOWN_LEADER)),
+            panel_row(7, (24, p.BENCH_WAITING)),
+            panel_row(7, (24, p.REQUESTS_BY_NODE)),
+            panel_row(6, (24, p.LINKS)),
+            label_width=190,
+        ),
+        section("Failover test results", panel_row(19, (24, p.SCENARIOS)), panel_row(13, (24, p.SCENARIO_PHASES))),
+        HOSTS,
         collapsed_section(
             "Election and catch-up",
-            panel_row(8, (8, p.CHANGES_BY_CAUSE), (8, p.PHASES_OVER_TIME), (8, p.REPLICA_LAG)),
+            panel_row(8, (12, p.CHANGES_BY_CAUSE), (12, p.PHASES_OVER_TIME)),
+            panel_row(8, (12, p.REQUESTS_UNSERVED), (12, p.REPLICA_LAG)),
         ),
         SCRAPE_HEALTH,
     ),
@@ -65,6 +78,7 @@ NODE: Final = DashboardSpec(
             panel_row(8, (8, p.CPU), (8, p.REACTOR_LAG), (8, p.FSYNC)),
             panel_row(8, (8, p.MEMORY), (8, p.PENDING_PROPOSALS), (8, p.DISK_FREE)),
         ),
+        HOSTS,
         collapsed_section(
             "Command pipeline", panel_row(8, (8, p.COMMIT_LATENCY), (8, p.APPLY_LATENCY), (8, p.BUFFERED))
         ),
@@ -88,8 +102,7 @@ CLIENTS: Final = DashboardSpec(
     uid="paxos-clients",
     title="Paxos: Clients and benchmarks",
     description=(
-        "Request rates, outcomes and latency, as measured by the nodes and by benchmarks run with "
-        "--metrics-port. Orange annotations mark client-side failover phases."
+        "Request rates, outcomes and latency, as measured by the nodes and by benchmarks run with --metrics-port."
     ),
     client_phases=True,
     sections=(

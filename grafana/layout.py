@@ -7,12 +7,12 @@ to right, so panels never overlap and appear in source order.
 import copy
 import json
 import re
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
 from grafana.panel_types import DATA_SOURCE, Panel
-from grafana.queries import CLIENT_STARTS, ELECTION_STARTS, PHASE_STARTS
+from grafana.queries import CLIENT_STARTS, ELECTION_STARTS, PHASE_STARTS, SCENARIO_REGIONS
 from grafana.sdk import JSONEncoder, build, model
 
 COLUMNS: Final = 24
@@ -33,6 +33,8 @@ class Section(NamedTuple):
     title: str
     rows: tuple[PanelRow, ...]
     is_expanded: bool = True
+    label_width: int = 0
+    """The width of every panel's vertical axis in pixels, which aligns their time axes, or 0 to fit the labels."""
 
 
 def panel_row(height: int, *panels: tuple[int, Panel]) -> PanelRow:
@@ -40,9 +42,9 @@ def panel_row(height: int, *panels: tuple[int, Panel]) -> PanelRow:
     return PanelRow(height, panels)
 
 
-def section(title: str, *rows: PanelRow) -> Section:
+def section(title: str, *rows: PanelRow, label_width: int = 0) -> Section:
     """Create a section that is expanded by default."""
-    return Section(title, rows)
+    return Section(title, rows, label_width=label_width)
 
 
 def collapsed_section(title: str, *rows: PanelRow) -> Section:
@@ -59,9 +61,9 @@ class DashboardSpec(msgspec.Struct, frozen=True, kw_only=True):
     description: str
     sections: tuple[Section, ...]
     all_phases: bool = False
-    """Whether to annotate every failover phase, rather than only the start of phase 1."""
+    """Whether to offer annotations of every failover phase, rather than showing the start of phase 1."""
     client_phases: bool = False
-    """Whether to annotate the failover phases that benchmark clients report."""
+    """Whether to offer annotations of the failover phases that benchmark clients report."""
 
     @property
     def name(self) -> str:
@@ -88,6 +90,7 @@ def build_dashboard(spec: DashboardSpec) -> model.Dashboard:
     )
     for variable in _variables():
         builder.with_variable(variable)
+    builder.annotation(_scenario_annotation())
     builder.annotation(_failover_annotation(spec.all_phases))
     if spec.client_phases:
         builder.annotation(_client_annotation())
@@ -122,7 +125,10 @@ def _lay_out_panels(spec: DashboardSpec) -> list[Panel | model.RowPanel]:
             x = 0
             for width, panel in row.panels:
                 panel_id += 1
-                positioned = copy.copy(panel)  # A panel may appear on several dashboards.
+                positioned = copy.deepcopy(panel)  # A panel may appear on several dashboards.
+                if section.label_width:
+                    assert positioned.field_config is not None
+                    cast(Any, positioned.field_config.defaults.custom).axis_width = section.label_width
                 positioned.id_val = panel_id
                 positioned.grid_pos = model.GridPos(h=row.height, w=width, x=x, y=row_y)
                 (panels if section.is_expanded else heading.panels).append(positioned)
@@ -145,10 +151,18 @@ def _variables() -> list[build.QueryVariable]:
     ]
 
 
+def _scenario_annotation() -> build.AnnotationQuery:
+    """Build one region per scenario. Grafana merges the consecutive samples of a series into a region."""
+    annotation = build.AnnotationQuery().name("Scenarios").datasource(DATA_SOURCE).enable(True).icon_color("#8c8c8c40")
+    annotation.step("1s").expr(SCENARIO_REGIONS.expr).tag_keys("scenario")
+    return annotation.title_format(SCENARIO_REGIONS.legend).text_format("Scenario of a failover test.")
+
+
 def _failover_annotation(all_phases: bool) -> build.AnnotationQuery:
     """Build annotations at the timestamps that nodes report, independent of scrape times."""
     annotation = build.AnnotationQuery().name("Failover phases" if all_phases else "Leader changes")
-    annotation.datasource(DATA_SOURCE).enable(True).icon_color("#8f6fc266").use_value_for_time(True).step("1s")
+    annotation.datasource(DATA_SOURCE).enable(not all_phases)  # The phases of several failovers would hide the graphs.
+    annotation.icon_color("#8f6fc266").use_value_for_time(True).step("1s")
     annotation.expr(PHASE_STARTS if all_phases else ELECTION_STARTS).tag_keys("phase")
     if all_phases:
         return annotation.title_format("{{phase}}").text_format("Node {{node}} started this phase.")
@@ -156,6 +170,6 @@ def _failover_annotation(all_phases: bool) -> build.AnnotationQuery:
 
 
 def _client_annotation() -> build.AnnotationQuery:
-    annotation = build.AnnotationQuery().name("Client failover phases").datasource(DATA_SOURCE).enable(True)
+    annotation = build.AnnotationQuery().name("Client failover phases").datasource(DATA_SOURCE).enable(False)
     annotation.icon_color("#e69f0066").use_value_for_time(True).step("1s").expr(CLIENT_STARTS).tag_keys("phase")
     return annotation.title_format("{{phase}}").text_format("Benchmark clients at {{instance}} started this phase.")

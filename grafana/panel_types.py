@@ -1,6 +1,6 @@
 """Builders for each Grafana visualization type, and the shared color scheme."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal, Protocol, Self, TypeVar
 
 from grafana.queries import NODE_COLUMNS, Query
@@ -19,6 +19,8 @@ from grafana.sdk import (
     table,
     timeseries,
 )
+from paxos_twisted.admin.consistency_check import Verdict
+from paxos_twisted_lab.machines.metrics import FAULT_ACTIVE, RUNNING, VERDICT_CODES
 from prometheus.recording import DEGRADED, DOWN, HEALTHY
 
 Panel = model.Panel
@@ -36,6 +38,13 @@ GOOD, WARN, BAD, NEUTRAL = "#009e73", "#e69f00", "#d55e00", "transparent"
 HEALTH_NAMES: Final[ValueLabels] = {DOWN: ("DOWN", BAD), DEGRADED: ("DEGRADED", WARN), HEALTHY: ("HEALTHY", GOOD)}
 UP_NAMES: Final[ValueLabels] = {0: ("down", BAD), 1: ("up", GOOD)}
 ROLE_NAMES: Final[ValueLabels] = {0: ("", NEUTRAL), 1: ("leader", "#0072b2")}
+SCENARIO_NAMES: Final[ValueLabels] = {RUNNING: ("load", "#3b8fd4"), FAULT_ACTIVE: ("fault", WARN)}
+_VERDICT_COLORS: Final[Mapping[str, str]] = {Verdict.OK: GOOD, Verdict.VIOLATION: BAD, Verdict.SKIPPED: NEUTRAL}
+VERDICT_NAMES: Final[ValueLabels] = {
+    code: (verdict, _VERDICT_COLORS.get(verdict, WARN)) for verdict, code in VERDICT_CODES.items()
+}
+MILLISECONDS: Final = "suffix: ms"
+"""A unit that Grafana does not rescale, so that figures read as they do in reports."""
 NODE_COLORS: Final = (
     "#3b8fd4", "#cc79a7", "#d9c02b", "#7fc4ee", "#8f6fc2", "#9a8f5a", "#2f5f9e", "#8c4a6d", "#e3dc9a",
 )  # fmt: skip
@@ -66,7 +75,7 @@ SERIES_COLORS: Final = {
     "p50": "#7fc4ee",
     "p90": "#3b8fd4",
     "p99": "#8f6fc2",
-    "maximum wait": "#7fc4ee",
+    "max gap so far": "#7fc4ee",
     "current wait": "#3b8fd4",
 }
 """Colors for series with a constant legend. Other series use Grafana's palette."""
@@ -101,15 +110,22 @@ def stat_panel(
     steps: ThresholdSteps = ((None, NEUTRAL),),
     names: ValueLabels | None = None,
     no_value: str = "idle",
+    show_legend: bool = False,
 ) -> Panel:
     """Build a stat panel colored by threshold or value. It shows `no_value` when there is no data."""
     is_uncolored = len(steps) == 1 and not names
     builder = _configure_panel(stat.Panel(), title, description, (query,), unit, steps, names)
     builder.color_mode(common.BigValueColorMode.NONE if is_uncolored else common.BigValueColorMode.BACKGROUND_SOLID)
     builder.graph_mode(common.BigValueGraphMode.NONE).justify_mode(common.BigValueJustifyMode.CENTER)
-    builder.text_mode(common.BigValueTextMode.VALUE).orientation(common.VizOrientation.AUTO)
+    builder.text_mode(common.BigValueTextMode.VALUE_AND_NAME if show_legend else common.BigValueTextMode.VALUE)
+    builder.orientation(common.VizOrientation.AUTO)
+    if unit == MILLISECONDS:
+        builder.decimals(0)
     # Otherwise short text is scaled to fill the panel.
-    builder.text(build_common.VizTextDisplayOptions().value_size(30))
+    sizes = build_common.VizTextDisplayOptions().value_size(30)
+    builder.text(sizes.title_size(14) if show_legend else sizes)
+    if show_legend:
+        builder.wide_layout(False)
     builder.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value(no_value)
     null_mapping = model.DashboardSpecialValueMapOptions(
         match=model.SpecialValueMatch.NULL_AND_NAN, result=model.ValueMappingResult(text=no_value, color=NEUTRAL)
@@ -144,7 +160,10 @@ def timeseries_panel(
     builder.show_points(common.VisibilityMode.NEVER).axis_soft_min(0)
     if unit == "short":
         builder.axis_soft_max(4)  # Keep the axis from rescaling on single events.
-    if log_scale:
+    if log_scale and unit == "s":
+        builder.scale_distribution(build_common.ScaleDistributionConfig().type(common.ScaleDistribution.LOG).log(10))
+        builder.axis_soft_min(0.001)
+    elif log_scale:
         scale = build_common.ScaleDistributionConfig().type(common.ScaleDistribution.SYMLOG).log(10)
         builder.scale_distribution(scale.linear_threshold(1)).min(0)
     for name, color in {
@@ -162,11 +181,15 @@ def timeseries_panel(
     return builder.build()
 
 
-def state_timeline_panel(title: str, description: str, *queries: Query, names: ValueLabels) -> Panel:
+def state_timeline_panel(
+    title: str, description: str, *queries: Query, names: ValueLabels, no_value: str = ""
+) -> Panel:
     """Build a state timeline with one row per series."""
     builder = _configure_panel(statetimeline.Panel(), title, description, queries, "none", ((None, NEUTRAL),), names)
     builder.color_scheme(build.FieldColor().mode(model.FieldColorModeId.THRESHOLDS))
     builder.show_value(common.VisibilityMode.AUTO).merge_values(True).row_height(0.85).fill_opacity(80).line_width(0)
+    if no_value:
+        builder.no_value(no_value)
     builder.legend(
         build_common.VizLegendOptions()
         .show_legend(False)
@@ -182,7 +205,8 @@ def bar_gauge_panel(title: str, description: str, *queries: Query, unit: str, st
     """Build a horizontal bar gauge with one bar per query."""
     builder = _configure_panel(bargauge.Panel(), title, description, queries, unit, steps, None)
     builder.orientation(common.VizOrientation.HORIZONTAL).display_mode(common.BarGaugeDisplayMode.BASIC)
-    builder.show_unfilled(False).value_mode(common.BarGaugeValueMode.COLOR).min(0)
+    builder.show_unfilled(False).value_mode(common.BarGaugeValueMode.COLOR).min(0).decimals(1)
+    builder.name_placement(common.BarGaugeNamePlacement.LEFT)
     builder.reduce_options(build_common.ReduceDataOptions().calcs(["lastNotNull"])).no_value("not measured")
     return builder.build()
 
@@ -222,6 +246,42 @@ def node_table_panel(title: str, description: str) -> Panel:
             width = 120 if unit == "dateTimeFromNow" else 90
             properties = {"unit": unit, "custom.minWidth": width}
             builder.override_by_name(column, [model.DynamicConfigValue(*pair) for pair in properties.items()])
+    return builder.build()
+
+
+def scenario_table_panel(title: str, description: str, columns: Mapping[str, Query], decimals: int) -> Panel:
+    """Build a table with one row per failover scenario, in execution order. Columns are in ms unless known by name."""
+    steps = ((None, NEUTRAL),)
+    builder = _configure_panel(table.Panel(), title, description, list(columns.values()), MILLISECONDS, steps, None)
+    builder.show_header(True).cell_height(common.TableCellHeight.SM).min_width(70).decimals(decimals)
+    builder.no_value("no failover test in this time range")
+    names = {f"Value #{chr(ord('A') + index)}": column for index, column in enumerate(columns)}
+    builder.with_transformation(model.DataTransformerConfig(id_val="merge", options={}))
+    for field in "number", "run":  # Grafana sorts by only one field at a time.
+        sort_options = {"fields": {}, "sort": [{"field": field}]}
+        builder.with_transformation(model.DataTransformerConfig(id_val="sortBy", options=sort_options))
+    options = {
+        "excludeByName": {"Time": True, "number": True, "run": True},
+        "indexByName": {"scenario": 0, **{value: index for index, value in enumerate(names, 1)}},
+        "renameByName": names,
+    }
+    builder.with_transformation(model.DataTransformerConfig(id_val="organize", options=options))
+    builder.override_by_regexp("/.*/", [model.DynamicConfigValue("noValue", "–")])
+    formats: dict[str, dict[str, Any]] = {
+        "scenario": {"unit": "string", "custom.width": 220},
+        "started": {"unit": "time:MMM D, HH:mm:ss", "custom.minWidth": 140},
+        "safety": {"custom.align": "left"},
+        "timing": {"custom.align": "left", "custom.minWidth": 190},
+        "leader changes": {"unit": "none", "custom.minWidth": 130},
+        "host CPU": {"unit": "percentunit"},
+        "before the fault": {"custom.minWidth": 130},
+        "redirect, reconnect": {"custom.minWidth": 150},
+    }
+    for column in ("scenario", *columns):
+        if column in formats:
+            builder.override_by_name(column, [model.DynamicConfigValue(*pair) for pair in formats[column].items()])
+        if column in ("safety", "timing"):
+            _color_cells(builder, column, VERDICT_NAMES)
     return builder.build()
 
 

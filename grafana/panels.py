@@ -7,7 +7,9 @@ from grafana.panel_types import (
     BAD,
     GOOD,
     HEALTH_NAMES,
+    MILLISECONDS,
     NODE_NAMES,
+    SCENARIO_NAMES,
     UP_NAMES,
     WARN,
     Panel,
@@ -17,6 +19,7 @@ from grafana.panel_types import (
     event_table_panel,
     heatmap_panel,
     node_table_panel,
+    scenario_table_panel,
     stat_panel,
     state_timeline_panel,
     timeseries_panel,
@@ -28,6 +31,8 @@ from prometheus.thresholds import (
     FAILOVER_CRASH_S,
     FAILOVER_POWER_CUT_S,
     FSYNC_S,
+    HOST_CPU_SHARE,
+    HOST_PRESSURE_SHARE,
     LAG_SLOTS,
     LATENCY_S,
     LEADER_CHANGES_MARGIN,
@@ -49,12 +54,13 @@ ZERO_EXPECTED: Final = upper_limit(1)
 
 OUTAGE_STEPS: Final[ThresholdSteps] = ((None, GOOD), (FAILOVER_CRASH_S, WARN), (FAILOVER_POWER_CUT_S, BAD))
 """The outage targets for a process crash and for a host failure."""
+OUTAGE_MS_STEPS: Final[ThresholdSteps] = [(bound and bound * 1000, color) for bound, color in OUTAGE_STEPS]
 
 # Current status
 
 HEALTH = stat_panel(
     "Health",
-    "HEALTHY: all nodes are up; DEGRADED: the cluster is available but a node is down; DOWN: no leader or quorum.",
+    "DOWN: no leader or quorum; DEGRADED: available, but a node is down or an alert is firing; otherwise HEALTHY.",
     q.HEALTH_NOW,
     names=HEALTH_NAMES,
 )
@@ -164,15 +170,17 @@ BENCH_OUTCOMES = timeseries_panel(
 )
 BENCH_WAITING = timeseries_panel(
     "Client wait time",
-    "Longest current wait for a reply among benchmark clients, and the maximum so far.",
+    "Longest current wait for a reply among benchmark clients, and the maximum in the benchmark or scenario so far.",
     *q.BENCH_WAITING,
     unit="s",
+    style="steps",
+    log_scale=True,
     steps=OUTAGE_STEPS,
     no_value="no benchmark running",
 )
 BENCH_LONGEST_WAIT = stat_panel(
     "Longest client wait",
-    "Longest time that any benchmark client has gone without a reply.",
+    "Longest time that any benchmark client went without a reply in the selected time range.",
     q.BENCH_LONGEST_WAIT,
     unit="s",
     steps=OUTAGE_STEPS,
@@ -264,6 +272,28 @@ MISMATCHES = stat_panel(
     steps=ZERO_EXPECTED,
 )
 
+# Failover tests
+
+SCENARIOS = scenario_table_panel(
+    "Scenarios",
+    "Verdicts and outages as in the report, and the CPU utilization of the busiest host until the clients recovered.",
+    q.SCENARIO_COLUMNS,
+    decimals=0,
+)
+SCENARIO_PHASES = scenario_table_panel(
+    "Outages by phase",
+    "Consecutive phases of each failover as in the report, which add up to the outage.",
+    q.SCENARIO_PHASE_COLUMNS,
+    decimals=1,
+)
+SCENARIO_TIMELINE = state_timeline_panel(
+    "Scenario timeline",
+    "One row per scenario, which is blue under load and orange while its fault is active.",
+    q.SCENARIO_STATE,
+    names=SCENARIO_NAMES,
+    no_value="no failover test in this time range",
+)
+
 # Failover
 
 LAST_ELECTION = stat_panel(
@@ -271,17 +301,18 @@ LAST_ELECTION = stat_panel(
 )
 FAILOVER_DURATION = stat_panel(
     "Failover duration",
-    "Sum of the current leader's failover phases, excluding client reconnection.",
+    "Sum of the phases: the clients' outage in a failover test, and otherwise the takeover as the leader timed it.",
     q.PHASES_TOTAL,
-    unit="s",
-    steps=OUTAGE_STEPS,
+    unit=MILLISECONDS,
+    steps=OUTAGE_MS_STEPS,
+    show_legend=True,
 )
 PHASES = bar_gauge_panel(
     "Failover breakdown",
-    "Duration of each phase at the current leader and at benchmark clients; 0 means that the phase did not occur.",
+    "Consecutive phases of the last failover, from the report of a failover test or else from the leader.",
     *q.PHASES_NOW,
-    unit="s",
-    steps=OUTAGE_STEPS,
+    unit=MILLISECONDS,
+    steps=OUTAGE_MS_STEPS,
 )
 CHANGES_NOW = stat_panel(
     "Leader changes (10 min)",
@@ -310,7 +341,7 @@ CHANGES_BY_CAUSE = timeseries_panel(
 )
 PHASES_OVER_TIME = timeseries_panel(
     "Failover phase history",
-    "Duration of each phase in the failover that elected the current leader.",
+    "Duration of each phase of the current leader's takeover, as the leader timed it.",
     *q.PHASES_OVER_TIME,
     unit="s",
     stacked=True,
@@ -427,6 +458,32 @@ GC_RATE = timeseries_panel(
 )
 OPEN_FILES = timeseries_panel(
     "Open files", "Open file descriptors, including sockets and log files.", q.OPEN_FILES, unit="short"
+)
+
+# Hosts
+
+HOST_CPU = timeseries_panel(
+    "Host CPU",
+    "Utilization of all CPUs of each host by all processes; the dashed line is the alert threshold.",
+    q.HOST_CPU,
+    unit="percentunit",
+    steps=upper_limit(HOST_CPU_SHARE, WARN),
+    no_value=q.NO_EXPORTER,
+)
+HOST_PRESSURE = timeseries_panel(
+    "Host pressure",
+    "Share of time for which processes waited for a resource on the worst host; dashes mark the alert threshold.",
+    *q.HOST_PRESSURE,
+    unit="percentunit",
+    steps=upper_limit(HOST_PRESSURE_SHARE, WARN),
+    no_value="no host reports pressure",
+)
+HOST_DISK_LATENCY = timeseries_panel(
+    "Host disk latency",
+    "Mean duration of a write on the slowest disk of each host, including time in the queue.",
+    q.HOST_DISK_LATENCY,
+    unit="s",
+    no_value="no host reports disk writes",
 )
 
 # Engine comparison

@@ -10,7 +10,9 @@ from typing import Final
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.statemachine.application import MetricSpec
+from prometheus import hosts
 from prometheus.recording import (
     FSYNC_P99,
     HEALTH,
@@ -26,7 +28,7 @@ from prometheus.recording import (
     REACTOR_P99,
 )
 from prometheus.rules import compact
-from prometheus.thresholds import ETCD_SHORT_CALLS, JOB
+from prometheus.thresholds import ETCD_SHORT_CALLS, HOST_JOB, JOB
 
 CLUSTER: Final = 'cluster="$cluster"'
 NODES: Final = 'cluster="$cluster", node=~"$node"'
@@ -145,10 +147,12 @@ BENCH_OUTCOMES: Final = Query(
     f"sum by (outcome) (rate(bankclient_requests_total{{{CLUSTER}}}[{RATE}])) > 0", "{{outcome}}"
 )
 BENCH_WAITING: Final = (
-    Query(f"max(bankclient_waiting_seconds{{{CLUSTER}}})", "current wait"),
-    Query(f"max(bankclient_longest_gap_seconds{{{CLUSTER}}})", "maximum wait"),
+    Query(f"max(bankclient_waiting_seconds{{{CLUSTER}}}) > 0", "current wait"),
+    Query(f"max(bankclient_longest_gap_seconds{{{CLUSTER}}}) > 0", "max gap so far"),
 )
-BENCH_LONGEST_WAIT: Final = instant(f"max(bankclient_longest_gap_seconds{{{CLUSTER}}})", "longest wait")
+BENCH_LONGEST_WAIT: Final = instant(
+    f"max(max_over_time(bankclient_longest_gap_seconds{{{CLUSTER}}}[$__range]))", "longest wait"
+)
 BENCH_RECONNECTS: Final = Query(
     f"sum by (cause) (round(increase(bankclient_reconnects_total{{{CLUSTER}}}[{RATE}])))", "{{cause}}"
 )
@@ -168,41 +172,90 @@ SINCE_SNAPSHOT: Final = Query(
     f"max by (node) (paxos_applied_slot{{{NODES}}}) - max by (node) (paxos_snapshot_slot{{{NODES}}})", NODE_LEGEND
 )
 
+# Failover tests. They publish the figures of their report; see `paxos_twisted_lab.machines.metrics`.
+
+NO_TEST: Final = "no failover test ran"
+_SCENARIO: Final = "run, number, scenario"
+
+
+def _result(name: str, matchers: str = CLUSTER) -> str:
+    """Return an expression for a result of each scenario, which is exported only until the test ends."""
+    return f"max by ({_SCENARIO}) (last_over_time(paxos_scenario_{name}{{{matchers}}}[$__range]))"
+
+
+def _phase_matchers(phase: str) -> str:
+    return f'{CLUSTER}, phase="{phase}"'
+
+
+_ENDED: Final = f"({_result('end_timestamp_seconds')} >= time() - $__range_s)"
+"""The end times of the scenarios that ended in the time range. A test also exports its earlier results."""
+
+
+def _result_column(expr: str) -> Query:
+    return table_query(f"{expr} and {_ENDED}", empty_when=NO_TEST)
+
+
+SCENARIO_STATE: Final = Query(
+    f"max by (number, scenario) (paxos_scenario_state{{{CLUSTER}}})", "{{scenario}}", empty_when=NO_TEST
+)
+SCENARIO_REGIONS: Final = Query(
+    f"max by (scenario) (paxos_scenario_state{{{CLUSTER}}})", "{{scenario}}", empty_when=NO_TEST
+)
+SCENARIO_COLUMNS: Final = {
+    "started": _result_column(f"{_result('start_timestamp_seconds')} * 1000"),
+    "safety": _result_column(_result("safety_verdict")),
+    "timing": _result_column(_result("timing_verdict")),
+    "outage": _result_column(f"{_result('outage_seconds')} * 1000"),
+    "limit": _result_column(f"{_result('outage_limit_seconds')} * 1000"),
+    "leader changes": _result_column(_result("leader_changes")),
+    "host CPU": _result_column(_result("host_cpu_ratio")),
+}
+SCENARIO_PHASE_COLUMNS: Final = {
+    "outage": _result_column(f"{_result('outage_seconds')} * 1000 and {_result('phase_seconds')}"),
+    **{
+        PHASE_LABELS[phase]: _result_column(f"{_result('phase_seconds', _phase_matchers(phase))} * 1000")
+        for phase in PHASES
+    },
+}
+
 # Failover
 
-PHASES: Final = ("detect", "elect", "phase1", "fill", "first_commit")
-"""Server-side failover phases, in order."""
-
-CLIENT_PHASES: Final = ("client_timeout", "reconnect")
-"""Client-side phases between `fill` and `first_commit`, exported by benchmarks with --metrics-port."""
+LEADER_PHASES: Final = ("detect", "elect", "phase1", "fill", "first_commit")
+"""The phases that a new leader times itself. They are consecutive, but exclude the clients' timeouts."""
 
 _LEADER_ONLY: Final = f"and on (cluster, node) paxos_is_leader{{{CLUSTER}}} == 1"
+_PHASE1_START: Final = f"max(paxos_failover_phase_start_timestamp_seconds{{{_phase_matchers('phase1')}}})"
+_LAST_SCENARIO: Final = f"(topk(1, {_ENDED} and {_result('phase_seconds')}) >= scalar({_PHASE1_START} or vector(0)))"
+"""The latest scenario with a failover, unless there has been another election since."""
 
 
 def phase_duration(phase: str) -> Query:
-    """Build a query for the duration of a phase in the current leader's failover."""
-    return instant(f'max(paxos_failover_phase_seconds{{{CLUSTER}, phase="{phase}"}} {_LEADER_ONLY})', phase)
+    """Build a query for a phase of the last failover in ms, from its scenario or else from the leader."""
+    matchers = _phase_matchers(phase)
+    reported = f"max({_result('phase_seconds', matchers)} and {_LAST_SCENARIO})"
+    if phase not in LEADER_PHASES:
+        return instant(f"{reported} * 1000", PHASE_LABELS[phase], empty_when=NO_TEST)
+    timed = f"max(paxos_failover_phase_seconds{{{matchers}}} {_LEADER_ONLY})"
+    return instant(f"({reported} or {timed}) * 1000", PHASE_LABELS[phase])
 
 
-def client_phase_duration(phase: str) -> Query:
-    """Build a query for the duration of a phase in the benchmark clients' last failover."""
-    return instant(f'max(bankclient_failover_phase_seconds{{{CLUSTER}, phase="{phase}"}})', phase)
-
-
-PHASES_NOW: Final = (
-    *(phase_duration(phase) for phase in PHASES[:-1]),
-    *(client_phase_duration(phase) for phase in CLIENT_PHASES),
-    phase_duration(PHASES[-1]),
-)
+PHASES_NOW: Final = tuple(phase_duration(phase) for phase in PHASES)
 PHASES_TOTAL: Final = instant(
-    f'sum(paxos_failover_phase_seconds{{{CLUSTER}, phase=~"{"|".join(PHASES)}"}} {_LEADER_ONLY})', "all phases"
+    compact(f"""1000 * (
+      label_replace({_result("outage_seconds")} and {_LAST_SCENARIO}, "source", "outage in $1", "scenario", "(.+)")
+      or on ()
+      label_replace(
+        sum by (node) (paxos_failover_phase_seconds{{{CLUSTER}}} {_LEADER_ONLY}),
+        "source", "takeover by node $1", "node", "(.+)"
+      )
+    )"""),
+    "{{source}}",
 )
 PHASES_OVER_TIME: Final = tuple(
-    Query(f'max(paxos_failover_phase_seconds{{{NODES}, phase="{phase}"}} {_LEADER_ONLY})', phase) for phase in PHASES
+    Query(f'max(paxos_failover_phase_seconds{{{NODES}, phase="{phase}"}} {_LEADER_ONLY})', PHASE_LABELS[phase])
+    for phase in LEADER_PHASES
 )
-LAST_ELECTION: Final = instant(
-    f'max(paxos_failover_phase_start_timestamp_seconds{{{CLUSTER}, phase="phase1"}}) * 1000', "last phase 1"
-)
+LAST_ELECTION: Final = instant(f"{_PHASE1_START} * 1000", "last phase 1")
 PHASE_STARTS: Final = f"paxos_failover_phase_start_timestamp_seconds{{{CLUSTER}}} * 1000 > 0"
 """Phase start times in milliseconds, the unit that Grafana annotations require."""
 EVENTS: Final = table_query(
@@ -259,6 +312,18 @@ NODE_COLUMNS: Final[Sequence[tuple[str, str, Query]]] = (
     ),
 )
 """The (title, unit, query) of each column in the node table."""
+
+# Hosts
+
+NO_EXPORTER: Final = "no host runs node-exporter"
+_HOSTS: Final = f'{NODES}, job="{HOST_JOB}"'
+
+HOST_CPU: Final = Query(hosts.cpu_share(_HOSTS), NODE_LEGEND, empty_when=NO_EXPORTER)
+HOST_PRESSURE: Final = tuple(
+    Query(f"max({hosts.pressure_share(resource, _HOSTS)})", resource, empty_when=NO_EXPORTER)
+    for resource in hosts.PRESSURE_RESOURCES
+)
+HOST_DISK_LATENCY: Final = Query(hosts.write_latency(_HOSTS), NODE_LEGEND, empty_when=NO_EXPORTER)
 
 # Engine comparison. These queries cover all monitored clusters.
 

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from prometheus.hosts import PRESSURE_RESOURCES, cpu_share, pressure_share
 from prometheus.recording import (
     DECIDED,
     FSYNC_P99,
@@ -25,7 +26,9 @@ from prometheus.thresholds import (
     ETCD_FAILURE_SHARE,
     ETCD_SHORT_CALLS,
     FSYNC_S,
+    HOST_CPU_SHARE,
     HOST_JOB,
+    HOST_PRESSURE_SHARE,
     JOB,
     LAG_SLOTS,
     LATENCY_S,
@@ -44,6 +47,13 @@ SECONDS: Final = "{{ $value | humanizeDuration }}"
 
 _TIME: Final = f'node_time_seconds{{job="{HOST_JOB}"}}'
 _OFFSET: Final = f"max by (cluster, node) ({_TIME} - timestamp({_TIME}))"
+_HOSTS: Final = f'job="{HOST_JOB}"'
+_SATURATION: Final = "\n  or\n  ".join(
+    [
+        f"{cpu_share(_HOSTS)} > {HOST_CPU_SHARE:g}",
+        *(f"{pressure_share(resource, _HOSTS)} > {HOST_PRESSURE_SHARE:g}" for resource in PRESSURE_RESOURCES),
+    ]
+)
 _ETCD_CALLS: Final = f'job="{JOB}", {ETCD_SHORT_CALLS}'
 _ETCD_FAILURES: Final = 'grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal"'
 
@@ -125,6 +135,21 @@ ALERTS: Final = (
         description=(
             f"The event loop lags by more than {REACTOR_LAG_S:g} s. All work on the node is delayed, and late "
             "heartbeats may cause peers to suspect it."
+        ),
+    ),
+    AlertRule(
+        name="PaxosHostSaturated",
+        severity="warning",
+        expr=f"""
+(
+  {_SATURATION}
+)
+and on (cluster, node) up{{job="{JOB}"}}""",
+        for_duration="30s",
+        summary=f"{NODE} runs on a saturated host",
+        description=(
+            "Processes on the host wait for a CPU, for memory or for I/O. Requests and failovers are slower, and the "
+            "node may be suspected although it has not failed. This alert requires node-exporter."
         ),
     ),
     AlertRule(

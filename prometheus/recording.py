@@ -28,7 +28,7 @@ LEADER_CHANGES: Final = "cluster:paxos_leader_changes:increase10m_max"
 LATENCY_P99: Final = "cluster:paxos_client_request_duration_seconds:p99_1m"
 
 DOWN, DEGRADED, HEALTHY = 0, 1, 2
-"""Values of `HEALTH`: unavailable, available with some nodes down, and available with all nodes up."""
+"""Values of `HEALTH`: unavailable, available despite a node that is down or an alert, and free of both."""
 
 
 def _last_change_time(series: str) -> str:
@@ -49,6 +49,8 @@ def _p99(histogram: str, labels: str) -> str:
 
 _LEADER_ROUNDS: Final = "(paxos_round and on (cluster, node) paxos_is_leader == 1)"
 """The rounds of nodes that claim leadership. A paused leader briefly does so after being replaced."""
+
+_PROBLEM_ALERTS: Final = 'ALERTS{alertname=~"Paxos.+", alertstate="firing", severity!="info"}'
 
 NODE_RULES: Final = (
     RecordingRule(
@@ -122,8 +124,12 @@ max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
         expr=f"""
 ({LEADER} >= bool 0)
 * ({NODES_UP} > bool {MEMBERS} / 2)
-* (1 + ({NODES_UP} >= bool {MEMBERS}))""",
-        description="2: healthy; 1: degraded (available, but a node is down); 0: down (no leader or no quorum).",
+* (1 + ({NODES_UP} >= bool {MEMBERS}) * (
+  0 * count by (cluster) ({_PROBLEM_ALERTS})
+  or
+  {MEMBERS} > bool 0
+))""",
+        description="2: healthy; 1: degraded (a node is down or an alert is firing); 0: down (no leader or no quorum).",
     ),
     RecordingRule(
         name=HEALTH_SINCE,

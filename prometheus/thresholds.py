@@ -10,6 +10,8 @@ from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.observability.buckets import COMMIT_BOUNDS
 from paxos_twisted.observability.metrics import FSYNC_BOUNDS, LAG_BOUNDS
 from paxos_twisted.security.identity import EXPIRY_WARNING_S
+from paxos_twisted_lab.host_load import SATURATED_CPU_SHARE
+from paxos_twisted_lab.outage_limits import PROCESSING_MS, silence_limit
 
 JOB: Final = "paxosnode"
 """The scrape job of the nodes."""
@@ -31,6 +33,12 @@ FSYNC_S: Final = 0.1
 
 REACTOR_LAG_S: Final = 0.1
 """The p99 reactor lag threshold, equal to the default heartbeat interval."""
+
+HOST_CPU_SHARE: Final = SATURATED_CPU_SHARE
+"""The CPU utilization at which a host is saturated. Failover reports use the same value."""
+
+HOST_PRESSURE_SHARE: Final = 0.5
+"""The share of time for which some process may wait for a CPU, for memory or for I/O before a host is saturated."""
 
 LAG_SLOTS: Final = 50_000
 """The replica lag threshold, half of the default snapshot interval.
@@ -64,10 +72,10 @@ VERIFICATION_AGE_S: Final = 8 * 86_400
 CLOCK_SKEW_S: Final = 0.5
 """The maximum offset from the cluster's median clock. Skew affects timestamps, not safety or timers."""
 
-FAILOVER_CRASH_S: Final = 0.15
+FAILOVER_CRASH_S: Final = PROCESSING_MS / 1000
 """The failover time target for a process crash, which peers detect at once from closed sockets."""
 
-FAILOVER_POWER_CUT_S: Final = (Settings().delay_ms + 300) / 1000
+FAILOVER_POWER_CUT_S: Final = silence_limit(Settings(), 3).total_ms / 1000
 """The failover time target for a host failure, which includes the failure detector timeout."""
 
 assert LATENCY_S in COMMIT_BOUNDS

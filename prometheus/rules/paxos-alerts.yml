@@ -84,6 +84,25 @@ groups:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a p99 reactor lag of {{ $value | humanizeDuration }}"
           description: "The event loop lags by more than 0.1 s. All work on the node is delayed, and late heartbeats may cause peers to suspect it."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosreactorblocked"
+      - alert: PaxosHostSaturated
+        expr: |-
+          (
+            sum by (cluster, node) (rate(node_cpu_seconds_total{job="machine", mode!~"idle|iowait"}[15s])) / sum by (cluster, node) (rate(node_cpu_seconds_total{job="machine"}[15s])) > 0.9
+            or
+            max by (cluster, node) (rate(node_pressure_cpu_waiting_seconds_total{job="machine"}[15s])) > 0.5
+            or
+            max by (cluster, node) (rate(node_pressure_memory_waiting_seconds_total{job="machine"}[15s])) > 0.5
+            or
+            max by (cluster, node) (rate(node_pressure_io_waiting_seconds_total{job="machine"}[15s])) > 0.5
+          )
+          and on (cluster, node) up{job="paxosnode"}
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} runs on a saturated host"
+          description: "Processes on the host wait for a CPU, for memory or for I/O. Requests and failovers are slower, and the node may be suspected although it has not failed. This alert requires node-exporter."
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoshostsaturated"
       - alert: PaxosReplicaLagging
         expr: |-
           node:paxos_applied_slot:lag > 50000

@@ -48,12 +48,16 @@ groups:
           )
           or
           max by (cluster) (up{job="paxosnode"}) * 0 - 1
-      # 2: healthy; 1: degraded (available, but a node is down); 0: down (no leader or no quorum).
+      # 2: healthy; 1: degraded (a node is down or an alert is firing); 0: down (no leader or no quorum).
       - record: cluster:paxos_health:state
         expr: |-
           (cluster:paxos_known_leader_id:leader >= bool 0)
           * (cluster:paxos_up:sum > bool cluster:paxos_members:count / 2)
-          * (1 + (cluster:paxos_up:sum >= bool cluster:paxos_members:count))
+          * (1 + (cluster:paxos_up:sum >= bool cluster:paxos_members:count) * (
+            0 * count by (cluster) (ALERTS{alertname=~"Paxos.+", alertstate="firing", severity!="info"})
+            or
+            cluster:paxos_members:count > bool 0
+          ))
       # Time of the last change in cluster health.
       - record: cluster:paxos_health:changed_timestamp_seconds
         expr: |-

@@ -14,7 +14,9 @@ from paxos_twisted.observability.metric_types import LabelSource
 from paxos_twisted.observability.metrics import list_families
 from paxos_twisted.observability.registry import new_registry
 from paxos_twisted_client.cli.metrics import BenchMetrics
+from paxos_twisted_lab.machines.metrics import ProgressMetrics, ResultMetrics
 from prometheus.__main__ import RULES_DIR as RULES
+from prometheus.hosts import PRESSURE_RESOURCES
 from prometheus.recording import RECORDING_RULES
 
 DASHBOARD_FILES = sorted((HERE / "dashboards" / FOLDER).glob("*.json"))
@@ -43,7 +45,8 @@ def list_panels(dashboard: Json) -> list[Json]:
 
 def dashboard_expressions() -> list[Expression]:
     """Return the expressions of all panels and annotations."""
-    groups = (value if isinstance(value, tuple) else (value,) for value in vars(queries).values())
+    constants = (tuple(value.values()) if isinstance(value, dict) else value for value in vars(queries).values())
+    groups = (value if isinstance(value, tuple) else (value,) for value in constants)
     declared = (query for values in groups for query in values if isinstance(query, queries.Query))
     reasons = {query.expr: query.empty_when for query in declared}
     expressions = []
@@ -54,7 +57,8 @@ def dashboard_expressions() -> list[Expression]:
                 location = f"{path.stem}: {panel['title']} {target['refId']}"
                 expressions.append(Expression(location, target["expr"], reasons.get(target["expr"], "")))
         for annotation in dashboard["annotations"]["list"]:
-            expressions.append(Expression(f"{path.stem}: {annotation['name']}", annotation["expr"]))
+            location = f"{path.stem}: {annotation['name']}"
+            expressions.append(Expression(location, annotation["expr"], reasons.get(annotation["expr"], "")))
     return expressions
 
 
@@ -79,13 +83,17 @@ def known_series() -> dict[str, dict[str, tuple[str, ...] | None]]:
     series: dict[str, dict[str, tuple[str, ...] | None]] = {
         "up": target_labels,
         "scrape_duration_seconds": target_labels,
-        "node_time_seconds": target_labels,  # From node-exporter.
+        "node_time_seconds": target_labels,  # From node-exporter, like the next ones.
+        "node_cpu_seconds_total": {**target_labels, "mode": None},
+        "node_disk_write_time_seconds_total": target_labels,
+        "node_disk_writes_completed_total": target_labels,
+        **{f"node_pressure_{resource}_waiting_seconds_total": target_labels for resource in PRESSURE_RESOURCES},
         "paxos_backup_timestamp_seconds": target_labels,  # From ansible/roles/backup.
         "paxos_backup_verified_timestamp_seconds": target_labels,
         "ALERTS": {**target_labels, "alertname": None, "severity": None, "alertstate": ("pending", "firing")},
         "ALERTS_FOR_STATE": {**target_labels, "alertname": None, "severity": None},
     }
-    for family in [*list_families(), *BenchMetrics.families]:
+    for family in [*list_families(), *BenchMetrics.families, *ProgressMetrics.families, *ResultMetrics.families]:
         labels = {
             name: None if isinstance(values, LabelSource) or family.type == "info" else values
             for name, values in family.labels.items()

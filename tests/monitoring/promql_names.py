@@ -7,7 +7,7 @@ TOKEN = re.compile(
     r"""
     (?P<string>"(?:[^"\\]|\\.)*")
   | (?P<range>\[[^\]]*\])
-  | (?P<number>\d[\w.]*)
+  | (?P<number>\d[\w.]*|\$__range_s)
   | (?P<word>[A-Za-z_:][\w:]*)
   | (?P<sign>=~|!~|!=|==|<=|>=|[-+*/%^<>=(){},])
   | (?P<space>\s+)

@@ -1,6 +1,8 @@
 """Firing and non-firing cases for every alert."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
+from operator import mul
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,7 @@ from tests.monitoring.promtool_lab import SyntheticCluster, check_alerts, firing
 NODE_2 = {"cluster": "lab", "node": "2"}
 
 NODE_2_DOWN = firing("PaxosNodeDown", "Node 2 of cluster lab is down or partitioned", **NODE_2)
+NODE_2_SATURATED = firing("PaxosHostSaturated", "Node 2 of cluster lab runs on a saturated host", **NODE_2)
 
 
 def no_leader(cluster: SyntheticCluster) -> None:
@@ -138,6 +141,19 @@ def backup(age_s: int, infix: str = "") -> Callable[[SyntheticCluster], None]:
     return lambda cluster: cluster.set(
         f"paxos_backup_{infix}timestamp_seconds", -age_s, 0, 50, node="monitor", job=HOST_JOB
     )
+
+
+def busy_host(share: float, node: object = 2) -> Callable[[SyntheticCluster], None]:
+    def change(cluster: SyntheticCluster) -> None:
+        for mode, rate in ("user", share), ("iowait", 1 - share):
+            cluster.set("node_cpu_seconds_total", partial(mul, rate), node=node, job=HOST_JOB, mode=mode)
+
+    return change
+
+
+def io_pressure(share: float) -> Callable[[SyntheticCluster], None]:
+    metric = "node_pressure_io_waiting_seconds_total"
+    return lambda cluster: cluster.set(metric, partial(mul, share), node=2, job=HOST_JOB)
 
 
 def nothing_scraped(cluster: SyntheticCluster) -> None:
@@ -268,6 +284,8 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         100,
         [firing("PaxosClockSkew", "The clock of node 2 of cluster lab is off by 750ms", **NODE_2)],
     ),
+    ("a host without idle CPUs", busy_host(0.95), 60, [NODE_2_SATURATED]),
+    ("a host that waits for its disk", io_pressure(0.6), 60, [NODE_2_SATURATED]),
     (
         "no backup for two days",
         backup(BACKUP_AGE_S),
@@ -335,6 +353,8 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
     ("a certificate that expires in five weeks", ("PaxosCertificateExpiring",), certificate(35 * 86400), (40, 170)),
     ("TLS disabled", ("PaxosCertificateExpiring",), certificate(0), (40, 170)),
     ("clocks a tenth of a second apart", ("PaxosClockSkew",), skew(0.1), (100, 170)),
+    ("a host with idle CPUs", ("PaxosHostSaturated",), busy_host(0.8), (60,)),
+    ("a busy host without a node", ("PaxosHostSaturated",), busy_host(0.95, "monitor"), (60,)),
     ("day-old backup", ("PaxosBackupOld",), backup(BACKUP_AGE_S // 2), (20, 170)),
     ("a backup was restored a week ago", ("PaxosBackupUnverified",), backup(7 * 86400, "verified_"), (20, 170)),
     ("monitored node is down", ("PaxosMetricsMissing",), node_down, (70, 89)),

@@ -13,19 +13,22 @@ from urllib.parse import quote
 
 import pytest
 
+from grafana.queries import NO_EXPORTER, NO_TEST
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
-from prometheus.recording import DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP
+from prometheus.recording import DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP, NODES_UP
 from prometheus.servers import render_node_targets
 from prometheus.thresholds import JOB
 from tests.monitoring.expressions import (
     DASHBOARD_FILES,
     Expression,
+    Json,
     dashboard_expressions,
     load_dashboard,
     rule_expressions,
 )
 from tests.monitoring.live_prometheus import PrometheusClient, running_prometheus, wait_until
+from tests.monitoring.report_figures import query_panel
 from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv
 
 pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
@@ -81,7 +84,7 @@ def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashRun]:
                 prometheus.wait('ALERTS{alertname="PaxosNodeDown", alertstate="pending"}', TIMEOUT_S)
                 cluster.start(killed)
                 cluster.wait_ready()
-                prometheus.wait(f"{HEALTH} == {HEALTHY}", TIMEOUT_S)
+                prometheus.wait(f"{NODES_UP} == 3", TIMEOUT_S)  # An alert of a busy host would keep it degraded.
                 bench.wait(SECONDS + TIMEOUT_S)
             finally:
                 bench.kill()
@@ -91,6 +94,7 @@ def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashRun]:
 def interpolate(expr: str) -> str:
     """Substitute dashboard variables, as Grafana does."""
     values = {"$cluster": NAME, "$node": ".+", "$__rate_interval": "5s", "$__interval": "5s"}
+    values |= {"$__range_s": "60", "$__range": "60s"}
     for variable, value in values.items():
         expr = expr.replace(variable, value)
     assert "$_" not in expr
@@ -116,7 +120,8 @@ def test_alert_is_inactive_after_recovery(crash: CrashRun, expression: Expressio
 
 def test_only_expected_queries_may_be_empty() -> None:
     not_applicable = ("no cluster runs this engine", "the cluster runs another application")
-    assert [entry.location for entry in EXPRESSIONS if entry.empty_when and entry.empty_when not in not_applicable] == [
+    optional = (*not_applicable, NO_TEST, NO_EXPORTER)  # The virtual lab's tests require data from the last two.
+    assert [entry.location for entry in EXPRESSIONS if entry.empty_when and entry.empty_when not in optional] == [
         "node: Snapshot duration A",
         "overview: Firing alerts A",
     ]
@@ -153,6 +158,19 @@ def test_failover_is_visible_in_metrics(crash: CrashRun) -> None:
     start_series = f'paxos_failover_phase_start_timestamp_seconds{{phase="phase1", node="{crash.leader}"}}'
     ((_, started_at),) = api.query(f"last_over_time({start_series}[1h])")
     assert crash.start < started_at < crash.end
+
+
+def test_phases_of_a_failover_outside_a_test_add_up(crash: CrashRun) -> None:
+    link = f"/d/paxos-failover?var-cluster={NAME}&from={crash.start * 1000:.0f}&to="
+
+    def query(title: str, at_s: float) -> list[tuple[Json, dict[str, str], float]]:
+        return query_panel(crash.prometheus.get, title, f"{link}{at_s * 1000:.0f}")
+
+    # Use a time at which the leader's scrape succeeded.
+    at_s = next(at_s for at_s in range(int(crash.end), int(crash.start), -1) if query("Failover duration", at_s))
+    ((_, labels, total),) = query("Failover duration", at_s)
+    assert labels["source"] == f"takeover by node {crash.leader}"
+    assert sum(value for _, _, value in query("Failover breakdown", at_s)) == pytest.approx(total)
 
 
 @pytest.mark.parametrize("path", DASHBOARD_FILES, ids=lambda path: path.stem)

@@ -25,7 +25,7 @@ PANELS: list[tuple[str, Json]] = [
 ]
 PLOTS = [(location, panel) for location, panel in PANELS if panel["type"] != "text"]
 UNITS = {
-    "none", "short", "s", "bytes", "binBps", "reqps", "ops", "percentunit", "dateTimeFromNow",
+    "none", "short", "s", "bytes", "binBps", "reqps", "ops", "percentunit", "dateTimeFromNow", "suffix: ms",
 }  # fmt: skip
 
 
@@ -159,8 +159,14 @@ def test_annotations_use_reported_timestamps() -> None:
     """The unit of "series value as timestamp" is milliseconds."""
     for path in DASHBOARD_FILES:
         for annotation in load_dashboard(path)["annotations"]["list"]:
-            assert annotation["useValueForTime"] is True
-            assert "* 1000" in annotation["expr"]
+            assert annotation.get("useValueForTime", False) == ("* 1000" in annotation["expr"])
+            assert annotation.get("useValueForTime") or annotation["name"] == "Scenarios"
+
+
+def test_failover_dashboard_marks_only_scenarios_by_default() -> None:
+    """A test has dozens of phases, whose lines would hide the graphs."""
+    annotations = load_dashboard(HERE / "dashboards" / FOLDER / "failover.json")["annotations"]["list"]
+    assert [annotation["name"] for annotation in annotations if annotation["enable"]] == ["Scenarios"]
 
 
 def test_row_with_wrong_width_is_rejected() -> None:

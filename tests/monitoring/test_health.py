@@ -17,6 +17,7 @@ from prometheus.recording import (
     MEMBERS,
     NODES_UP,
 )
+from prometheus.thresholds import HOST_JOB
 from tests.monitoring.promtool_lab import SyntheticCluster, check_values
 
 
@@ -60,6 +61,14 @@ def all_down(cluster: SyntheticCluster) -> None:
         cluster.take_down(node, 60)
 
 
+def slow_requests(cluster: SyntheticCluster) -> None:
+    cluster.set_slow_fraction("paxos_client_request_duration_seconds", 1, 0.5, 10)
+
+
+def skewed_clock(cluster: SyntheticCluster) -> None:
+    cluster.set("node_time_seconds", lambda second: second + 5, node=2, job=HOST_JOB)
+
+
 CASES: list[tuple[str, Callable[[SyntheticCluster], None], dict[str, float]]] = [
     ("healthy", healthy, {HEALTH: HEALTHY, HEALTH_SINCE: 0, LEADER: 1, LEADER_SINCE: 0, MEMBERS: 3, NODES_UP: 3}),
     (
@@ -73,6 +82,8 @@ CASES: list[tuple[str, Callable[[SyntheticCluster], None], dict[str, float]]] = 
         failover,
         {HEALTH: HEALTHY, HEALTH_SINCE: 0, LEADER: 2, LEADER_SINCE: 60, LEADER_CHANGES: 1},
     ),
+    ("an alert is firing", slow_requests, {HEALTH: DEGRADED, NODES_UP: 3}),
+    ("an informational alert is firing", skewed_clock, {HEALTH: HEALTHY}),
     ("no leader", leader_lost, {HEALTH: DOWN, HEALTH_SINCE: 60, LEADER: -1, LEADER_SINCE: 60}),
     ("stale leader", stale_leader, {HEALTH: HEALTHY, LEADER: 2}),
     ("a majority is down", majority_down, {HEALTH: DOWN, HEALTH_SINCE: 60, LEADER: -1, MEMBERS: 3, NODES_UP: 1}),
