@@ -128,6 +128,7 @@ def build_replica(
         join_guard=join_guard,
         proposal_queue=proposal_queue,
         apply_queue=apply_queue,
+        reads=reads,
     )
     components = ReplicaComponents(
         writes=writes,

@@ -8,7 +8,6 @@ The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twi
 """
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, get_args
 
 import msgspec
@@ -18,7 +17,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output
 from paxos_twisted.consensus.events import StateDiverged
 from paxos_twisted.consensus.node_metadata import DIVERGED_REASON, JoinHandshake
-from paxos_twisted.consensus.read_index import ReadIndex, ReadIndexMessage
+from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import (
     ProgressReport,
@@ -156,7 +155,6 @@ class Driver:
         self._handlers: dict[type[Any], Callable[[Any], None]] = {
             **dict.fromkeys(get_args(SnapshotMessage), self.snapshots.on_message),
             **dict.fromkeys(get_args(ReadIndexMessage), self.reads.on_message),
-            ReadIndex: self._on_read_index,
             SnapshotRequest: self._on_snapshot_request,
             ProgressReport: self._on_progress,
             Throttle: self._on_throttle,
@@ -445,16 +443,6 @@ class Driver:
                 self.join_guard.leave(f"{DIVERGED_REASON} at slot {slot} (see PaxosStateDiverged in docs/runbooks.md)")
         self.join_guard.on_progress(report.sender, report.last_record_no)
         self._progress.on_progress(report)
-
-    def _on_read_index(self, request: ReadIndex) -> None:
-        """Ignore the request if this node's reconfiguration is already decided [rule 40].
-
-        A follower that runs version 0.3.0 would serve the read from the final state of the epoch.
-        """
-        if self._reconfiguration_proposer.has_proposed:
-            self.apply_queue.call_when_applied(partial(self.reads.on_message, request))
-        else:
-            self.reads.on_message(request)
 
     def _on_snapshot_request(self, request: SnapshotRequest) -> None:
         if not self.export_blocker:

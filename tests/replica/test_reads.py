@@ -8,6 +8,7 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.multipaxos import Learn
 from paxos_twisted.consensus.read_index import ReadIndex, ReadIndexReply
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest, Redirect, Reply
@@ -134,3 +135,33 @@ def test_proposer_issues_no_read_index_that_includes_its_reconfiguration(
     leader.state.epoch += not is_effective
     leader.flush()
     assert ((leader.node, node, ReadIndexReply(leader.node, 7, 1)) in cluster.messages) == (not is_effective)
+
+
+def test_proposer_issues_no_read_index_in_the_turn_that_decides_its_reconfiguration() -> None:
+    follower = Follower()
+    cluster, leader, node = follower.cluster, follower.leader, follower.driver.node
+    cluster.isolated = {leader.node}
+    leader.propose_reconfiguration(())
+    cluster.run(PIGGYBACK_TIMEOUT_MS + TICK_MS)
+    slot = leader.engine.adu + 1
+    leader.on_message(node, Learn(node, slot, leader.engine.round, None, 1))
+    assert leader.engine.adu == slot
+    leader.on_message(node, ReadIndex(node, leader.engine.round, 7))
+    leader.flush()
+    assert not [message for *_, message in cluster.messages if isinstance(message, ReadIndexReply)]
+
+
+def test_held_read_index_is_sent_once_it_is_applied_despite_retransmissions(monkeypatch: pytest.MonkeyPatch) -> None:
+    follower = Follower()
+    cluster, leader, node = follower.cluster, follower.leader, follower.driver.node
+    leader.reads.may_end_epoch = True  # As after a reconfiguration that was rejected.
+    backlog: list[Any] = []
+    monkeypatch.setattr(leader.apply_queue, "add", lambda *args: backlog.append(args))
+    for seq in 8, 9:
+        leader.on_request(*make_command(seq))
+        cluster.settle()
+        leader.on_message(node, ReadIndex(node, leader.engine.round, 7))
+    monkeypatch.undo()
+    leader.apply_queue.add(*backlog[0])
+    leader.flush()
+    assert (leader.node, node, ReadIndexReply(leader.node, 7, leader.state.applied)) in cluster.messages
