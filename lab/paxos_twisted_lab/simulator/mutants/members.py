@@ -18,7 +18,7 @@ from paxos_twisted.replica import epoch_transition, reconfiguration
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.learner import ReconfigurationConfig
-from paxos_twisted.replica.peer_requests import EpochInfo, Peer
+from paxos_twisted.replica.peer_requests import EpochInfo, Peer, PeerReport
 from paxos_twisted.replica.reconfiguration import (
     FinishTurn,
     LeaveEpoch,
@@ -513,6 +513,23 @@ def _empty_state_stored(patch: Any) -> None:
     is_state_lost = vars(SnapshotStore)["is_state_lost"].fget
     patch(SnapshotStore, "is_state_lost", property(lambda self: False))
     patch(SnapshotManager, "is_state_lost", property(lambda self: is_state_lost(self._store)))
+
+
+@mutant(
+    "older-incarnation-followed",
+    "A node does not return to a cluster that preceded its own, even if that cluster is in a later epoch and lists it.",
+    scenario="older-incarnation-lists-node",
+    caught_by={"scenario"},
+)
+def _older_incarnation_followed(patch: Any) -> None:
+    """Compare epoch numbers across incarnations."""
+    rank_sources = Reconfigurator._rank_sources
+
+    def mutated(self: Reconfigurator, reports: Sequence[PeerReport], after_epoch: int) -> list[PeerReport]:
+        undated = [report._replace(epoch=report.epoch._replace(incarnation="")) for report in reports]
+        return rank_sources(self, undated, after_epoch)
+
+    patch(Reconfigurator, "_rank_sources", mutated)
 
 
 @mutant(

@@ -7,6 +7,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.catch_up import CatchUpReply
+from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.primary_backup import replica
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import IMMEDIATE_TYPES, Ack, Heartbeat, NewView, Update
@@ -453,3 +454,42 @@ def _takeover_excludes_restarted_node(patch: Any) -> None:
         on_heartbeat(self, msgspec.structs.replace(heartbeat, is_reply=True))
 
     patch(PeerTracker, "on_heartbeat", mutated)
+
+
+@primary_backup(
+    "pb-full-disk-hides-removal",
+    "In no-partitions mode, a backup learns of its removal even if its disk is full.",
+    5,
+    scenario="no-partitions-full-disk",
+    caught_by={"scenario"},
+)
+def _full_disk_hides_removal(patch: Any) -> None:
+    on_new_view = PrimaryBackup._on_new_view
+
+    def mutated(self: PrimaryBackup, new_view: NewView) -> None:
+        if self.disk is not DiskState.FULL:
+            on_new_view(self, new_view)
+
+    patch(PrimaryBackup, "_on_new_view", mutated)
+
+
+@primary_backup(
+    "pb-removal-unconfirmed",
+    "In no-partitions mode, a primary commits without a running node only once that node knows of its removal.",
+    5,
+    scenario="no-partitions-full-disk",
+    caught_by={"scenario"},
+)
+def _removal_unconfirmed(patch: Any) -> None:
+    patch(PeerTracker, "select_uninformed", lambda self, primary, now_ms: frozenset())
+
+
+@primary_backup(
+    "pb-earlier-view-resumed",
+    "In no-partitions mode, a node whose last view is corrupt does not take over from an earlier one.",
+    5,
+    scenario="no-partitions-corrupt-view",
+    caught_by={"scenario", "uniqueness"},
+)
+def _earlier_view_resumed(patch: Any) -> None:
+    patch(replica, "restore", lambda *args: msgspec.structs.replace(restore(*args), lost_view_number=0))

@@ -3,7 +3,10 @@
 from collections.abc import Sequence
 from functools import partial
 
+import msgspec
+
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.incarnation import derive_incarnation, format_storage_id
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.epaxos.messages import Commit, Heartbeat, HeartbeatReply
 from paxos_twisted.consensus.state_transfer import SnapshotOffer
@@ -416,6 +419,33 @@ def source_lost_snapshot(harness: Harness) -> None:
     cluster.network.filter = None
     cluster.restart(healthy)
     wait_for_epoch(cluster, 1)
+    cluster.finish()
+
+
+@scenario(35, "older-incarnation-lists-node", "durability")
+def older_incarnation_lists_node(harness: Harness) -> None:
+    """Let a node that belongs to a newer incarnation meet an old cluster that is in a later epoch and still lists it.
+
+    The simulator has only one history, so the readmission is reduced to its effect on the node's metadata.
+    """
+    cluster = harness.start_cluster(3)
+    cluster.operator.set_members(cluster.ids)
+    wait_for_epoch(cluster, 1)
+    *survivors, readmitted = cluster.ids
+    cluster.isolate(readmitted)
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: all(cluster.nodes[node].epoch == 2 for node in survivors), 9000, "the others move on")
+
+    def readmit(driver: Driver) -> None:
+        incarnation = derive_incarnation([format_storage_id("recovered", created_ms=10**13 - 1)])
+        guard = driver.join_guard
+        guard.metadata = msgspec.structs.replace(guard.metadata, inherited_incarnation=incarnation)
+
+    cluster.nodes[readmitted].run_admin_request(readmit)
+    cluster.rejoin(readmitted)
+    cluster.run(3000)
+    harness.check(cluster.nodes[readmitted].epoch == 1, "the node does not discard its data for the old cluster's")
+    cluster.lose_disk(readmitted)
     cluster.finish()
 
 

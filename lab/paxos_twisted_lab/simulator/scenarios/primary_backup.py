@@ -895,3 +895,38 @@ def no_partitions_total_failure(harness: Harness) -> None:
     cluster.network.filter = None
     execute(cluster, DEPOSIT_100)
     cluster.finish()
+
+
+@scenario(69, "no-partitions-full-disk", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+def no_partitions_full_disk(harness: Harness) -> None:
+    """Remove a backup whose disk is full, delay the announcement, and kill the primary before space is freed."""
+    cluster, (primary, backup) = _start_full_view(harness, 2, overrides={"mode": NO_PARTITIONS})
+    drop(cluster, lambda src, dst, message: isinstance(message, NewView))
+    cluster.disk(backup).is_full = True
+    client = submit(cluster, DEPOSIT_100, primary)
+    wait(cluster, lambda: not get_primary_backup_engine(cluster, primary).view.backups, "the backup is removed")
+    cluster.run(cluster.settings.delay_ms // 2)
+    harness.check(not client.replies, "nothing commits while the backup would take over")
+    cluster.network.filter = None
+    wait(cluster, lambda: bool(client.replies), "the deposit succeeds")
+    cluster.kill(primary)
+    cluster.disk(backup).is_full = False
+    cluster.run(3 * cluster.settings.delay_ms)
+    harness.check(not cluster.engine(backup).accepts_proposals, "the backup waits for the node that has the deposit")
+    cluster.restart(primary)
+    cluster.finish()
+
+
+@scenario(69, "no-partitions-corrupt-view", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+def no_partitions_corrupt_view(harness: Harness) -> None:
+    """Restart the first node of a total failure without the record of the view in which its backup joined."""
+    cluster, (primary, backup) = _start_full_view(harness, 2, overrides={"mode": NO_PARTITIONS})
+    execute(cluster, DEPOSIT_100, primary)
+    corrupt(cluster, primary, find_records(cluster, primary, ViewEnteredRecord)[-1][0])
+    execute(cluster, DEPOSIT_100, backup)
+    cluster.kill(backup)
+    cluster.restart(primary)
+    cluster.run(3 * cluster.settings.delay_ms)
+    harness.check(not cluster.engine(primary).accepts_proposals, "the node waits for the one that has both deposits")
+    cluster.restart(backup)
+    cluster.finish()
