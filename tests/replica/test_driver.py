@@ -19,7 +19,13 @@ from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest, Learn, Promise
-from paxos_twisted.consensus.records import Record, SnapshotChunkRecord, SnapshotCompleteRecord, VoteRecord
+from paxos_twisted.consensus.records import (
+    Record,
+    ReplayChecksum,
+    SnapshotChunkRecord,
+    SnapshotCompleteRecord,
+    VoteRecord,
+)
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import SnapshotData, SnapshotOffer, Throttle
 from paxos_twisted.protocol.client import (
@@ -32,7 +38,7 @@ from paxos_twisted.protocol.client import (
     RequestRejected,
     make_reply,
 )
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command, OpBatch, UserChange
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica import flow_control, proposal_queue
 from paxos_twisted.replica.build import build_replica
@@ -857,3 +863,37 @@ def test_failing_growth_check_rejects_request_on_low_disk_space(monkeypatch: pyt
     driver.on_request(*make_op_batch(2, 3))
     assert [reply.reason for reply in host.replies if isinstance(reply, RequestRejected)] == ["disk-full"] * 2
     assert {event.phase for event in host.events if isinstance(event, ApplicationFailed)} == {"propose"}
+
+
+def test_user_change_is_replicated_and_reported_to_its_caller() -> None:
+    cluster, driver, _ = start_cluster()
+    on_done = Mock()
+    driver.change_users(UserChange("nonce", 1, "set", "ann"), on_done)
+    cluster.run(200)
+    on_done.assert_called_once()
+    assert [other.state.applied for other in cluster.drivers.values()] == [0, 0, 0]
+
+
+def test_snapshot_is_taken_when_the_engine_needs_a_newer_one() -> None:
+    cluster = InMemoryCluster(is_ordered=False)
+    cluster.run(1000)
+    driver = cluster.drivers[MEMBERS[0]]
+    driver.on_request(*make_command(1))
+    cluster.run(200)
+    assert driver.snapshots.latest is None
+    driver.engine.outbox.output.is_snapshot_stale = True
+    cluster.run(200)
+    assert driver.snapshots.latest is not None
+
+
+def test_no_checksum_is_taken_of_an_executed_set_that_cannot_be_described() -> None:
+    """A restart could not replay exactly the commands that it covers."""
+    cluster = InMemoryCluster(is_ordered=False)
+    cluster.run(1000)
+    driver, host = cluster.drivers[MEMBERS[0]], cluster.hosts[MEMBERS[0]]
+    driver.engine.executed_set = lambda: None
+    driver.on_request(*make_command(1))
+    cluster.run(1000)
+    assert driver.state.applied == 0
+    has_checksum = [any(type(r) is ReplayChecksum for r in h.records) for h in (host, cluster.hosts[MEMBERS[1]])]
+    assert has_checksum == [False, True]

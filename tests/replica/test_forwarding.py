@@ -5,7 +5,7 @@ import pytest
 
 from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX, LIMITS
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.protocol.client import NoLeader, OpReply, OutcomeUnknown, RequestRejected
+from paxos_twisted.protocol.client import NoLeader, OpBatchReply, OpReply, OutcomeUnknown, RequestRejected
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.protocol.forwarding import UNAVAILABLE, ForwardRejected
 from paxos_twisted.replica import forwarding
@@ -185,3 +185,22 @@ def test_duplicate_of_a_queued_run_is_dropped_after_its_id_is_forgotten(monkeypa
     route.forward(2)
     route.leader.on_message(route.follower.node, route.queue[0])
     assert (len(route.queue), len(route.leader._forward_receiver._recent)) == (2, 1)
+
+
+def test_op_batch_is_forwarded_and_proposed_in_a_run_of_its_own() -> None:
+    route = Route()
+    for raw, command in make_op_batch(1, 3), make_command(2):
+        route.follower.forward(raw, (command,), 1)
+    route.cluster.settle()
+    assert [run.count for run in route.queue] == [1, 1]
+    route.admit()
+    assert route.reply_types == [OpBatchReply, OpReply]
+    assert route.leader.state.applied == 3, "each operation has a slot"
+
+
+def test_command_is_refused_without_a_connection_to_the_leader() -> None:
+    route = Route()
+    route.follower.on_link(route.leader.node, LinkState.LOST)
+    route.forward(1)
+    assert (route.reply_types, route.queue) == ([NoLeader], [])
+    assert "no connection to the leader" in route.replies[0].text

@@ -14,7 +14,7 @@ from paxos_twisted.common.types import NO_SLOT, ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment, make_initial_state
 from paxos_twisted.consensus.node_metadata import LearnerStatus, NodeMetadata, select_initial_quorum
-from paxos_twisted.consensus.records import EpochTransitionRecord
+from paxos_twisted.consensus.records import EpochTransitionRecord, SnapshotChunkRecord
 from paxos_twisted.protocol.command import NOOP, ApplicationVersion, Command, MemberInfo, Reconfiguration, UserChange
 from paxos_twisted.replica.epoch_transition import switch_epoch
 from paxos_twisted.replica.learner import (
@@ -515,6 +515,25 @@ def test_staged_snapshot_is_dropped_once_the_log_after_it_is_too_long() -> None:
     machine.prepare(MEMBERS)
     run_poll(machine, 1200, serve_log())
     assert types_of(run_poll(machine, 1400, serve_log(PROMOTION)))[-1] is ReplaceLog
+
+
+def test_learner_stages_one_batch_of_chunks_at_a_time() -> None:
+    cluster = InMemoryCluster()
+    driver, host = cluster.drivers[CONFIG.node], cluster.hosts[CONFIG.node]
+    machine = Reconfigurator(CONFIG, driver, PEERS, NodeMetadata(), 0)
+    run_poll(machine, 1000, serve([make_report(1, 20, 0, MEMBERS[:1], is_ready=True)]))
+    machine.learner.state.limits = Limits(chunk_bytes=20)
+    machine.learner.state.application.accounts.update(dict.fromkeys(range(50_000), 0))
+    machine.prepare(MEMBERS)
+
+    def count_chunks_after_poll(now_ms: int) -> int:
+        run_poll(machine, now_ms, serve_log())
+        driver.flush()
+        return sum(isinstance(record, SnapshotChunkRecord) for record in host.records)
+
+    assert count_chunks_after_poll(1200) == count_chunks_after_poll(2400) == MIN_CHUNKS_PER_BATCH
+    driver.on_persisted(driver.writes.last_write_no)
+    assert count_chunks_after_poll(2400) > MIN_CHUNKS_PER_BATCH, "the next poll is due at once"
 
 
 def test_node_that_bootstraps_while_it_stages_a_snapshot_writes_no_chunks() -> None:

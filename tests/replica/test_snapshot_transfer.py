@@ -1,6 +1,7 @@
 """Tests of snapshot downloads between the drivers of an in-memory cluster, with each step controlled by the test."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -13,6 +14,8 @@ from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotComplet
 from paxos_twisted.consensus.state_transfer import (
     RETRIES_MAX,
     RETRY_MS,
+    ProgressReport,
+    SnapshotData,
     SnapshotMessage,
     SnapshotOffer,
     SnapshotRequest,
@@ -177,3 +180,63 @@ def test_local_snapshot_that_waits_for_a_backlog_yields_to_a_download() -> None:
     transfer.run_until("offered")
     transfer.finish()
     assert {record.slot for record in transfer.host.records if isinstance(record, SnapshotChunkRecord)} == {19}
+
+
+def test_chunks_are_withheld_once_the_state_must_not_be_copied() -> None:
+    transfer = Transfer()
+    transfer.run_until("offered")
+    source, request = transfer.source, SnapshotRequest(transfer.target.node, transfer.snapshot.slot, 0)
+    assert [type(reply) for reply in transfer.ask_source(request)] == [SnapshotData]
+    transfer.cluster.run(2000)
+    report = ProgressReport(transfer.target.node, 0, source.divergence.slot, "another digest", "")
+    source.divergence._has_matched.clear()  # The third node's agreement would settle the dispute.
+    source.on_message(report.sender, report)
+    assert "differ" in source.export_blocker
+    assert transfer.ask_source(request) == []
+
+
+def test_unreadable_snapshot_of_the_last_slot_is_served_from_memory() -> None:
+    transfer = Transfer()
+    transfer.source_host.is_snapshot_corrupt = True
+    request = SnapshotRequest(transfer.target.node, transfer.snapshot.slot, 0)
+    assert [type(reply) for reply in transfer.ask_source(request)] == [SnapshotUnavailable]
+    transfer.cluster.run(500)
+    begin_snapshot = transfer.source.state.begin_snapshot = Mock()
+    transfer.source.snapshots.sender.rebuild_if_unreadable(transfer.source.state)
+    assert not begin_snapshot.called, "it is serialized only once"
+    transfer.run_until("offered")
+    transfer.finish()
+    assert transfer.target.state.applied == transfer.snapshot.slot
+
+
+def test_newer_offer_of_the_source_replaces_its_download() -> None:
+    transfer = Transfer()
+    old_chunks = [record for record in transfer.source_host.records if isinstance(record, SnapshotChunkRecord)]
+    newer = transfer.take_snapshot(range(21, 22))
+    transfer.send(transfer.offer, *(SnapshotData(transfer.source.node, c.slot, c.index, c.data) for c in old_chunks))
+    transfer.cluster.messages.clear()
+    transfer.send(SnapshotOffer(transfer.source.node, newer.slot, newer.chunk_count, newer.digest))
+    chunks = transfer.ask_source()
+    transfer.sync()  # All chunks of the old download become durable.
+    assert not transfer.is_committed
+    transfer.send(*chunks)
+    transfer.finish()
+    assert transfer.target.state.applied == newer.slot
+
+
+def test_chunk_without_a_download_is_ignored() -> None:
+    transfer = Transfer()
+    transfer.send(*transfer.ask_source(SnapshotRequest(transfer.target.node, transfer.snapshot.slot, 0)))
+    assert not [record for record in transfer.host.records if isinstance(record, SnapshotChunkRecord)]
+
+
+@pytest.mark.parametrize("cause", ["log applied", "download committed"])
+def test_needless_offer_starts_no_download(cause: str) -> None:
+    transfer = Transfer()
+    if cause == "log applied":
+        transfer.catch_up_from_log()
+    else:
+        transfer.run_until("committed")
+    transfer.cluster.messages.clear()
+    transfer.send(transfer.offer)
+    assert not [message for *_, message in transfer.cluster.messages if isinstance(message, SnapshotRequest)]

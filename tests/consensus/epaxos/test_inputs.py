@@ -11,6 +11,7 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.limits import EPAXOS_FETCH_RANGES_MAX, Limits
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredState
 from paxos_twisted.consensus.epaxos import EPaxos, replica
+from paxos_twisted.consensus.epaxos.catch_up import CommitFetcher
 from paxos_twisted.consensus.epaxos.instance import Instance
 from paxos_twisted.consensus.epaxos.messages import (
     Accept,
@@ -242,3 +243,63 @@ def test_observer_sees_every_change_until_it_is_removed() -> None:
     handle(engine, Prepare(2, 2, 0, 2002))
     commit = [((0, 0), 1, 0), "wait", "fast", ((0, 0), 3, 0), [(0, 0)]]
     assert observer.events == ["reset", *commit, ((2, 0), 0, 1002), "reset"]
+
+
+@pytest.mark.parametrize(("node", "is_awaited"), [(2, False), (3, True)])
+def test_only_the_source_cancels_a_fetch_by_reporting_compaction(node: int, is_awaited: bool) -> None:
+    engine = start_cluster()[1]
+    handle(engine, Heartbeat(2, 0, *[(-1, 0, -1)] * 4, 0))
+    fetcher = CommitFetcher(engine.gossip, 100, 1000)
+    assert fetcher.next_request([(1, 0)], 0, frozenset({2, 3})) == (2, [(1, 0, 1)])
+    fetcher.on_compacted(node)
+    assert fetcher.is_awaited(Commit(2, 1, 0, NO_DEPS, 1, COMMAND)) == is_awaited
+
+
+def test_only_proposals_with_a_retransmitted_pre_accept_yield_to_recovery() -> None:
+    cluster = start_cluster()
+    for account in range(3):
+        cluster.propose(1, cluster.make_command(account))
+    leader = cluster[1].command_leader
+    _, stalled, accepting = leader.proposals.values()
+    stalled.is_broadcast = accepting.is_broadcast = accepting.is_accepting = True
+    leader.yield_stalled_to_recovery()
+    assert list(leader.proposals) == [0, 2]
+
+
+def test_executed_set_is_not_described_while_many_instances_are_out_of_order() -> None:
+    engine = start_cluster()[1]
+    handle(engine, *(Commit(2, 1, slot, NO_DEPS, 1, COMMAND) for slot in range(1, replica.OUT_OF_ORDER_MAX + 1)))
+    assert engine.executed_set() is not None
+    handle(engine, Commit(2, 1, replica.OUT_OF_ORDER_MAX + 1, NO_DEPS, 1, COMMAND))
+    assert engine.executed_set() is None
+    handle(engine, Commit(2, 1, 0, NO_DEPS, 1, COMMAND))
+    assert engine.executed_set() is not None
+
+
+def test_hash_of_the_executed_set_is_computed_once_per_change() -> None:
+    engine = start_cluster()[1]
+    before = engine.executed_set_hash()
+    assert engine.executed_set_hash() is before
+    handle(engine, Commit(2, 1, 0, NO_DEPS, 1, COMMAND))
+    assert engine.executed_set_hash() != before
+
+
+def test_diagnostics_tell_executed_instances_from_pending_ones() -> None:
+    cluster = start_cluster()
+    cluster.propose(1, cluster.make_command(1))
+    cluster.run(200)
+    cluster.propose(1, cluster.make_command(2))
+    engine = cluster[1]
+    status = engine.status()
+    assert (status["log"]["executed"], status["log"]["highest"]) == ([0, -1, -1], [1, -1, -1])
+    assert (status["log"]["instances"], engine.instances.retained_executed_count) == (2, 1)
+    assert (status["log"]["local_instances_pending"], status["commits"]["fast"]) == (1, 1)
+    assert engine.peer_status(2)["executed"] == [0, -1, -1]
+
+
+def test_proposal_exposes_the_replies_that_it_has_counted() -> None:
+    cluster = EPaxosCluster(5)
+    cluster.warm_up()
+    cluster.propose(1, cluster.make_command(1))
+    handle(cluster[1], PreAcceptReply(2, 0, 0, (-1,) * 5, 1))
+    assert cluster[1].command_leader.proposals[0].pre_accepts == {2: ((-1,) * 5, 1)}

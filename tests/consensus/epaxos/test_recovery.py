@@ -165,6 +165,13 @@ def test_wait_recovers_commands_when_all_blockers_are_compatible() -> None:
     assert recovery.value.body == make_body()
 
 
+def test_blocker_that_commits_after_the_wait_does_not_change_the_value() -> None:
+    recovery = run_validation(Conflict(1, 0, False))
+    assert recovery.on_waiting((1, 0), 2)
+    assert not recovery.on_blocker_committed(True, True)
+    assert recovery.value is NOOP_VALUE
+
+
 def test_wait_yields_noop_when_blocker_has_enough_votes() -> None:
     recovery = run_validation(Conflict(1, 0, False))
     assert not recovery.on_waiting((1, 0), 1)  # N - F - e = 1

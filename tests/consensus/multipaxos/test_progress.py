@@ -6,12 +6,20 @@ from typing import Any
 import pytest
 
 from paxos_twisted.common.limits import LIMITS, Limits
-from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
-from paxos_twisted.consensus.events import SlotSkipped
+from paxos_twisted.common.types import NO_NODE, NodeId
+from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, LinkState, StoredState
+from paxos_twisted.consensus.events import RecordRepaired, SlotSkipped
 from paxos_twisted.consensus.multipaxos import Accept, Learn, MultiPaxos, Prepare, Promise, Settings, Vote
 from paxos_twisted.consensus.multipaxos.election import YIELD_MS
-from paxos_twisted.consensus.multipaxos.messages import CatchUpReply, Decided, PreVote, PreVoteReply, Reject, Resign
+from paxos_twisted.consensus.multipaxos.messages import (
+    CatchUpReply,
+    Decided,
+    HeartbeatReply,
+    PreVote,
+    PreVoteReply,
+    Reject,
+    Resign,
+)
 from paxos_twisted.consensus.records import VoteRecord
 
 LEADER, FOLLOWER, OTHER_PEER = NodeId(3), NodeId(1), NodeId(2)
@@ -381,3 +389,64 @@ def test_monarchical_successor_waits_for_its_first_tick_and_for_disk_space() -> 
     engine.on_disk(DiskState.GOOD)
     engine.on_tick(20)
     assert engine.role == "candidate"
+
+
+def test_snapshot_that_ends_within_a_buffered_decision_is_followed_by_the_rest() -> None:
+    engine = make_engine(FOLLOWER)
+    for peer in engine.peers:
+        engine.on_message(peer, Learn(peer, 1, 1003, b"\x01\x02\x03", 3))
+    engine.on_installed(1)
+    assert engine.take_output().decided == [DecidedRun(2, 2, b"\x02\x03")]
+
+
+def test_node_is_not_ready_until_its_last_corrupt_vote_is_repaired() -> None:
+    stored = StoredState([], [VoteRecord(1003, 0, 2, b"\x01\x02", -1).header])
+    engine = MultiPaxos(FOLLOWER, [FOLLOWER, OTHER_PEER, LEADER], Settings(), random.Random(1), stored)
+    for slot in range(2):
+        assert "corrupt votes" in engine.not_ready_reason
+        engine.on_message(LEADER, CatchUpReply(sender=LEADER, slot=slot, count=1, values=b"\x01", adu=1))
+        assert (RecordRepaired(slot) in engine.take_output().events) == (slot == 1)
+    assert "corrupt votes" not in engine.not_ready_reason
+
+
+def test_full_disk_learns_nothing_from_peers() -> None:
+    """It could not store the decision, although its later records would claim that it had."""
+    engine = make_engine(FOLLOWER)
+    engine.on_disk(DiskState.FULL)
+    for peer in engine.peers:
+        engine.on_message(peer, Learn(peer, 0, 1003, b"\x01", 1))
+    assert engine.adu == -1
+
+
+@pytest.mark.parametrize("policy", ["sticky", "monarchical"])
+def test_refused_connection_deposes_the_leader_only_under_the_sticky_policy(policy: str) -> None:
+    engine = make_engine(OTHER_PEER, policy)
+    engine.on_tick(0)
+    engine.on_link(LEADER, LinkState.REFUSED)  # The detector suspects it already, so the policy is not consulted again.
+    engine.on_message(LEADER, Accept(LEADER, 0, 5003, b"\x01"))
+    drain(engine)
+    assert engine.election.leader == LEADER
+    engine.on_link(LEADER, LinkState.REFUSED)
+    assert engine.election.leader == (NO_NODE if policy == "sticky" else LEADER)
+
+
+@pytest.mark.parametrize("obstacle", ["none", "promise", "full disk"])
+def test_designated_leader_skips_phase_1_only_in_an_untouched_log(obstacle: str) -> None:
+    engine = make_engine(LEADER)
+    if obstacle == "promise":
+        engine.on_message(FOLLOWER, Prepare(FOLLOWER, 0, 1001))
+    elif obstacle == "full disk":
+        engine.on_disk(DiskState.FULL)
+    engine.set_initial_leader(LEADER)
+    assert engine.accepts_proposals == (obstacle == "none")
+
+
+def test_monarchical_candidate_withdraws_when_a_higher_node_returns() -> None:
+    engine = make_engine(OTHER_PEER, "monarchical")
+    engine.on_tick(0)
+    engine.on_link(LEADER, LinkState.REFUSED)
+    engine.on_tick(20)
+    assert engine.role == "candidate"
+    engine.on_link(LEADER, LinkState.UP)
+    engine.on_message(LEADER, HeartbeatReply(sender=LEADER, stamp=20, adu=-1, first=0, lag_ms=0))
+    assert engine.role == "follower"

@@ -525,3 +525,20 @@ def test_l5_67_highest_unsuspected_id_leads() -> None:
     detector.restore(node_id(3))
     detector.restore(node_id(2))
     assert trusted == [2, NO_NODE, 1, 3]
+
+
+def test_promise_of_an_acceptor_that_has_compacted_missing_slots_does_not_count() -> None:
+    proposer = Proposer(node_id(2), 3)
+    proposer.handle_promise(make_promise(2, 2))
+    assert proposer.handle_promise(Promise(node_id(2), node_id(1), 2, (), first=1)) is None
+    assert proposer.handle_promise(Promise(node_id(2), node_id(3), 2, (), first=0)) == []
+
+
+def test_bound_run_is_proposed_one_undecided_slot_at_a_time_without_pipelining() -> None:
+    proposer = Proposer(node_id(2), 3)
+    proposer.handle_promise(make_promise(2, 2))
+    proposer.handle_promise(Promise(node_id(2), node_id(1), 2, (Vote(0, 1, V1 + V2 + V3, 3),)))
+    proposer.advance(0)
+    assert proposer.take_accepts() == make_accepts(2, (1, V2))
+    proposer.advance(1)
+    assert proposer.take_accepts() == make_accepts(2, (2, V3))

@@ -3,14 +3,16 @@
 import msgspec
 import pytest
 
+from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.events import SplitBrainDetected
 from paxos_twisted.consensus.primary_backup.messages import NewView
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
-from paxos_twisted.consensus.records import ViewEnteredRecord
+from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord
 from tests.consensus.primary_backup.helpers import SETTINGS, PrimaryBackupCluster
 
 NO_PARTITIONS_SETTINGS = msgspec.structs.replace(SETTINGS, mode=NO_PARTITIONS)
+NO_RETENTION = Limits(log_retention_slots=0)
 
 
 def start_cluster(nodes: int = 3) -> PrimaryBackupCluster:
@@ -293,3 +295,15 @@ def test_member_with_a_corrupt_view_rejoins(stopped: tuple[int, ...]) -> None:
     cluster.run(1000)
     cluster.run_until(cluster.is_converged)
     assert cluster.hosts[1].applied == cluster.hosts[2].applied == [command]
+
+
+def test_log_is_compacted_without_a_view_log() -> None:
+    cluster = PrimaryBackupCluster(1, settings=msgspec.structs.replace(NO_PARTITIONS_SETTINGS, limits=NO_RETENTION))
+    cluster.run_until(cluster.is_converged)
+    for _ in range(3):
+        cluster.propose(1)
+        cluster.run(100)
+    cluster.take_snapshot(1)
+    cluster.run(100)
+    assert [record.slot for record in cluster.hosts[1].records if isinstance(record, AppendRecord)] == [2]
+    assert cluster[1].status()["view_log"] == {}

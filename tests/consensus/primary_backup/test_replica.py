@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from paxos_twisted.common.limits import LIMITS, Limits
-from paxos_twisted.common.types import NO_NODE, NodeId
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
 from paxos_twisted.consensus.events import LeaderChanged, ViewChanged
@@ -25,7 +25,9 @@ from paxos_twisted.consensus.primary_backup.messages import (
     ViewPreVoteReply,
     ViewSnapshot,
 )
+from paxos_twisted.consensus.primary_backup.primary_tracker import PrimaryTracker
 from paxos_twisted.consensus.primary_backup.replica import JOIN_LAG_SLOTS_MAX
+from paxos_twisted.consensus.primary_backup.restore import restore
 from paxos_twisted.consensus.primary_backup.view import View, ViewChange, encode_change
 from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord, ViewSnapshotRecord
 from paxos_twisted.protocol.command import split_run
@@ -805,3 +807,88 @@ def test_view_snapshot_without_a_new_view_only_advances_the_view_log() -> None:
     view = engine.view
     engine.on_message(1, ViewSnapshot(1, 5, view))
     assert (engine.view, engine.status()["view_log"]["adu"]) == (view, 5)
+
+
+def test_update_that_overlaps_the_committed_prefix_stores_only_the_rest() -> None:
+    cluster = start_cluster()
+    (first,) = cluster.propose(1)
+    cluster.run(100)
+    backup = cluster[2]
+    backup.on_message(1, Update(1, backup.view.number, 0, first + b"\x07", 0, 2))
+    assert [(record.slot, record.values) for record in backup.take_output().records] == [(1, b"\x07")]
+
+
+def test_resignation_of_a_former_primary_does_not_depose_the_current_one() -> None:
+    backup = start_cluster()[2]
+    backup.on_message(3, Resign(3, backup.view.number, False))
+    assert backup.leader == 1
+
+
+def test_loss_of_a_primary_is_reported_once() -> None:
+    tracker = PrimaryTracker(NodeId(2))
+    tracker.follow(NodeId(1), 1, 0)
+    assert tracker.clear("suspect", 100) is not None
+    assert (tracker.clear("round", 200), tracker.lost_ms) == (None, 100)
+
+
+def test_replication_lag_counts_only_required_nodes() -> None:
+    cluster = start_cluster()
+    cluster.kill(3)
+    cluster.run_until(lambda: cluster[1].view.members == (1, 2))
+    cluster.propose(1, 4)
+    assert [cluster[1].primary.replication_lag(node) for node in (2, 3)] == [4, 0]
+    cluster.deliver_all()
+    assert cluster[1].primary.replication_lag(2) == 0
+
+
+def test_single_node_takes_over_from_itself_after_a_restart() -> None:
+    cluster = start_cluster(1)
+    commands = cluster.propose(1)
+    cluster.run(100)
+    cluster.kill(1)
+    cluster.restart(1)
+    cluster.run_until(lambda: cluster.primary is not None and cluster.hosts[1].applied == commands)
+
+
+def request_undecided_takeover() -> PrimaryBackupCluster:
+    """Return a cluster in which node 2 has requested a view that the view log cannot decide."""
+    cluster = start_cluster()
+    cluster.should_drop = lambda _, message: isinstance(message, ViewLogMessage | ViewChangeRequest)
+    cluster.kill(1)
+    cluster.run_until(lambda: cluster[2].view_service.pending_change is not None)
+    return cluster
+
+
+def test_takeover_is_abandoned_when_the_disk_fills() -> None:
+    cluster = request_undecided_takeover()
+    cluster[2].on_disk(DiskState.FULL)
+    cluster.tick(2)
+    assert cluster[2].view_service.pending_change is None
+
+
+def test_repeated_takeover_announces_no_commit_that_was_fetched_after_its_first_request() -> None:
+    """The first request may still be the one that is decided, and the slot may come from a later view."""
+    cluster = request_undecided_takeover()
+    candidate = cluster[2]
+    candidate.on_message(3, CatchUpReply(sender=3, slot=0, count=1, values=b"\x07", adu=0))
+    for disk in DiskState.FULL, DiskState.GOOD:
+        candidate.on_disk(disk)
+        cluster.tick(2)
+    cluster.run_until(lambda: candidate.view_service.pending_change is not None)
+    candidate.on_message(3, ViewDecided(3, View(candidate.view.number + 1, (2, 3), candidate.nonce)))
+    assert (candidate.adu, candidate.primary.announced_start) == (0, 0)
+
+
+@pytest.mark.parametrize(("requester", "is_relayed"), [(3, True), (1, False)])
+def test_view_change_is_relayed_only_for_its_requester(requester: int, is_relayed: bool) -> None:
+    cluster = start_cluster(5)
+    leader = cluster[2].view_service.paxos.leader
+    relay = cluster[next(node for node in (2, 4) if node != leader)]
+    relay.on_message(3, ViewChangeRequest(3, encode_change(ViewChange(relay.view.number, (requester, 2, 4), 7))))
+    assert [receivers for receivers, _ in relay.take_output().sends] == [(leader,)] * is_relayed
+
+
+def test_entered_view_never_decreases_on_replay() -> None:
+    """Version 0.3.0 could enter an earlier view while the record of a later one was unreadable."""
+    records = [ViewEnteredRecord(5, (1, 2), 0, 0), ViewEnteredRecord(4, (2, 1), 0, 0)]
+    assert restore(records, [], NO_SLOT, NO_SLOT).entered_view == View(5, (1, 2))
