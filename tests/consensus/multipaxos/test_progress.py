@@ -450,3 +450,18 @@ def test_monarchical_candidate_withdraws_when_a_higher_node_returns() -> None:
     engine.on_link(LEADER, LinkState.UP)
     engine.on_message(LEADER, HeartbeatReply(sender=LEADER, stamp=20, adu=-1, first=0, lag_ms=0))
     assert engine.role == "follower"
+
+
+def test_leader_with_a_full_disk_does_not_tally_the_proposal_that_it_cannot_store() -> None:
+    engine = MultiPaxos(LEADER, [FOLLOWER, OTHER_PEER, LEADER], Settings(alpha=1), random.Random(1))
+    for peer in engine.peers:
+        engine.on_link(peer, LinkState.UP)
+    engine.set_initial_leader(LEADER)
+    for body in b"\x01", b"\x02":
+        engine.on_propose(Batch(body, 1))
+    write_no = engine.take_output().write_no
+    engine.on_message(FOLLOWER, Learn(FOLLOWER, 0, engine.round, None, 1))
+    engine.on_disk(DiskState.FULL)
+    engine.on_persisted(write_no)
+    drain(engine)
+    assert (engine.adu, len(engine.proposer.in_flight), len(engine.learner.tallies)) == (0, 1, 0)
