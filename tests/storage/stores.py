@@ -74,6 +74,10 @@ def encode_rows(codec: ChecksumCodec, records: list[LogRecord], first_seq: int =
     return rows
 
 
+_failed_stores: list[SqliteStore] = []
+"""A failed store leaves its connection open until the process exits. Collecting it would raise a `ResourceWarning`."""
+
+
 class StoreHarness:
     """Wrapper for a real store whose callbacks run on the writer thread and fill queues."""
 
@@ -98,11 +102,15 @@ class StoreHarness:
                 call_from_thread=self._call,
                 on_durable=report_durable,
                 on_full=self.full.put,
-                on_failed=self.failed.put,
+                on_failed=self._on_failed,
             ),
             space=SpacePolicy(reserve_bytes=0, retry_s=0.01)._replace(**space),
             **options,
         )
+
+    def _on_failed(self, error: BaseException) -> None:
+        _failed_stores.append(self.store)
+        self.failed.put(error)
 
     def _call(self, function: Callable[..., object], *arguments: Any) -> None:
         self.calls.append(getattr(function, "__qualname__", "?"))

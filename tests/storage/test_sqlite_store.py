@@ -1,5 +1,6 @@
 """Tests for the SQLite store on a real disk: group commit, disk faults, compaction and ownership."""
 
+import os
 import shutil
 import sqlite3
 import subprocess
@@ -270,7 +271,9 @@ def test_crash_recovery_works_when_files_cannot_grow(tmp_path: Path) -> None:
     shutil.copytree(tmp_path / "live", tmp_path / "killed")
     store.close()
     command = [sys.executable, "-c", NO_SPACE_SCRIPT, str(tmp_path / "killed")]
-    result = subprocess.run(command, capture_output=True, text=True, check=False, cwd=Path(__file__).parent)
+    # The process could not write its coverage data either.
+    env = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
+    result = subprocess.run(command, capture_output=True, text=True, check=False, cwd=Path(__file__).parent, env=env)
     assert (result.stdout, result.stderr) == ("50\n", "")
 
 
