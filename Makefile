@@ -151,6 +151,14 @@ sim: $(READY) ## simulate clusters under random faults (make sim SEEDS=10000 ENG
 mutants: $(READY) ## disable each safety rule in turn and check that the simulator catches it
 	@$(BIN)/paxossim mutants --all
 
+.PHONY: coverage
+COVERED_TESTS ?= $(addprefix tests/,consensus replica lab/simulator server apps storage admin)
+coverage: $(DEV) ## list the branches of the engines and the replica that the quick tests miss
+	@$(BIN)/coverage erase
+	@$(BIN)/coverage run -m pytest --quiet --stage=quick -n $(CPUS) --dist worksteal $(COVERED_TESTS)
+	@$(BIN)/coverage combine --quiet
+	@$(BIN)/coverage report
+
 .PHONY: same-behavior
 BASE ?= HEAD
 same-behavior: $(READY) ## check that a refactoring changes no simulated run (make same-behavior BASE=main)
