@@ -148,6 +148,15 @@ class StickyElection:
         """Do not campaign before `until_ms`."""
         self._next_campaign_ms = max(self._next_campaign_ms, until_ms)
 
+    def on_promised(self, now_ms: int) -> None:
+        """Abandon any campaign, and give the candidate that this node has made a promise to time to finish phase 1.
+
+        Unlike `yield_to_candidate`, this may recur: a node that has won a pre-vote can receive replies.
+        """
+        self._deadline_ms = None
+        self._denied.clear()
+        self.postpone(now_ms + YIELD_MS)
+
     def yield_to_candidate(self, now_ms: int, duration_ms: int = YIELD_MS) -> None:
         """Postpone campaigning in favor of another candidate.
 

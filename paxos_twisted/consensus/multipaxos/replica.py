@@ -152,6 +152,7 @@ class MultiPaxos(LogReplica):
         self._disk_full_grace_until_ms = 0
         self._round_hint: Round = NO_ROUND
         self._is_initial_leader = False
+        self._started_empty = restored.acceptor.rnd == NO_ROUND and restored.adu == NO_SLOT
         self._announced_adu = NO_SLOT
         self._last_reported_gap = NO_SLOT
 
@@ -663,12 +664,22 @@ class MultiPaxos(LogReplica):
             and self.disk is not DiskState.FULL
             and not self.acceptor.corrupt_slots
             and len(self.links_up) + 1 >= self.quorum_size
+            and not self._awaits_first_leader()
             and self.election.is_due(self.now_ms)
         ):
             self.outbox.output.events.append(CampaignStarted())
             self.outbox.send(self.peers, self.election.start_campaign(self.now_ms, self.adu))
             if self.election.record_vote():
                 self._start_phase1()  # Single-node cluster.
+
+    def _awaits_first_leader(self) -> bool:
+        """Return whether to leave a new cluster's first election to the highest ID, which may be slower to start."""
+        return (
+            self._started_empty
+            and self.election.leader_rnd == NO_ROUND
+            and self.now_ms < self.settings.delay_ms
+            and max(self.members) in self.failure_detector.connected() - {self.node}
+        )
 
     def _on_pre_vote(self, pre_vote: PreVote) -> None:
         """Grant a pre-vote unless another leader is live, the candidate is too far behind or this node cannot vote."""
@@ -724,6 +735,7 @@ class MultiPaxos(LogReplica):
                 self.outbox.send((prepare.sender,), Reject(self.node, acceptor.rnd, self.adu))
             return
         self._yield_to_round(prepare.crnd)
+        self.election.on_promised(self.now_ms)
         self.outbox.persist(PromiseRecord(prepare.crnd))
         self.outbox.send((prepare.sender,), promise)
 

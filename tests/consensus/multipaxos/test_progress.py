@@ -287,6 +287,44 @@ def list_proposals(engine: MultiPaxos) -> list[tuple[int, bytes]]:
     return [(message.slot, message.values) for message in drain(engine) if isinstance(message, Accept)]
 
 
+def time_campaign(engine: MultiPaxos, start_ms: int) -> int:
+    """Tick until the engine requests a pre-vote, and return the time."""
+    for now_ms in range(start_ms, start_ms + 2000, 20):
+        engine.on_tick(now_ms)
+        if any(isinstance(message, PreVote) for message in drain(engine)):
+            return now_ms
+        for peer in engine.links_up:
+            engine.on_peer_alive(peer)
+    raise AssertionError("the engine did not campaign")
+
+
+@pytest.mark.parametrize("is_highest_up", [True, False])
+def test_new_cluster_waits_for_the_highest_id_only_briefly(is_highest_up: bool) -> None:
+    engine = make_engine(OTHER_PEER)
+    if is_highest_up:
+        assert time_campaign(engine, 0) == engine.settings.delay_ms
+    else:
+        engine.on_tick(0)
+        engine.on_tick(20)
+        engine.on_link(LEADER, LinkState.REFUSED)
+        assert time_campaign(engine, 40) == 40
+
+
+@pytest.mark.parametrize("has_won_pre_vote", [True, False])
+def test_preempted_candidate_waits_for_the_winner(has_won_pre_vote: bool) -> None:
+    engine = make_engine(LEADER)
+    engine.on_tick(0)
+    (pre_vote,) = (message for message in drain(engine) if isinstance(message, PreVote))
+    grant = PreVoteReply(FOLLOWER, pre_vote.campaign_id, True, -1, -1, -1)
+    if has_won_pre_vote:
+        engine.on_message(FOLLOWER, grant)
+        assert engine.role == "candidate"
+    engine.on_message(OTHER_PEER, Prepare(OTHER_PEER, 0, 2002))
+    engine.on_message(FOLLOWER, grant)
+    assert engine.role == "follower"
+    assert time_campaign(engine, 20) == YIELD_MS
+
+
 def test_malformed_promise_is_not_counted() -> None:
     assert elect_monarch((Vote(0, 1, b"\x01", 2),)).role == "candidate"
 
