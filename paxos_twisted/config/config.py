@@ -402,7 +402,7 @@ def _build_engine_settings(file: ClusterFile) -> Settings:
         for name, key in section_keys(type(section)).items():
             values[settings_field(name, key)] = getattr(section, name)
     if file.engine == "epaxos":
-        values["uses_ring_order"] = file.profile == "lab"
+        values["uses_ring_order"] = values["uses_paper_attributes"] = file.profile == "lab"
     else:
         values["policy"] = file.leader_election or profile.leader_election
     return ENGINE_SETTINGS[file.engine](**values)

@@ -143,7 +143,7 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     profile: Annotated[
         Literal["default", "lab"],
         "`lab` selects the course's defaults: `alpha: 1`, `leader_election: monarchical` and `read_mode: log`. "
-        "With EPaxos, it selects thrifty quorums by node ID.",
+        "With EPaxos, it selects thrifty quorums by node ID, and starts with the paper's `deps` and `seq`.",
     ] = "default"
     alpha: (
         Annotated[

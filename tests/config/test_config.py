@@ -717,7 +717,7 @@ def test_mutated_config_is_rejected_or_round_trips(data: st.DataObject) -> None:
 @pytest.mark.parametrize(("profile", "uses_ring_order"), [("default", False), ("lab", True)])
 def test_lab_profile_fixes_epaxos_quorums(profile: str, uses_ring_order: bool) -> None:
     config = parse(HEADER + f"engine: epaxos\nprofile: {profile}\n" + SINGLE_NODE)
-    assert config.settings.uses_ring_order == uses_ring_order
+    assert config.settings.uses_ring_order == config.settings.uses_paper_attributes == uses_ring_order
     assert parse(render_effective(config)).settings == config.settings
 
 

@@ -40,7 +40,7 @@ CONFIG: Final = (
 CLIENT_TIMEOUTS: Final = Timeouts(read_s=20.0, request_s=30.0)
 """Long client timeouts, because retrying a request that is blocked on a delayed commit would propose it again."""
 
-TRACED_MESSAGE_TYPES: Final = ("PreAccept", "Accept", "Commit")
+TRACED_MESSAGE_TYPES: Final = ("PreAccept", "PreAcceptReply", "Accept", "AcceptReply", "Commit")
 """The message types that the assignment discusses."""
 
 
@@ -48,6 +48,7 @@ async def run_examples(experiment: Experiment) -> None:
     """Run the three examples."""
     await experiment.start(clients=0)
     await experiment.backend.fetch_trace()  # The first call starts tracing.
+    experiment.reporter.content(f"R0 to R{NODES - 1} are the replicas on nodes 1 to {NODES}.")
     runner = _ExampleRunner(experiment)
     await runner.begin("two conflicting writes")
     await runner.execute(0, Put("a", b"zero"), "fast")
@@ -86,12 +87,14 @@ class _ExampleRunner:
     def __init__(self, experiment: Experiment) -> None:
         self._experiment = experiment
         self._example_number = 0
+        self._is_paused = False
 
     async def begin(self, title: str, *, is_paused: bool = False) -> None:
         """Wait for quiescence and start an example. If `is_paused` is set, delay replica 0's Commit messages."""
         experiment = self._experiment
         await experiment.wait_quiescent()
         self._example_number += 1
+        self._is_paused = is_paused
         experiment.reporter.on_step(f"{self._example_number} {title}")
         self.start_ns = experiment.backend.now_ns()
         rules = [f"1->* kinds=Commit pause={PAUSE_MS}ms"] if is_paused else []
@@ -122,7 +125,7 @@ class _ExampleRunner:
         text = f"{actual_path} path, {(request.finished_ns - request.started_ns) / 1e6:.1f} ms {request.text}".rstrip()
         is_valid = request.outcome == OK and path in ("", actual_path)
         self._experiment.add_checks([CheckResult(name, Verdict.OK if is_valid else Verdict.VIOLATION, text)])
-        self._experiment.reporter.content(f"replica {replica}: {description}   ({text})")
+        self._experiment.reporter.content(f"R{replica}: {description}   ({text})")
         return request
 
     async def end(self) -> None:
@@ -134,16 +137,18 @@ class _ExampleRunner:
             if line.kind in TRACED_MESSAGE_TYPES:
                 elapsed_ms = round((line.time_ns - self.start_ns) / 1e6, 3)
                 receivers = [node - 1 for node in line.to]
+                is_delayed = self._is_paused and line.kind == "Commit" and line.node == 1
                 event = {
                     "example": self._example_number,
                     "ms": elapsed_ms,
                     "sender": line.node - 1,
                     "receivers": receivers,
+                    "delayed": is_delayed,
                 }
                 experiment.scenario.events.append({**event, "text": f"{line.kind}: {line.text}"})
                 experiment.reporter.content(
-                    f"  +{elapsed_ms:.1f} ms  {line.node - 1} to {', '.join(map(str, receivers))}: "
-                    f"{line.kind}: {line.text}"
+                    f"  +{elapsed_ms:.1f} ms  R{line.node - 1} → {' '.join(f'R{receiver}' for receiver in receivers)}  "
+                    f"{line.kind}: {line.text}{f' (delayed until +{PAUSE_MS} ms)' if is_delayed else ''}"
                 )
 
     async def _fetch_commit_counts(self, node: NodeId) -> dict[str, int]:

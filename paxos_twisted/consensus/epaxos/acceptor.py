@@ -55,6 +55,8 @@ class Acceptor:
         self.dirty: dict[Instance, None] = {}
         """Ordered set of the instances with unwritten changes. The journal writes and clears it."""
         self.observer: InstanceObserver | None = None
+        self.uses_paper_attributes = False
+        """Whether a reply's `seq` also exceeds that of executed instances, as in the paper. Either choice is safe."""
         self.now_ms = 0
         self.unexecuted_bytes = 0
         """Total size of the known, unexecuted commands. The replica decrements it."""
@@ -106,8 +108,9 @@ class Acceptor:
         if instance.status == NONE:
             if not self.store_commands(instance, message.body, message.count):
                 return None
+            ignored = tuple(self.index.settled) if self.uses_paper_attributes else self.instances.executed
             deps, seq = self.index.merge_attributes(
-                message.replica, instance.access, message.deps, message.seq, self.instances.executed
+                message.replica, instance.access, message.deps, message.seq, ignored
             )
             instance.init_deps, instance.init_seq = message.deps, message.seq
             instance.deps, instance.seq = deps, seq

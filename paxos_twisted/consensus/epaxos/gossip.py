@@ -127,6 +127,11 @@ class Gossip:
             self.index.advance_quorum_floor(_elementwise_majority(promises.values(), local))
 
     @property
+    def has_begun(self) -> bool:
+        """Whether any replica is known to have settled an instance, which is the first step of garbage collection."""
+        return any(max(settled) > NO_SLOT for settled in (self.index.settled, *self._settled.values()))
+
+    @property
     def all_executed(self) -> Deps:
         """The prefix of each instance log that all replicas have durably executed."""
         return _elementwise_min(self.executed, self.durable_executed)

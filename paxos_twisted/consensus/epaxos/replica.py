@@ -84,6 +84,9 @@ SERVING_LAG_MAX = 256
 OUT_OF_ORDER_MAX = 256
 """Maximum number of instances that `executed_set` lists individually, because it is called in every turn."""
 
+PAPER_KEYS_MAX = 1000
+"""Size of the conflict index up to which `Settings.uses_paper_attributes` defers its garbage collection."""
+
 SWEEP_KEYS = 4096
 """Number of conflict index keys scanned per heartbeat interval."""
 
@@ -130,6 +133,7 @@ class EPaxos(BaseReplica):
         self.index = ConflictIndex(self.n)
         footprints = make_footprint_decoder(application)
         self.acceptor = Acceptor(node, self.instances, self.index, footprints)
+        self.acceptor.uses_paper_attributes = settings.uses_paper_attributes
         self.executor = Executor(self.instances)
         decoded = decode_snapshot_state(stored.engine_state, self.n) if stored.applied > NO_SLOT else None
         ready = restore(self.acceptor, stored.records, decoded)
@@ -796,9 +800,12 @@ class EPaxos(BaseReplica):
         gossip, index = self.gossip, self.index
         # A replica that has lost votes does not know all instances that it pre-accepted, so it counts for no majority.
         is_index_full = len(index) > self.limits.conflict_keys and self.recovering is None
+        if self.acceptor.uses_paper_attributes:
+            is_small = len(index) <= min(PAPER_KEYS_MAX, self.limits.conflict_keys)
+            self.acceptor.uses_paper_attributes = is_small and not gossip.has_begun
         if self.recovering is not None:
             self._try_to_resume(self.recovering)
-        elif self.disk is not DiskState.FULL:
+        elif self.disk is not DiskState.FULL and not self.acceptor.uses_paper_attributes:
             promise = gossip.next_promise(is_index_full=is_index_full)
             if promise is not None:
                 self._persist_promise(promise)

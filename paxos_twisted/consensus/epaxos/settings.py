@@ -17,6 +17,8 @@ class Settings(CommonSettings, frozen=True, kw_only=True):
     """A label for display only, since there is no leader election."""
     uses_ring_order: bool = False
     """Whether thrifty quorums consist of the next replicas by ID, as in the course lab, instead of the nearest ones."""
+    uses_paper_attributes: bool = False
+    """Whether `deps` and `seq` follow the paper until garbage collection of the conflict index starts."""
     retransmit_timeout_ms: int = 250
     """Base timeout after which a PreAccept or Accept is retransmitted to all peers."""
     recovery_timeout_ms: int = 1000

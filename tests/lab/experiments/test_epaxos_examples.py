@@ -59,3 +59,27 @@ def test_delayed_commit_forces_slow_path(scenario: dict[str, Any]) -> None:
 def test_read_waits_for_delayed_commit(scenario: dict[str, Any]) -> None:
     assert summarize_checks(scenario)["the read waits for the write and returns its value"] == "completed"
     assert [targets for targets, _ in find_messages(scenario, 3, 2, "PreAccept")] == [{3, 4}]
+
+
+def test_attributes_are_those_of_the_paper(scenario: dict[str, Any]) -> None:
+    """Each `seq` is one more than the highest among the interfering instances that the sender knows."""
+    attributes: dict[tuple[str, str], set[str]] = {}
+    for message in scenario["events"]:
+        if match := re.fullmatch(r"(\w+): .* instance (\S+), (deps .*)", message["text"]):
+            attributes.setdefault((match[2], match[1]), set()).add(match[3])
+    assert {instance: values for (instance, kind), values in attributes.items() if kind == "Commit"} == {
+        "0.0": {"deps [], seq 1"},
+        "3.0": {"deps [0.0], seq 2"},
+        "0.1": {"deps [0.0, 3.0], seq 3"},
+        "3.1": {"deps [0.1, 3.0], seq 4"},
+        "0.2": {"deps [], seq 1"},
+        "2.0": {"deps [0.2], seq 2"},
+    }
+    assert attributes["3.1", "PreAcceptReply"] == {"deps [0.0, 3.0], seq 3", "deps [0.1, 3.0], seq 4"}
+
+
+def test_delayed_commits_are_marked(scenario: dict[str, Any]) -> None:
+    delayed = {
+        (event["example"], event["sender"], event["text"][:6]) for event in scenario["events"] if event["delayed"]
+    }
+    assert delayed == {(2, 0, "Commit"), (3, 0, "Commit")}
