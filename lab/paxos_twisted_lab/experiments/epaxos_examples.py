@@ -148,7 +148,7 @@ class _ExampleRunner:
                 experiment.scenario.events.append({**event, "text": f"{line.kind}: {line.text}"})
                 experiment.reporter.content(
                     f"  +{elapsed_ms:.1f} ms  R{line.node - 1} → {' '.join(f'R{receiver}' for receiver in receivers)}  "
-                    f"{line.kind}: {line.text}{f' (delayed until +{PAUSE_MS} ms)' if is_delayed else ''}"
+                    f"{line.kind}: {line.text}{' (delayed)' if is_delayed else ''}"
                 )
 
     async def _fetch_commit_counts(self, node: NodeId) -> dict[str, int]:
