@@ -56,7 +56,7 @@ SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
     "three-clients": ScenarioSpec("Clients on three hosts, 500 commands each", load={"clients": 1, "requests": 0}),
     "lossy-clients": ScenarioSpec(
         "Clients lose 2% of messages and retry",
-        load={"clients": 16, "requests": 60, "link": ClientLink(loss=0.02)},
+        load={"clients": 16, "requests": 60, "link": ClientLink(loss=0.02, read_timeout_s=0.25)},
     ),
     "leader-killed": ScenarioSpec("The leader's process is killed", "kill-leader", (1, 1), crash_limit),
     "leader-killed-lab": ScenarioSpec(

@@ -35,6 +35,8 @@ STEMS_MAX: Final = 120
 WIDTH_IN: Final = 9.2
 """Figure width in inches. It matches the page column, so plot text is the same size as body text."""
 
+LEGEND_HEIGHT_IN: Final = 0.25
+
 STYLE: Final = {
     "font.family": "sans-serif",
     "font.sans-serif": ["Inter", "Helvetica Neue", "Arial", "DejaVu Sans"],
@@ -63,7 +65,7 @@ STYLE: Final = {
 def plot_latency(scenario: ScenarioResult) -> str:
     """Plot request latency over the whole run."""
     plot_data = scenario.plot_data
-    with _create_figure(2.2) as (figure, svg):
+    with _create_figure(2.2, LEGEND_HEIGHT_IN) as (figure, svg):
         axes = figure.add_subplot()
         _draw_replies(axes, plot_data.replies)
         _set_latency_axis(axes, plot_data.replies)
@@ -83,7 +85,7 @@ def plot_failover(scenario: ScenarioResult, index: int) -> str:
     origin_s = begin_s + (breakdown.fault_ms or 0.0) / 1000
     lanes = {node: spans for node, spans in plot_data.lanes.items() if spans}
     heights = [2.3, 0.55, *([0.3] * len(lanes))]
-    with _create_figure(sum(heights) + 0.75) as (figure, svg):
+    with _create_figure(sum(heights) + 0.75, LEGEND_HEIGHT_IN) as (figure, svg):
         grid = figure.add_gridspec(len(heights), 1, height_ratios=heights, hspace=0.12)
         top = figure.add_subplot(grid[0])
         selected = [reply for reply in plot_data.replies if start_s <= reply.time_s <= stop_s]
@@ -185,11 +187,13 @@ def downsample(replies: Sequence[ReplySample], limit: int = POINTS_MAX) -> list[
 
 
 @contextmanager
-def _create_figure(height_in: float) -> Iterator[tuple[Figure, list[str]]]:
+def _create_figure(height_in: float, top_in: float = 0.05) -> Iterator[tuple[Figure, list[str]]]:
     """Yield a styled figure, and a list to which the rendered SVG is appended on exit."""
     svg: list[str] = []
     with mpl.rc_context(STYLE):
-        figure = Figure(figsize=(WIDTH_IN, height_in), layout="constrained")
+        figure = Figure(figsize=(WIDTH_IN, height_in))
+        # Fixed margins align all plots, and an automatic layout would double the time to draw them.
+        figure.subplots_adjust(0.65 / WIDTH_IN, 0.42 / height_in, 1 - 0.2 / WIDTH_IN, 1 - top_in / height_in)
         yield figure, svg
         file = io.StringIO()
         figure.savefig(file, format="svg", transparent=True, metadata={"Date": None, "Creator": None, "Format": None})

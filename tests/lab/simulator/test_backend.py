@@ -61,6 +61,17 @@ def test_crash_test_causes_one_leader_change(tmp_path: Path, name: str) -> None:
     assert (tmp_path / "experiment-history.jsonl").exists()
 
 
+@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize(("name", "f"), [("follower-killed", 1), ("all-killed", 1), ("leaders-killed-in-a-row", 2)])
+def test_crash_test_outage_is_a_wait_of_a_client(tmp_path: Path, engine: str, name: str, f: int) -> None:
+    spec = SCENARIOS[name]._replace(after_replies=20, hold_s=0.2)
+    report = run_simulated(tmp_path, partial(run_crash_test, spec=spec), engine=engine, f=f)
+    assert report.gap_ms is not None
+    assert 0 < report.gap_ms <= report.clients[-1]["gap_ms"]
+    assert {breakdown.gap_ms for breakdown in report.breakdowns} <= {impact.gap_ms for impact in report.faults}
+    assert bool(report.breakdowns) or name != "all-killed"
+
+
 @pytest.mark.parametrize("name", ["one-client", "lossy-clients"])
 def test_crash_test_without_node_faults_keeps_the_leader(tmp_path: Path, name: str) -> None:
     assert run_simulated(tmp_path, partial(run_crash_test, spec=SCENARIOS[name])).leader_changes == 0
