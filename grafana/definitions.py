@@ -56,7 +56,7 @@ FAILOVER: Final = DashboardSpec(
             panel_row(6, (24, p.LINKS)),
             label_width=190,
         ),
-        section("Failover test results", panel_row(19, (24, p.SCENARIOS)), panel_row(13, (24, p.SCENARIO_PHASES))),
+        section("Failover test results", panel_row(19, (24, p.SCENARIOS)), panel_row(12, (24, p.SCENARIO_PHASES))),
         HOSTS,
         collapsed_section(
             "Election and catch-up",

@@ -75,7 +75,7 @@ SERIES_COLORS: Final = {
     "p50": "#7fc4ee",
     "p90": "#3b8fd4",
     "p99": "#8f6fc2",
-    "max gap so far": "#7fc4ee",
+    "max gap so far": "#cc79a7",
     "current wait": "#3b8fd4",
 }
 """Colors for series with a constant legend. Other series use Grafana's palette."""
@@ -269,13 +269,13 @@ def scenario_table_panel(title: str, description: str, columns: Mapping[str, Que
     builder.override_by_regexp("/.*/", [model.DynamicConfigValue("noValue", "–")])
     formats: dict[str, dict[str, Any]] = {
         "scenario": {"unit": "string", "custom.width": 220},
-        "started": {"unit": "time:MMM D, HH:mm:ss", "custom.minWidth": 140},
+        "started": {"unit": "time:MMM D, HH:mm:ss", "custom.width": 160},
         "safety": {"custom.align": "left"},
-        "timing": {"custom.align": "left", "custom.minWidth": 190},
-        "leader changes": {"unit": "none", "custom.minWidth": 130},
+        "timing": {"custom.align": "left", "custom.width": 210},
+        "leader changes": {"unit": "none", "custom.width": 130},
         "host CPU": {"unit": "percentunit"},
-        "before the fault": {"custom.minWidth": 130},
-        "redirect, reconnect": {"custom.minWidth": 150},
+        "before the fault": {"custom.width": 130},
+        "redirect, reconnect": {"custom.width": 150},
     }
     for column in ("scenario", *columns):
         if column in formats:
