@@ -13,7 +13,7 @@ import sys
 import syslog
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, NoReturn
+from typing import Any, ClassVar, Final, NoReturn
 
 from twisted.application.service import Service
 from twisted.logger import ILogObserver
@@ -344,6 +344,9 @@ class Options(usage.Options):
         twistd_options["logger"] = f"{log_observer.__module__}.{log_observer.__name__}"
 
 
+ROTATED_LOGS_MAX: Final = 100
+"""The number of old log files, of 1 MB each, that a daemon keeps."""
+
 _log_config: dict[str, Any] = {}
 """Arguments for `log_observer`, which twistd looks up by name and calls without arguments."""
 
@@ -361,7 +364,7 @@ def _make_log_sink(prefix: str | None, file: str) -> Callable[[bytes], object]:
         syslog.openlog(prefix)
         return lambda data: [syslog.syslog(line) for line in data.decode().splitlines()]
     if file != "-":
-        return LogFile.fromFullPath(file).write  # type: ignore[no-any-return]
+        return LogFile.fromFullPath(file, maxRotatedFiles=ROTATED_LOGS_MAX).write  # type: ignore[no-any-return]
     if sys.__stdout__ is None:  # Stdout is closed, and its descriptor may have been reused.
         return lambda data: None
     return FileDescriptorWriter(sys.__stdout__.fileno()).write

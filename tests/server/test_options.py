@@ -242,6 +242,15 @@ def test_node_log_observer_is_used_unless_overridden() -> None:
         selected_logger(nodaemon=0, logfile="-")
 
 
+def test_daemon_keeps_a_bounded_number_of_log_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(options_module, "ROTATED_LOGS_MAX", 2)
+    write = options_module._make_log_sink(None, str(tmp_path / "node.log"))
+    for _ in range(5):
+        write(b"x" * 1_000_000)
+    write.__self__.close()
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["node.log", "node.log.1", "node.log.2"]
+
+
 def test_twistd_finds_the_plugin() -> None:
     (maker,) = [maker for maker in getPlugins(IServiceMaker) if maker.tapname == "paxosnode"]
     assert maker.options is Options
