@@ -84,8 +84,8 @@ demo: $(READY) ## start three nodes and kill the leader under load (10 seconds)
 LAB_INVENTORY := $(CURDIR)/ansible/inventories/virtual
 PAXOSLAB := $$([ "$$(id -u)" = 0 ] || echo sudo) $(BIN)/python ansible/paxoslab $${PAXOSLAB_SUBNET:+--subnet $$PAXOSLAB_SUBNET}
 
-lab: $(VENV)/.ansible ## create four virtual hosts and deploy a monitored cluster to them (Linux; uses sudo)
-	@$(PAXOSLAB) up --install-packages
+lab: $(VENV)/.ansible ## create four virtual hosts and deploy a monitored cluster to them (Linux; uses sudo; for five nodes: NODES=5)
+	@$(PAXOSLAB) up --install-packages $(if $(filter-out 0,$(NODES)),--nodes $(NODES))
 	@PATH="$(CURDIR)/$(BIN):$$PATH" ansible-playbook -i "$(LAB_INVENTORY)" ansible/deploy.yml
 	@echo "To run other playbooks against the lab:"
 	@echo "  source $(BIN)/activate"
@@ -98,7 +98,7 @@ lab-down: $(READY) ## remove the virtual lab and its data
 # Every test belongs to exactly one stage (see CONTRIBUTING.md). `make test` is the quick stage, and test-NAME is stage NAME.
 PYTEST := $(BIN)/pytest --quiet --no-loadscope-reorder
 RUN_STAGE = $(PYTEST) --stage=$(@:test-%=%) --junitxml=build/$@.xml --durations 5
-LAB_TESTS := test-lab $(addprefix test-lab-,maintenance monitoring errors applications examples)
+LAB_TESTS := test-lab $(addprefix test-lab-,maintenance monitoring errors applications examples shared)
 .PHONY: test-checks test-simulation test-core test-integration test-examples test-compat test-platforms $(LAB_TESTS)
 
 test: lint ## run before every commit: lint, types, unit tests, the simulator and a failover on each engine

@@ -1,7 +1,7 @@
 ---
 # Schedule backups with a systemd timer on the first host in the clients group, and keep the latest backup_retention_count of them. The
 # PaxosBackupOld alert fires when the latest backup is too old. This playbook also takes a backup immediately and verifies it
-# with restore.yml.
+# with verify_backup.yml.
 #
 #   ansible-playbook backup.yml
 #   ansible-playbook backup.yml -e backup_dir=/mnt/elsewhere -e backup_schedule=hourly -e backup_retention_count=48
@@ -20,4 +20,4 @@
     - role: backup
 
 - name: Verify the backup
-  ansible.builtin.import_playbook: restore.yml
+  ansible.builtin.import_playbook: verify_backup.yml

@@ -1,5 +1,5 @@
 ---
-# Check that no host belongs to a cluster with another name or CA, without changing any. Playbooks that change hosts import
+# Check that no host has a cluster with the same name but another CA, without changing any. Playbooks that change hosts import
 # this one, unless their own preflight checks include it.
 #
 #   ansible-playbook check_hosts.yml

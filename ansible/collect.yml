@@ -15,6 +15,7 @@
   become: true
   vars:
     collect_since: -2h
+    collect_archive: "{{ cluster_layout.run_dir | default('') }}/collect.tar.gz"
     collect_to: "{{ playbook_dir | dirname }}/reports/collect-{{ now(fmt='%Y%m%d-%H%M%S') }}"
   tasks:
     - name: Set the output directory
@@ -22,11 +23,27 @@
         collect_dir: "{{ collect_to }}"
       run_once: true
 
+    - name: Gather host facts
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: facts
+
     - name: Create the diagnostics archive on the host
       ansible.builtin.script:
-        cmd: >-
-          files/collect.sh {{ collect_since | quote }}
-          {{ cluster_install_dir | default('/opt/paxos-twisted') | quote }} {{ prometheus_port | default(9090) }}
+        cmd: files/collect.sh {{ collect_since | quote }} {{ collect_archive | quote }}
+      environment:
+        CONTROL: "{{ cluster_layout.control | join(' ') }}"
+        JOURNAL: "{{ cluster_layout.journal | join(' ') }}"
+        UNITS: >-
+          {{ (cluster_machine.facts.units | map('extract', cluster_layout.units) + (['prometheus*', 'grafana*'] if cluster_machine.facts.is_root else []))
+             | join(' ') }}
+        UNIT_FILE: "{{ cluster_layout.unit_dir }}/{{ cluster_layout.units.paxosnode }}"
+        INSTALL_DIR: "{{ cluster_layout.install_dir }}"
+        NODE_DIR: "{{ cluster_layout.node_dir }}"
+        CLIENT_DIR: "{{ cluster_layout.client_dir }}"
+        DATA_DIR: "{{ cluster_layout.state_dir }}/data"
+        PROMETHEUS_PORT: "{{ cluster_inventory_hosts[inventory_hostname].prometheus_port if inventory_hostname in groups['monitoring'] else '' }}"
+      when: cluster_machine.facts is defined
       register: collect_result
       changed_when: false
       ignore_unreachable: true
@@ -43,17 +60,19 @@
 
     - name: Fetch the host's archive
       ansible.builtin.fetch:
-        src: /run/paxos-collect.tar.gz
+        src: "{{ collect_archive }}"
         dest: "{{ collect_dir }}/{{ inventory_hostname }}.tar.gz"
         flat: true
+      when: cluster_machine.facts is defined
       ignore_unreachable: true
       failed_when: false
       changed_when: false
 
     - name: Remove the archive from the host
       ansible.builtin.file:
-        path: /run/paxos-collect.tar.gz
+        path: "{{ collect_archive }}"
         state: absent
+      when: cluster_machine.facts is defined
       ignore_unreachable: true
       changed_when: false
 

@@ -6,7 +6,7 @@
 #   ansible-playbook deploy.yml --tags monitoring     deploy only the monitoring; other tags: grafana, nodes, clients
 #   ansible-playbook deploy.yml --tags verify         verify the deployment without changing any host
 #   ansible-playbook deploy.yml -e deploy_stop_all=yes   stop all nodes to change a cluster-wide setting
-#   ansible-playbook deploy.yml -e paxosnode_restore_from=FILE  create a new cluster from a backup
+#   ansible-playbook deploy.yml -e ansible_become=false  deploy without root; better set in the inventory
 
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml
@@ -25,6 +25,7 @@
       ansible.builtin.include_role:
         name: paxosnode
         tasks_from: restart
+      when: paxosnode_is_outdated
 
 - name: Verify the nodes
   hosts: paxosnodes

@@ -1,6 +1,6 @@
 ---
 # Remove the cluster, including all data, the clients and the monitoring configuration. This cannot be undone.
-# NAME is the inventory's cluster_name. Nothing is removed if a host belongs to a cluster with another name or CA.
+# NAME is the inventory's cluster_name. Nothing is removed if a host has a cluster with that name but another CA.
 #
 #   ansible-playbook destroy.yml -e confirm=NAME
 #   ansible-playbook destroy.yml -e confirm=NAME -e destroy_packages=yes   also purge the monitoring packages
@@ -28,113 +28,87 @@
   vars:
     preflight_strict: false
 
-- name: Remove current and former nodes
+- name: Remove the cluster from current and former hosts
   hosts: all
   gather_facts: false
   become: true
+  vars:
+    destroy_facts: "{{ cluster_machine.facts }}"
+    destroy_units: "{{ cluster_layout.units | dict2items | selectattr('key', 'in', destroy_facts.units) | map(attribute='value') }}"
+    destroy_timers: "{{ destroy_units | select('match', 'paxos-backup') | map('regex_replace', 'service$', 'timer') }}"
+    destroy_data_dir: "{{ (destroy_facts.config | default('{nodes: [{}]}', true) | from_yaml).nodes[0].data_dir | default('') }}"
   tasks:
-    - name: Skip hosts that were never members of this cluster
-      ansible.builtin.meta: end_host
-      when: inventory_hostname not in groups['paxosnodes'] and cluster_machine.facts | configured_cluster_name != cluster_name | default('lab') | string
-
     - name: Refuse to delete data that may belong to another cluster
       ansible.builtin.fail:
         msg: >-
           {{ inventory_hostname }} has a node log but no node configuration, so its cluster is unknown. No changes were made
-          to this host. If the data in /var/lib/paxosnode is yours, delete it and run this playbook again.
-      when: cluster_machine.facts.data.has_log and not cluster_machine.facts.config
+          to this host. If the data in {{ cluster_layout.state_dir }} is yours, delete it and run this playbook again.
+      when: destroy_facts.data.has_log and not destroy_facts.config
 
-    - name: Stop the node
-      ansible.builtin.systemd_service:
-        name: paxosnode.service
+    - name: Refuse to leave the data behind
+      ansible.builtin.fail:
+        msg: >-
+          {{ inventory_hostname }} keeps its data in {{ destroy_data_dir }}. Set cluster_data_root as it was at deployment.
+          No changes were made to this host.
+      when: destroy_data_dir not in ['', cluster_layout.state_dir ~ '/data']
+
+    # The agent would restart the node, so it stops first.
+    - name: Stop and disable the cluster's services
+      paxos_service:
+        layout: "{{ cluster_layout }}"
+        name: "{{ (destroy_timers if cluster_layout.manager != 'daemon' else []) + destroy_units | sort }}"
         enabled: false
         state: stopped
-      when: cluster_machine.facts.unit.exists
 
-    - name: Find the node's data files
-      ansible.builtin.find:
-        paths: /var/lib/paxosnode
-        file_type: any
-        excludes: lost+found
-      register: destroy_data
-
-    - name: Remove the node's data, configuration and systemd unit
-      ansible.builtin.file:
-        path: "{{ item }}"
+    - name: Remove the backup jobs from the crontab
+      ansible.builtin.cron:
+        name: "{{ cluster_layout.client_dir }}/{{ item }}"
         state: absent
-      loop: >-
-        {{ destroy_data.files | map(attribute='path') + ([] if cluster_machine.facts.data.mount == '/var/lib/paxosnode' else ['/var/lib/paxosnode'])
-           + ['/etc/paxosnode', '/etc/systemd/system/paxosnode.service', '/run/systemd/system/paxosnode.service.d'] }}
+      loop: "{{ destroy_facts.units | select('match', 'paxos-backup') }}"
+      when: cluster_layout.manager == 'daemon' and 'crontab' in destroy_facts.commands
 
-    - name: Remove the service account
+    # The data goes first, because without its configuration it could not be identified.
+    - name: Remove the cluster's data, configuration and programs
+      paxos_files:
+        files: >-
+          {{ (destroy_paths | flatten | select + (destroy_default_paths if destroy_facts.is_default else [])) | absent_files
+             + destroy_parents | select | absent_files(if_empty=true) }}
+      vars:
+        destroy_paths:
+          - "{{ cluster_layout.state_dir }}"
+          - "{{ cluster_layout.monitoring_dir }}"
+          - "{{ [cluster_layout.unit_dir] | product(destroy_units + destroy_timers) | map('path_join') }}"
+          - "{{ cluster_layout.runtime_unit_dir and cluster_layout.runtime_unit_dir ~ '/' ~ cluster_layout.units.paxosnode ~ '.d' }}"
+          - "{{ destroy_facts.linked }}"
+          - "{{ [cluster_layout.install_dir] | product(destroy_facts.programs.releases + ['current', 'paxos-programs']) | map('path_join') }}"
+          - "{{ destroy_packaged_metrics if destroy_facts.is_root and destroy_facts.package_owners.node_exporter in ['', destroy_name] else [] }}"
+          - "{{ ['/usr/local/lib/paxos-backup', '/usr/local/lib/paxos-backup-verify'] if not cluster_layout.suffix else [] }}"
+          - "{{ cluster_layout.run_dir }}"
+          - "{{ cluster_layout.node_dir }}"
+          - "{{ cluster_layout.client_dir }}"
+          - "{{ cluster_layout.base_dir }}"
+        destroy_name: "{{ cluster_name | default('lab') | string }}"
+        destroy_packaged_metrics: [/var/lib/prometheus/node-exporter/paxos_backup.prom, /var/lib/prometheus/node-exporter/paxos_backup_verify.prom]
+        destroy_default_paths: [/etc/paxos-twisted, /etc/profile.d/paxos-twisted.sh]
+        # The installation directory may be a general one, such as /opt.
+        destroy_parents:
+          - "{{ cluster_layout.install_dir if cluster_layout.install_dir is search('paxos') else '' }}"
+          - "{{ cluster_layout.base_dir | dirname }}"
+
+    - name: Remove the service accounts
       ansible.builtin.user:
-        name: paxosnode
-        state: absent
-
-- name: Uninstall the software
-  hosts: paxosnodes:clients
-  gather_facts: false
-  become: true
-  vars:
-    destroy_programs: "{{ cluster_install_dir | default('/opt/paxos-twisted') }}"
-  tasks:
-    - name: Remove the command symlinks from /usr/local/bin
-      ansible.builtin.command:
-        argv: [find, /usr/local/bin, -maxdepth, "1", -lname, "{{ destroy_programs }}/*", -print, -delete]
-      register: destroy_commands
-      changed_when: destroy_commands.stdout | length > 0
-
-    - name: Find the backup timers and the target discovery service
-      ansible.builtin.find:
-        paths: /etc/systemd/system
-        patterns: [paxos-backup.timer, paxos-backup-verify.timer, paxos-targets.service]
-      register: destroy_units
-
-    - name: Stop and disable the backup timers and the target discovery service
-      ansible.builtin.systemd_service:
         name: "{{ item }}"
-        enabled: false
-        state: stopped
-      loop: "{{ destroy_units.files | map(attribute='path') | map('basename') }}"
-
-    - name: Find installed releases
-      ansible.builtin.find:
-        paths: "{{ destroy_programs }}"
-        file_type: any
-        patterns: ['([0-9a-f]{12}|current)$']
-        use_regex: true
-      register: destroy_releases
-
-    - name: Remove the releases, and the installation directory if it has no other files
-      ansible.builtin.file:
-        path: "{{ item }}"
         state: absent
-      loop: >-
-        {{ destroy_releases.files | map(attribute='path')
-           + ([destroy_programs] if destroy_releases.matched == destroy_releases.examined > 0 and destroy_programs is search('paxos') else []) }}
-
-    - name: Remove the client configuration and the backup jobs
-      ansible.builtin.file:
-        path: "{{ item }}"
-        state: absent
-      loop:
-        - /etc/paxos-twisted
-        - /etc/profile.d/paxos-twisted.sh
-        - /etc/systemd/system/paxos-backup.service
-        - /etc/systemd/system/paxos-backup.timer
-        - /etc/systemd/system/paxos-backup-verify.service
-        - /etc/systemd/system/paxos-backup-verify.timer
-        - /etc/systemd/system/paxos-targets.service
-        - /usr/local/lib/paxos-backup
-        - /usr/local/lib/paxos-backup-verify
-        - /var/lib/prometheus/node-exporter/paxos_backup.prom
-        - /var/lib/prometheus/node-exporter/paxos_backup_verify.prom
+      loop: ["{{ cluster_layout.node_account }}", "{{ cluster_layout.monitoring_account }}"]
+      when: destroy_facts.is_root
 
     - name: Reload systemd
-      ansible.builtin.systemd_service:
-        daemon_reload: true
+      ansible.builtin.command:
+        argv: "{{ cluster_layout.control + ['daemon-reload'] }}"
+      changed_when: false
+      when: cluster_layout.manager != 'daemon' and destroy_units | length > 0
 
-- name: Remove the monitoring services
+- name: Remove the packaged monitoring services
   hosts: all
   gather_facts: false
   become: true

@@ -60,6 +60,19 @@
         - prepare_monitoring | default(false)
         - inventory_hostname in groups['monitoring']
 
+- name: Prepare hosts that run daemons
+  hosts: all
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [nodes, clients, monitoring]
+  tasks:
+    - name: Install daemonctl
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: daemonctl
+      when: cluster_layout.manager == 'daemon'
+
 - name: Install the software
   hosts: paxosnodes:clients
   gather_facts: false
@@ -95,8 +108,9 @@
   tags: [nodes]
   tasks:
     - name: Stop the node
-      ansible.builtin.systemd_service:
-        name: paxosnode.service
+      paxos_service:
+        layout: "{{ cluster_layout }}"
+        name: "{{ cluster_layout.units.paxosnode }}"
         state: stopped
       when:
         - deploy_stop_all | default(false) | bool

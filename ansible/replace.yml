@@ -49,7 +49,7 @@
     # After `paxosctl force-new-cluster`, the cluster has fewer members than the inventory lists.
     - name: Query the cluster membership
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, member, list]
+        argv: ["{{ cluster_bin }}/paxosctl", --config, "{{ cluster_node_config }}", --output, json, member, list]
       register: replace_members
       changed_when: false
       check_mode: false
@@ -61,7 +61,7 @@
         quiet: true
         fail_msg: >-
           Without {{ replace_node }}, only {{ replace_responses | length }} of {{ replace_count }} members are ready. Adding a
-          node requires a quorum. No changes were made. Start the other nodes, or see "When most nodes are lost" in
+          node requires a quorum. No changes were made. Start the other nodes, or see "Recover from quorum loss" in
           docs/operations.md.
       vars:
         replace_responses: >-
@@ -76,13 +76,14 @@
   become: true
   tasks:
     - name: Stop the node
-      ansible.builtin.systemd_service:
-        name: paxosnode.service
+      paxos_service:
+        layout: "{{ cluster_layout }}"
+        name: "{{ cluster_layout.units.paxosnode }}"
         state: stopped
       when: cluster_machine.facts.unit.exists
 
     - name: Rename the old data directory
-      ansible.builtin.shell: mv /var/lib/paxosnode/data "/var/lib/paxosnode/data-until-$(date +%Y%m%d-%H%M%S)"
+      ansible.builtin.shell: cd {{ cluster_layout.state_dir | quote }} && mv data "data-until-$(date +%Y%m%d-%H%M%S)"
       changed_when: true
       when: cluster_machine.facts.data.has_log
 

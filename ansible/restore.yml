@@ -1,23 +1,26 @@
 ---
-# Verify the latest backup, now and weekly, by restoring it into a temporary cluster on the backup host and comparing state
-# hashes. The PaxosBackupUnverified alert fires after a week without a successful test. The deployed cluster is not modified.
-# backup.yml imports this playbook, and both must use the same backup_dir.
+# Create a new cluster from a backup file on the controller. The hosts must have no data; destroy.yml removes it.
 #
-#   ansible-playbook restore.yml
-#
-# To recover a cluster from a backup, deploy to hosts without data: ansible-playbook deploy.yml -e paxosnode_restore_from=FILE
+#   ansible-playbook restore.yml -e paxosnode_restore_from=FILE
 
-- name: Check the inventory and the hosts
-  ansible.builtin.import_playbook: check_hosts.yml
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
   vars:
-    preflight_changed_hosts: clients[0]
-    preflight_required_hosts: ["clients[0]"]
+    preflight_required_hosts: [paxosnodes]
 
-- name: Verify the latest backup with a test restore
-  hosts: clients[0]
+- name: Check the backup file
+  hosts: paxosnodes
   gather_facts: false
-  become: true
-  vars:
-    backup_is_verification: true
-  roles:
-    - role: backup
+  any_errors_fatal: true
+  tags: [always]
+  tasks:
+    - name: Require a backup file
+      ansible.builtin.fail:
+        msg: >-
+          Name a backup file on the controller: -e paxosnode_restore_from=FILE. No changes were made. To test the latest backup
+          without changing the cluster, run verify_backup.yml.
+      when: paxosnode_restore_from | default('') | length == 0
+      run_once: true
+
+- name: Deploy the cluster with the backup's state
+  ansible.builtin.import_playbook: deploy.yml

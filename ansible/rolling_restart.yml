@@ -71,8 +71,7 @@
       ansible.builtin.include_role:
         name: paxosnode
         tasks_from: restart
-      vars:
-        paxosnode_restart: "{{ cluster_release is not defined }}"
+      when: paxosnode_is_outdated | default(true) # upgrade.yml sets it
 
 - name: Count leader changes
   hosts: paxosnodes

@@ -32,8 +32,9 @@
   become: true
   tasks:
     - name: Stop and disable the node
-      ansible.builtin.systemd_service:
-        name: paxosnode.service
+      paxos_service:
+        layout: "{{ cluster_layout }}"
+        name: "{{ cluster_layout.units.paxosnode }}"
         enabled: false
         state: stopped
       when: cluster_machine.facts.unit.exists and cluster_machine.facts | configured_cluster_name == cluster_name | default('lab') | string

@@ -24,14 +24,16 @@
   tasks:
     - name: Query the status of all nodes
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, status]
+        argv: ["{{ status_layout.install_dir }}/current/bin/paxosctl", --config, "{{ status_layout.client_dir }}/cluster.yml", status]
       register: status_nodes
       changed_when: false
       failed_when: status_nodes.rc not in [0, 4]
       check_mode: false
       run_once: true
       delegate_to: "{{ (status_reachable + groups['clients']) | first }}"
+      when: status_reachable | length > 0
       vars:
+        status_layout: "{{ hostvars[status_reachable | first].cluster_layout }}"
         status_reachable: >-
           {{ groups['clients'] | map('extract', hostvars) | selectattr('cluster_machine.facts', 'defined') | map(attribute='inventory_hostname') }}
       environment:
@@ -39,7 +41,7 @@
 
     - name: Query Prometheus for firing alerts
       ansible.builtin.uri:
-        url: http://127.0.0.1:{{ prometheus_port | default(9090) }}/api/v1/alerts
+        url: http://127.0.0.1:{{ cluster_inventory_hosts[groups['monitoring'] | first].prometheus_port }}/api/v1/alerts
         return_content: true
       register: status_alerts
       failed_when: false
@@ -51,12 +53,13 @@
     - name: Print the status
       ansible.builtin.debug:
         msg: |-
-          {{ status_nodes.stdout }}
+          {{ status_nodes.stdout | default('No client host is reachable.') }}
           {% for host in groups['paxosnodes'] %}
           {% set machine = hostvars[host].cluster_machine | default({}) %}
           {% if machine.facts is defined %}
           {% set unit = machine.facts.unit %}
-          {{ host }}: service {{ unit.active }} ({{ unit.status or unit.result }}), {{ machine.facts.data.free_mb }} MB free at {{ machine.facts.data.mount }}
+          {% set detail = unit.status or unit.result or machine.facts.layout.manager %}
+          {{ host }}: service {{ unit.active }} ({{ detail }}), {{ machine.facts.data.free_mb }} MB free at {{ machine.facts.data.mount }}
           {% else %}
           {{ host }}: not reachable: {{ machine.msg | default('') | unreachable_reason }}
           {% endif %}

@@ -39,7 +39,7 @@
 
     - name: Switch the cluster to the new format and application versions
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, /etc/paxos-twisted/cluster.yml, --output, json, upgrade, finalize]
+        cmd: "{{ cluster_layout.install_dir }}/current/bin/paxosctl --config {{ cluster_layout.client_dir }}/cluster.yml --output json upgrade finalize"
       register: upgrade_started
       changed_when: upgrade_started.rc != 0 or (upgrade_started.stdout | from_json).changed
 

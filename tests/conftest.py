@@ -28,7 +28,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 STAGES = (
     *("quick", "checks", "core", "lab"),  # The gate.
     *("simulation", "integration", "examples", "compat", "platforms"),
-    *("lab-maintenance", "lab-monitoring", "lab-errors", "lab-applications", "lab-examples"),
+    *("lab-maintenance", "lab-monitoring", "lab-errors", "lab-applications", "lab-examples", "lab-shared"),
 )
 
 DEFAULT_STAGES = {"integration": "integration", "requires": "checks", "ansible": "checks", "long": "simulation"}

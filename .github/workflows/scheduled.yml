@@ -30,6 +30,7 @@ jobs:
           - lab-errors
           - lab-applications
           - lab-examples
+          - lab-shared
     steps:
       - uses: actions/checkout@v5
         with:

@@ -4,6 +4,7 @@ Each `*_problems` filter returns one message per problem, including how to fix i
 """
 
 import difflib
+import hashlib
 import ipaddress
 import json
 import re
@@ -18,8 +19,24 @@ NODE_COUNTS = (1, 3, 5, 7, 9)
 PLACEHOLDER = "CHANGE_ME"
 PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
-PORT, HTTP_PORT, ETCD_PORT = 7101, 7201, 2379
-"""Copies of the cluster role's defaults, which Ansible does not expose through hostvars."""
+GLIBC_MIN = (2, 17)
+NETWORK_FILE_SYSTEMS = re.compile(r"nfs4?|cifs|smb3|afs|ceph|lustre|gpfs|beegfs|9p|fuse\.(sshfs|glusterfs|ceph-fuse)")
+
+PORTS = {
+    "port": ("cluster_port", 7101),
+    "http_port": ("cluster_http_port", 7201),
+    "etcd_port": ("cluster_etcd_port", 2379),
+    "bench_port": ("bankclient_metrics_port", 7299),
+    "agent_port": ("crash_test_port", 7399),
+    "node_exporter_port": ("node_exporter_port", 9100),
+    "prometheus_port": ("prometheus_port", 9090),
+    "grafana_port": ("grafana_port", 3000),
+}
+"""The variable that overrides each port, and its standard number. Derived ports follow the base port in this order."""
+
+BASE_PORTS = range(20000, 30000, 10)
+"""The range of derived base ports. It lies below the ephemeral ports."""
+
 INITIAL_KEYS = ("session_ttl_slots", "state_quota_mib")
 """Keys of cluster.yml that hold the initial value of a replicated setting."""
 
@@ -32,7 +49,11 @@ SHARED_KEYS = ("cluster", *IMMUTABLE_KEYS, *INITIAL_KEYS, "profile", "security",
 ADDRESS_KEYS = ("address", "http", "etcd")
 """Keys of a node's addresses in cluster.yml."""
 
+NO_SUDO = "cannot use sudo; pass --ask-become-pass, or set ansible_become: false to deploy without root"
+
 PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port", "cluster_etcd_port")
+
+CLUSTER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 LABEL = r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)"
 HOST_NAME = re.compile(rf"(?![0-9.]+$){LABEL}(\.{LABEL})*")
@@ -45,19 +66,45 @@ def repository_path(path: str) -> str:
 
 
 def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
-    """Return the address, node ID and ports of each named host."""
+    """Return the address, node ID and ports of each named host. The default ports are final once hosts have facts."""
+    by_name = {name: hostvars[name] for name in names}  # Ansible recomputes these on every access
+    known = {name: variables.get("cluster_machine", {}).get("facts") for name, variables in by_name.items()}
+    inspected = [facts for facts in known.values() if facts]
+    deployed_base = _find_base_port(inspected)
     by_host = {}
-    for name in names:
-        variables = hostvars[name]  # Ansible recomputes these on every access
-        by_host[name] = {
-            "address": variables.get("ansible_host", name),
-            "id": variables.get("paxosnode_id", 0),
-            "port": variables.get("cluster_port", PORT),
-            "http_port": variables.get("cluster_http_port", HTTP_PORT),
-        }
-        if variables.get("cluster_application") == "etcd":
-            by_host[name]["etcd_port"] = variables.get("cluster_etcd_port", ETCD_PORT)
+    for name, variables in by_name.items():
+        base = variables.get("cluster_base_port", "auto")
+        is_new = base == "auto" and not deployed_base
+        if base == "auto":
+            base = deployed_base or _derive_base_port(str(variables.get("cluster_name", "lab")), inspected)
+        host = {"address": variables.get("ansible_host", name), "id": variables.get("paxosnode_id", 0)}
+        host |= {"base_port": base, "has_new_ports": is_new}
+        use_packages = (known[name] or next(iter(inspected), {})).get("use_packages", {})
+        for offset, (kind, (variable, standard)) in enumerate(PORTS.items(), 1):
+            service = kind.removesuffix("_port")
+            method = variables.get(
+                f"{service}_install_method", "package" if use_packages.get(service) else "standalone"
+            )
+            # A packaged or existing server is the only one on its host.
+            is_derived = str(base).isdecimal() and method == "standalone"
+            host[kind] = variables.get(variable, int(base) + offset if is_derived else standard)
+        if variables.get("cluster_application") != "etcd":
+            del host["etcd_port"]
+        by_host[name] = host
     return by_host
+
+
+def _find_base_port(hosts: list[Mapping[str, Any]]) -> int | str | None:
+    """Return the base port of a deployed cluster, or None if these hosts have no configuration."""
+    config = next((facts[key] for key in ("config", "client_config") for facts in hosts if facts[key]), "")
+    recorded = re.search(r"(?m)^# Base port: (\d+)$", config)
+    return int(recorded[1]) if recorded else "standard" if config else None
+
+
+def _derive_base_port(cluster: str, hosts: list[Mapping[str, Any]]) -> int:
+    """Derive the base port of a new cluster from its name and, without root, its user."""
+    digest = hashlib.sha256(f"{hosts[0]['user'] if hosts else ''}/{cluster}".encode()).digest()
+    return BASE_PORTS[int.from_bytes(digest[:4]) % len(BASE_PORTS)]
 
 
 def with_variables(hosts: Mapping[str, Mapping[str, Any]], hostvars: Any) -> dict[str, dict[str, Any]]:
@@ -105,29 +152,64 @@ def inventory_problems(
     return problems
 
 
-def machine_problems(results: Mapping[str, Mapping[str, Any]], nodes: list[str]) -> list[str]:
-    """Validate the hosts, given each host's `host_facts` result, which may be a failure."""
+def machine_problems(
+    results: Mapping[str, Mapping[str, Any]],
+    hosts: Mapping[str, Mapping[str, Any]],
+    groups: Mapping[str, list[str]],
+    has_python_archive: bool = False,
+    allow_network_storage: bool = False,
+) -> list[str]:
+    """Check that the hosts have the capabilities and the free ports that their groups need.
+
+    Args:
+        results: The result of the paxos_facts module by host, which may be a failure.
+        hosts: The result of `cluster_hosts`.
+        groups: Host names by group.
+        has_python_archive: Whether a newer Python can be installed.
+        allow_network_storage: Whether a node's log may be on a network file system.
+    """
     problems = []
     for host, result in results.items():
         if result.get("unreachable"):
             problems.append(f"{host} cannot be reached: {_summarize_error(str(result.get('msg', '')))}")
             continue
-        if "facts" not in result:
+        if not (facts := result.get("facts")):
             problems.append(f"{host}: {_summarize_error(str(result.get('msg', result)))}")
             continue
-        problems += [f"{host}: {text}" for text in _host_problems(result["facts"], host in nodes)]
+        texts = _host_problems(facts)
+        if hosts[host].get("has_new_ports") and results.keys().isdisjoint(groups.get("paxosnodes", [])):
+            texts.append("does not know the cluster's ports; include a node in --limit")
+        if host in groups.get("paxosnodes", []) + groups.get("clients", []):
+            texts += _python_problems(facts, has_python_archive)
+        if host in groups.get("paxosnodes", []):
+            texts += _node_problems(facts, allow_network_storage)
+            texts += port_problems(facts, [hosts[host].get(kind) for kind in ("port", "http_port", "etcd_port")])
+        problems += [f"{host}: {text}" for text in texts]
     return problems
 
 
+def port_problems(facts: Mapping[str, Any], ports: Iterable[int | str | None]) -> list[str]:
+    """Check that only the cluster's own services listen on the given ports."""
+    wanted = {str(port) for port in ports}
+    return [
+        f"port {listener['port']} is in use by "
+        + (f"{listener['process']} (pid {listener['pid']})" if listener["pid"] else "another user's process")
+        + "; stop it, or move the cluster to other ports with cluster_base_port"
+        for listener in facts["listeners"]
+        if str(listener["port"]) in wanted and not listener["is_ours"]
+    ]
+
+
 def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Return the `nodes` section of cluster.yml, sorted by ID, with each inventory name under `host`."""
+    """Return the `nodes` section of cluster.yml, sorted by ID, with the `host` and `agent` of each node."""
     rows = [
         {
             "host": name,
             "id": int(hosts[name]["id"]),
             "address": _host_port(hosts[name]["address"], hosts[name]["port"]),
             "http": _host_port(hosts[name]["address"], hosts[name]["http_port"]),
-            "etcd": _host_port(hosts[name]["address"], hosts[name].get("etcd_port", ETCD_PORT)),
+            "agent": _host_port(hosts[name]["address"], hosts[name].get("agent_port", "")),
+            "etcd": _host_port(hosts[name]["address"], hosts[name].get("etcd_port", "")),
         }
         for name in names
     ]
@@ -218,7 +300,7 @@ def bootstrap_problems(machines: Mapping[str, Mapping[str, Any] | None], nodes: 
         return [
             f"no node has data, but {_hosts_have(with_data)} data. Add the new nodes first, then remove the old. {hint}"
         ]
-    if previously_enabled := [host for host, facts in cluster_facts.items() if facts["unit"]["enabled"] == "enabled"]:
+    if previously_enabled := [host for host, facts in cluster_facts.items() if _has_run(facts)]:
         return [f"no node has data, but {_hosts_have(previously_enabled)} run before. Are the disks mounted? {hint}"]
     return []
 
@@ -231,7 +313,7 @@ def ownership_problems(
     Only the first CA of a host counts, which issued its certificates. The others may be a root that clusters share.
 
     Args:
-        machines: The result of `host_facts` by host.
+        machines: The result of the paxos_facts module by host.
         cluster: The inventory's cluster name.
         authorities: The fingerprints of the CAs that identify the inventory's cluster, and "none" if it may have no CA.
     """
@@ -246,9 +328,17 @@ def ownership_problems(
             )
         elif (name or facts["authorities"]) and issuer not in authorities:
             problems.append(
-                f"{host} and cluster_cert_dir do not have the same CA, so its cluster may be someone else's. If it is "
-                f"yours, restore the certificate directory; only if that is lost, add -e confirm_ca={issuer}"
+                f"{host} and cluster_cert_dir do not have the same CA, so its cluster may be someone else's. In that "
+                f"case, choose another cluster_name. If it is yours, restore the certificate directory; only if that "
+                f"is lost, add -e confirm_ca={issuer}"
             )
+        elif facts["unit_config"] not in ("", f"{facts['layout']['node_dir']}/cluster.yml"):
+            problems.append(
+                f"{host} runs this cluster from {facts['unit_config']}. Restore the previous cluster_user_root"
+            )
+        elif not name and next(iter(facts["other_mode_authorities"]), None) in authorities:
+            deployed, advice = ("without", "Set ansible_become: false") if facts["is_root"] else ("with", "Use sudo")
+            problems.append(f"{host} runs this cluster, but it was deployed {deployed} root. {advice}, as before")
     return problems
 
 
@@ -301,6 +391,10 @@ def configured_cluster_name(facts: Mapping[str, Any]) -> str:
 def unreachable_reason(text: str) -> str:
     """Summarize an SSH error and suggest a fix."""
     return _summarize_error(text)
+
+
+def _has_run(facts: Mapping[str, Any]) -> bool:
+    return bool(facts["unit"]["enabled"] == "enabled" or facts["has_daemon_log"])
 
 
 def _id_problems(nodes: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
@@ -401,6 +495,11 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
     choices = option.get("choices")
     if choices and value not in choices:
         return f"{name} is {value!r}; it must be {' or '.join(map(str, choices))}"
+    if name == "cluster_base_port" and value not in ("auto", "standard"):
+        is_valid = str(value).isdecimal() and 1024 <= int(value) <= 65535 - len(PORTS)
+        return "" if is_valid else f"{name} is {value!r}; it must be auto, standard or a number from 1024 to 65527"
+    if name == "cluster_name" and not CLUSTER_NAME.fullmatch(str(value)):
+        return f"{name} is {value!r}; it must be a letter or digit, and up to 62 more of these or '.', '_' and '-'"
     if name in PORTS_AND_IDS:  # validated by _id_problems and _address_problems
         return ""
     if option["type"] == "int" and not (isinstance(value, int) or str(value).isdecimal()):
@@ -424,38 +523,61 @@ def _unknown_variable_problem(name: str, options: Iterable[str]) -> str:
     return f"unknown variable {name}{advice}"
 
 
-def _host_problems(facts: Mapping[str, Any], is_node: bool) -> list[str]:
+def _host_problems(facts: Mapping[str, Any]) -> list[str]:
+    problems = [
+        f"has no {command} command; install {package}"
+        for command, package in (("ss", "iproute2"), ("tar", "tar"))
+        if command not in facts["commands"]
+    ]
+    if facts["is_root"] and not facts["has_systemd"]:
+        problems.append("does not run systemd; deploy as an ordinary user, with ansible_become: false")
+    problems += [f"{path} belongs to another user; choose another directory" for path in facts["foreign_dirs"]]
+    if not facts["survives_logout"]:
+        problems.append(f"would stop the services at logout; run `loginctl enable-linger` there as {facts['user']}")
+    if not facts["programs"]["is_executable"]:
+        problems.append(f"cannot run programs in {facts['layout']['install_dir']} (noexec); set cluster_install_dir")
+    directories = (facts["layout"][name] for name in ("install_dir", "node_dir", "state_dir"))
+    if path := next((path for path in directories if not re.fullmatch(r"[\w@+=:,./-]+", path)), ""):
+        problems.append(f"the path {path!r} has special characters; choose another directory in the inventory")
+    return problems
+
+
+def _python_problems(facts: Mapping[str, Any], has_archive: bool) -> list[str]:
     problems = []
-    if facts["os"]["family"] != "Debian":
-        problems.append(f"runs {facts['os']['name']}; only Debian and Ubuntu are supported")
-    if not facts["has_systemd"]:
-        problems.append("does not run systemd, which is required")
-    if not facts["is_root"]:
-        problems.append("cannot become root; check ansible_become and sudo")
-    if tuple(facts["python"][:2]) < PYTHON_MIN:
-        version = ".".join(map(str, facts["python"]))
+    library, version = facts["libc"]
+    if library != "glibc" or tuple(map(int, version.split(".")[:2])) < GLIBC_MIN:
+        problems.append("needs glibc 2.17 or later, for which the dependencies are built")
+    if tuple(facts["python"][:2]) < PYTHON_MIN and not has_archive:
         problems.append(
-            f"has Python {version} as {facts['python_executable']}, and 3.11 is needed; install a newer one and "
-            f"set ansible_python_interpreter"
+            f"has Python {'.'.join(map(str, facts['python']))} as {facts['python_executable']}, and 3.11 is needed; "
+            "set ansible_python_interpreter to a newer one, or cluster_python_archive to have one installed"
         )
-    if is_node and facts["loopback"]:
+    return problems
+
+
+def _node_problems(facts: Mapping[str, Any], allow_network_storage: bool) -> list[str]:
+    problems, data, directory = [], facts["data"], f"{facts['layout']['state_dir']}/data"
+    if facts["loopback"]:
         problems.append(
             f"resolves {facts['loopback']} to a loopback address, which other hosts cannot reach; correct its "
             f"/etc/hosts, or set ansible_host to its IP address"
         )
-    if is_node and facts["data"]["free_mb"] < FREE_MB_MIN:
+    if data["free_mb"] < FREE_MB_MIN:
         problems.append(
-            f"has {facts['data']['free_mb']} MB left at {facts['data']['mount']}, "
-            f"but a node needs {FREE_MB_MIN} or more; "
+            f"has {data['free_mb']} MB left at {data['mount']}, but a node needs {FREE_MB_MIN} or more; "
             f"free some disk space"
         )
-    for listener in facts["listeners"]:
-        if is_node and not listener["is_ours"]:
-            problems.append(
-                f"port {listener['port']} is in use by {listener['process']} (pid {listener['pid']}); "
-                f"stop it, or choose other "
-                f"ports with cluster_port, cluster_http_port and cluster_etcd_port"
-            )
+    if not data["is_writable"]:
+        problems.append(f"cannot write to {directory}; set cluster_data_root to a writable directory")
+    if NETWORK_FILE_SYSTEMS.fullmatch(data["file_system"]) and not (allow_network_storage or data["has_log"]):
+        problems.append(
+            f"{directory} is on a network file system ({data['file_system']}), so the replicas would depend on one "
+            "file server; set cluster_data_root to a directory on a local disk, such as /var/tmp, or accept the risk "
+            "with cluster_allow_network_storage"
+        )
+    configured = next(iter(_parse_yaml(facts["config"]).get("nodes", [])), {}).get("data_dir", directory)
+    if configured != directory and not data["has_log"]:
+        problems.append(f"its data is in {configured}, not in {directory}; restore the previous cluster_data_root")
     return problems
 
 
@@ -509,8 +631,11 @@ def _summarize_error(text: str) -> str:
         ("timed out", "no response; check the address and that the host is up"),
         ("No route to host", "no response; check the address and that the host is up"),
         ("Could not resolve hostname", "its name does not resolve; set ansible_host to its IP address"),
-        ("password is required", "sudo requires a password; pass --ask-become-pass"),
-        ("Missing sudo password", "sudo requires a password; pass --ask-become-pass"),
+        ("password is required", NO_SUDO),
+        ("Missing sudo password", NO_SUDO),
+        ("sudoers file", NO_SUDO),
+        ("sudo: not found", NO_SUDO),
+        ("sudo: command not found", NO_SUDO),
         ("not found", "a program is missing: " + " ".join(text.split())[:200]),
     ):
         if pattern in text:
@@ -551,6 +676,7 @@ class FilterModule:
             "unconfigured_inventory_problem": unconfigured_inventory_problem,
             "inventory_problems": inventory_problems,
             "machine_problems": machine_problems,
+            "port_problems": port_problems,
             "cluster_nodes": cluster_nodes,
             "console_scripts": console_scripts,
             "change_problems": change_problems,

@@ -104,10 +104,11 @@ def ensure_image(
     temp_dir = Path(tempfile.mkdtemp(prefix="unfinished-", dir=CACHE_DIR))
     try:
         root = temp_dir / "root"
-        include = ",".join(PACKAGES)
+        include = ",".join(name for name in PACKAGES if (suite, name) != ("bullseye", "usr-is-merged"))
         log = CACHE_DIR / "mmdebstrap.log"
         log.unlink(missing_ok=True)
-        options = ["--mode=root", "--variant=minbase", f"--hook-dir={MERGED_USR_HOOKS}", f"--include={include}"]
+        options = ["--mode=root", "--variant=minbase", f"--include={include}"]
+        options += [f"--hook-dir={MERGED_USR_HOOKS}"] if "usr-is-merged" in include else []
         run_logged(["mmdebstrap", f"--keyring={DEBIAN_KEYRING}", *options, suite, root, mirror], log)
         _customize(root, suite, mirror, security_mirror)
         root.rename(image)

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from virtual import cgroups, network
 from virtual.host import find_command, has_systemd, remove_tree, run
-from virtual.plan import CACHE_DIR, LOGIN_USER, LabError, Machine
+from virtual.plan import CACHE_DIR, DATA_MOUNT, LOGIN_USER, SHARED_MOUNT, LabError, Machine
 
 BOOT_TIMEOUT_S = 90.0
 """Maximum wait for SSH. Booting takes 5 to 10 s on an idle host."""
@@ -57,7 +57,7 @@ def make_disks(machine: Machine, image: Path, data_mb: int, public_key: str) -> 
 def mount_disks(machine: Machine, image: Path) -> None:
     """Mount the root and data file systems unless they are already mounted."""
     upper, work = machine.state_dir / "upper", machine.state_dir / "work"
-    for directory in (upper, work, machine.root, machine.data):
+    for directory in (upper, work, machine.root, machine.data, machine.lab.shared_dir):
         directory.mkdir(exist_ok=True)
     if not machine.root.is_mount() and not any(machine.root.iterdir()):
         layers = f"lowerdir={image},upperdir={upper},workdir={work}"
@@ -234,7 +234,8 @@ def _nspawn_command(machine: Machine) -> list[str]:
         f"--directory={machine.root}",
         f"--machine={machine.unit}",
         f"--hostname={machine.name}",
-        f"--bind={machine.data}:/var/lib/paxosnode",
+        f"--bind={machine.data}:{DATA_MOUNT}",
+        f"--bind={machine.lab.shared_dir}:{SHARED_MOUNT}",
         "--resolv-conf=off",
         "--timezone=off",
         "--link-journal=no",

@@ -24,6 +24,11 @@ CACHE_DIR = Path("/var/cache/paxos-lab")
 STATE_DIR = Path("/var/lib/paxos-lab")
 RUN_DIR = Path("/run/paxos-lab")
 
+DATA_MOUNT = "/var/lib/paxosnode-virtual"
+"""Where each machine mounts its data disk. The cluster in inventories/virtual keeps its data there."""
+SHARED_MOUNT = "/srv/shared"
+"""A directory that all machines share, as they would over NFS."""
+
 LOGIN_USER = "lab"
 """The account on every machine. It has passwordless sudo."""
 
@@ -140,6 +145,11 @@ class Lab:
     def state_dir(self) -> Path:
         """The directory for persistent state: disks and keys."""
         return STATE_DIR / str(self.network.network_address)
+
+    @property
+    def shared_dir(self) -> Path:
+        """The directory that every machine mounts at `SHARED_MOUNT`."""
+        return self.state_dir / "shared"
 
     @property
     def run_dir(self) -> Path:

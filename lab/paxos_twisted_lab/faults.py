@@ -69,6 +69,8 @@ def build_message_rules(fault: Fault) -> Sequence[str]:
     """Translate a fault into message fault rules for `paxos_twisted.server.peers.faults`."""
     if fault.kind == PARTITION:
         return [_PARTITION_RULES[fault.options.get("direction", "both")].format(node) for node in fault.nodes]
+    if fault.kind == PACKET_LOSS:
+        return [f"*->* loss={fault.options['lost'] / 1000}"]
     rules: Sequence[str] = fault.options.get("rules", ())
     return rules
 

@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import Any
 from wsgiref.simple_server import make_server
 
-DATABASE = Path("/var/lib/grafana/grafana.db")
+DATABASE = Path(os.environ.get("GF_PATHS_DATA", "/var/lib/grafana"), "grafana.db")
+PROVISIONING = os.environ.get("GF_PATHS_PROVISIONING", "/etc/grafana/provisioning")
 
 
 def read_provisioning(kind: str, key: str) -> str:
     """Return the value of `key` in the provisioning file of the given kind."""
-    words = Path(f"/etc/grafana/provisioning/{kind}/paxos.yml").read_text().split()
+    words = Path(f"{PROVISIONING}/{kind}/paxos.yml").read_text().split()
     return words[words.index(f"{key}:") + 1]
 
 

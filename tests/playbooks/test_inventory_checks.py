@@ -63,11 +63,37 @@ HOSTS = {
 GROUPS = {"paxosnodes": ["node1", "node2", "node3"], "monitoring": ["monitor"], "clients": ["monitor"]}
 
 
+def find_ports(facts: dict[str, Any] | None = None, **variables: Any) -> dict[str, Any]:
+    """Return the ports of a host, given changes to the facts of a fresh host without root."""
+    facts = {"config": "", "client_config": "", "user": "ann", "use_packages": {}} | (facts or {})
+    host = paxos.cluster_hosts({"one": {"cluster_machine": {"facts": facts}, **variables}}, ["one"])["one"]
+    return {kind: port for kind, port in host.items() if kind in paxos.PORTS}
+
+
 def test_port_override_applies_to_one_host() -> None:
-    defaults = yaml.safe_load((ANSIBLE / "roles/cluster/defaults/main.yml").read_text())
     hosts = paxos.cluster_hosts({"one": {"cluster_port": 7000}, "other": {}}, ["one", "other"])
-    assert [entry["port"] for entry in hosts.values()] == [7000, defaults["cluster_port"]]
-    assert hosts["one"]["http_port"] == defaults["cluster_http_port"]
+    assert [entry["port"] for entry in hosts.values()] == [7000, hosts["other"]["base_port"] + 1]
+    assert hosts["one"]["http_port"] == hosts["other"]["http_port"]
+
+
+def test_default_ports_differ_between_clusters_and_between_users() -> None:
+    deployments = find_ports(), find_ports({"user": "bob"}), find_ports(cluster_name="other")
+    ports = [port for deployment in deployments for port in deployment.values()]
+    assert len(set(ports)) == len(ports)
+
+
+@pytest.mark.parametrize("key", ["config", "client_config"])
+def test_deployed_cluster_keeps_its_ports(key: str) -> None:
+    assert find_ports({key: "# Base port: 12340\ncluster: lab"})["port"] == 12341
+    assert find_ports({key: "cluster: lab"}) == find_ports(cluster_base_port="standard")  # As 0.3.0 wrote it.
+    assert find_ports({key: "cluster: lab"})["port"] == 7101
+
+
+def test_only_standalone_monitoring_services_get_derived_ports() -> None:
+    ports = find_ports(
+        {"use_packages": {"prometheus": True}}, cluster_base_port=5000, grafana_install_method="existing"
+    )
+    assert (ports["node_exporter_port"], ports["prometheus_port"], ports["grafana_port"]) == (5006, 9090, 3000)
 
 
 @pytest.mark.parametrize(
@@ -81,6 +107,7 @@ def test_port_override_applies_to_one_host() -> None:
 def test_etcd_settings_are_checked_only_for_that_application(variables: dict[str, Any], message: str) -> None:
     def find_problems(application: str) -> list[str]:
         node = {"ansible_host": "10.0.0.3", "paxosnode_id": 3, "cluster_application": application} | variables
+        node["cluster_base_port"] = "standard"
         hosts = paxos.with_variables(paxos.cluster_hosts({"node3": node}, ["node3"]), {"node3": node})
         return list(paxos.inventory_problems(HOSTS | hosts, GROUPS, ROLES))
 
@@ -152,6 +179,8 @@ def test_valid_inventory_passes() -> None:
             "it must be true or false",
             id="invalid boolean",
         ),
+        pytest.param({"monitor": make_host("10.0.0.9", cluster_name="../x")}, "it must be a letter", id="path as name"),
+        pytest.param({"monitor": make_host("10.0.0.9", cluster_base_port=80)}, "auto, standard or", id="base port"),
     ],
 )
 def test_invalid_host_variable_is_reported(change: dict[str, Any], message: str) -> None:
@@ -180,17 +209,31 @@ def test_primary_backup_may_have_an_even_number_of_nodes() -> None:
     assert paxos.inventory_problems(hosts, groups, ROLES) == []
 
 
+DATA = {"free_mb": 1000, "mount": "/var", "has_log": False, "entries": [], "file_system": "ext4", "is_writable": True}
 FACTS: dict[str, Any] = {
+    "layout": {"install_dir": "/opt/paxos", "node_dir": "/etc/paxos", "state_dir": "/var/lib/paxos"},
     "python": [3, 11, 2],
     "python_executable": "/usr/bin/python3",
-    "os": {"family": "Debian", "name": "Debian 12"},
+    "libc": ["glibc", "2.36"],
+    "commands": ["ss", "tar"],
+    "user": "",
     "is_root": True,
     "has_systemd": True,
+    "survives_logout": True,
+    "programs": {"is_executable": True},
     "unit": {"pid": 10},
-    "data": {"free_mb": 1000, "mount": "/var", "has_log": False, "entries": []},
+    "config": "",
+    "other_mode_authorities": [],
+    "unit_config": "",
+    "foreign_dirs": [],
+    "data": DATA,
     "listeners": [],
     "loopback": "",
 }
+
+
+def find_machine_problems(result: dict[str, Any], **options: bool) -> list[str]:
+    return list(paxos.machine_problems({"node1": result}, HOSTS, GROUPS, **options))
 
 
 def make_facts(**changes: Any) -> dict[str, Any]:
@@ -206,12 +249,18 @@ def make_facts(**changes: Any) -> dict[str, Any]:
         pytest.param({"unreachable": True, "msg": "ssh: Connection timed out"}, "no response", id="off"),
         pytest.param({"msg": "sudo: a password is required"}, "--ask-become-pass", id="sudo wants a password"),
         pytest.param(make_facts(python=[3, 10, 12]), "has Python 3.10.12", id="an old Python"),
-        pytest.param(make_facts(os={"family": "RedHat", "name": "Fedora 43"}), "runs Fedora 43", id="another system"),
-        pytest.param(make_facts(is_root=False), "cannot become root", id="no root"),
+        pytest.param({"msg": "Task failed: Missing sudo password"}, "ansible_become: false", id="no sudo"),
+        pytest.param(make_facts(foreign_dirs=["/var/tmp/x"]), "belongs to another user", id="planted directory"),
+        pytest.param(make_facts(libc=["", ""]), "needs glibc", id="musl"),
+        pytest.param(make_facts(commands=["tar"]), "install iproute2", id="no ss"),
+        pytest.param(make_facts(survives_logout=False), "loginctl enable-linger", id="logout kills processes"),
+        pytest.param(make_facts(programs={"is_executable": False}), "noexec", id="noexec"),
+        pytest.param(make_facts(data=DATA | {"file_system": "nfs4"}), "network file system (nfs4)", id="NFS"),
+        pytest.param(make_facts(config="nodes: [{data_dir: /old}]"), "its data is in /old", id="another data root"),
         pytest.param(make_facts(has_systemd=False), "does not run systemd", id="no systemd"),
         pytest.param(make_facts(loopback="db1"), "resolves db1 to a loopback address", id="a name in /etc/hosts"),
         pytest.param(
-            make_facts(data={"free_mb": 3, "mount": "/var", "has_log": False, "entries": []}),
+            make_facts(data=DATA | {"free_mb": 3}),
             "has 3 MB left",
             id="disk full",
         ),
@@ -223,13 +272,43 @@ def make_facts(**changes: Any) -> dict[str, Any]:
     ],
 )
 def test_unusable_host_is_reported(result: dict[str, Any], message: str) -> None:
-    (problem,) = paxos.machine_problems({"node1": result}, ["node1"])
+    (problem,) = find_machine_problems(result)
     assert problem.startswith("node1") and message in problem
+
+
+def test_host_needs_capabilities_but_no_particular_system() -> None:
+    assert find_machine_problems(make_facts(is_root=False, has_systemd=False)) == []
+    assert find_machine_problems(make_facts(python=[3, 9, 2]), has_python_archive=True) == []
+    on_nfs = DATA | {"file_system": "nfs"}
+    assert find_machine_problems(make_facts(data=on_nfs), allow_network_storage=True) == []
+    assert find_machine_problems(make_facts(data=on_nfs | {"has_log": True})) == []
+
+
+@pytest.mark.parametrize(("is_root", "advice"), [(True, "ansible_become: false"), (False, "Use sudo")])
+def test_cluster_is_not_deployed_both_with_and_without_root(is_root: bool, advice: str) -> None:
+    machine = make_facts(cluster="", authorities=[], other_mode_authorities=["ours"], is_root=is_root)
+    (problem,) = paxos.ownership_problems({"node1": machine}, "lab", ["ours"])
+    assert advice in problem
+    assert paxos.ownership_problems({"node1": machine}, "lab", ["another"]) == []
+
+
+def test_moved_user_root_is_rejected() -> None:
+    """The units would be rewritten, and the nodes would restart with empty logs."""
+    machine = make_facts(cluster="", authorities=[], unit_config="/old/node/cluster.yml")
+    (problem,) = paxos.ownership_problems({"node1": machine}, "lab", ["ours"])
+    assert "previous cluster_user_root" in problem
+
+
+def test_ports_are_not_derived_without_inspecting_a_node() -> None:
+    machine = make_facts(client_config="", use_packages={})
+    hosts = paxos.cluster_hosts({"monitor": {"cluster_machine": machine}}, ["monitor"])
+    (problem,) = paxos.machine_problems({"monitor": machine}, hosts, GROUPS)
+    assert "include a node in --limit" in problem
 
 
 def test_port_held_by_deployed_node_is_accepted() -> None:
     result = make_facts(listeners=[{"port": 7101, "pid": 10, "process": "paxosnode", "is_ours": True}])
-    assert paxos.machine_problems({"node1": result}, ["node1"]) == []
+    assert find_machine_problems(result) == []
 
 
 CLUSTER = """
@@ -298,6 +377,7 @@ def test_bootstrap_does_not_replace_existing_cluster(
     name: str, cluster: str, has_log: bool, enabled: str, message: str
 ) -> None:
     machine = {"config": f"cluster: {cluster}", "data": {"has_log": has_log}, "unit": {"enabled": enabled}}
+    machine["has_daemon_log"] = False
     problems = paxos.bootstrap_problems({"new": None, name: machine}, ["new"], "lab")
     assert [message in problem for problem in problems] == ([True] if message else [])
 

@@ -71,7 +71,7 @@ def read_yaml(path: Path) -> Any:
 
 
 def role_options(role: str) -> dict[str, Any]:
-    spec: dict[str, Any] = read_yaml(ANSIBLE / "roles" / role / "meta/argument_specs.yml")["argument_specs"]["main"]
+    (spec,) = read_yaml(ANSIBLE / "roles" / role / "meta/argument_specs.yml")["argument_specs"].values()
     options: dict[str, Any] = spec.get("options", {})
     return options
 
@@ -179,6 +179,13 @@ def test_unknown_scenario_error_lists_choices() -> None:
     assert "Unknown scenario leader-kiled. Choose from one-client," in output
 
 
+@pytest.mark.ansible
+def test_restore_requires_a_backup_file() -> None:
+    output = " ".join(run(find_program("ansible-playbook"), "-i", "inventories/virtual", "restore.yml", code=2).split())
+    assert "-e paxosnode_restore_from=FILE" in output
+    assert "run verify_backup.yml" in output
+
+
 def test_deploy_documents_all_tags() -> None:
     """An undocumented tag would go untested."""
     texts = [
@@ -211,8 +218,9 @@ def test_tags_cannot_select_a_play_without_the_ownership_check(name: str) -> Non
 def test_tools_are_activated_only_after_compatibility_check(tag: str) -> None:
     """After `upgrade finalize`, an older release's tools cannot take backups."""
     tasks = run(find_program("ansible-playbook"), "deploy.yml", "--list-tasks", "--tags", tag, code=0)
-    assert "Activate the release's command-line tools\t" in tasks.partition("Check that the release supports")[2]
-    assert "current" not in (ANSIBLE / "roles/cluster/tasks/release.yml").read_text()
+    assert "Activate the release's command-line tools\t" in tasks.partition("Run node preflight checks")[2]
+    for name in ("release", "install"):
+        assert "current" not in (ANSIBLE / f"roles/cluster/tasks/{name}.yml").read_text()
 
 
 @pytest.mark.ansible
@@ -229,7 +237,7 @@ def test_backup_retention_ignores_unrelated_files(tmp_path: Path) -> None:
     others = {"1.backup", "shop.backup", "shop.backup.unfinished"}
     for name in (*others, "2001-01-01T000000Z.backup", "2001-01-02T000000Z.backup.unfinished"):
         (tmp_path / name).touch()
-    script = (ANSIBLE / "roles/backup/files/paxos-backup").read_text().replace("/var/lib/", "/nowhere/")
+    script = (ANSIBLE / "roles/backup/files/paxos-backup").read_text()
     paxosctl = 'paxosctl() { touch "$new"; }\n'
     subprocess.run(["sh", "-c", paxosctl + script, "paxos-backup", tmp_path, "1"], check=True)
     remaining = {path.name for path in tmp_path.iterdir()}

@@ -6,6 +6,7 @@ from tests.playbooks.test_inventory_checks import ANSIBLE
 
 
 def test_tasks_that_write_private_files_disable_diff() -> None:
+    """tests/playbooks/test_modules.py covers the files that paxos_files writes."""
     leaks = []
     tasks = [task for path in ANSIBLE.glob("roles/*/tasks/*.yml") for task in yaml.safe_load(path.read_text()) or []]
     while tasks:
@@ -16,4 +17,4 @@ def test_tasks_that_write_private_files_disable_diff() -> None:
         arguments = task.get("ansible.builtin.copy") or task.get("ansible.builtin.template") or {}
         if arguments.get("mode", "").endswith("0") or "cluster_cert_dir" in arguments.get("src", ""):
             leaks.append(task["name"])
-    assert leaks == ["Write the node's configuration"]  # It has no secrets, and operators preview changes to it.
+    assert leaks == []

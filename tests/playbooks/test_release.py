@@ -29,8 +29,11 @@ def save(expression: str, path: Path) -> dict[str, Any]:
     return {"copy": {"content": "{{ " + expression + " | to_json }}", "dest": str(path)}}
 
 
+@pytest.mark.requires(root=True)
 def test_facts_list_listeners_and_only_real_releases(tmp_path: Path) -> None:
-    """Old releases are deleted, and cluster_install_dir may be /opt."""
+    """Old releases are deleted, and the installation directory of a 0.3.0 deployment may be /opt."""
+    parent, tmp_path = tmp_path, tmp_path / "paxos-twisted-lab"
+    tmp_path.mkdir()
     old, new = "f" * 12, "0" * 12
     for name in (old, new, "containerd"):
         (tmp_path / name).mkdir()
@@ -41,11 +44,11 @@ def test_facts_list_listeners_and_only_real_releases(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         tasks = [include("facts"), save("cluster_machine.facts", tmp_path / "facts")]
-        run_tasks(tmp_path, tasks, cluster_install_dir=str(tmp_path), cluster_port=port, cluster_http_port=port)
+        run_tasks(tmp_path, tasks, cluster_install_dir=str(parent))
     facts = json.loads((tmp_path / "facts").read_text())
     assert (facts["programs"]["releases"], facts["programs"]["current"]) == ([old, new], old)
     assert {old, new}.intersection(facts["programs"]["complete"]) == {old}
-    assert [(row["port"], row["pid"], row["is_ours"]) for row in facts["listeners"]] == [(port, os.getpid(), False)]
+    assert (port, os.getpid(), False) in [(row["port"], row["pid"], row["is_ours"]) for row in facts["listeners"]]
 
 
 def test_release_id_depends_on_the_contents_of_extra_wheels(tmp_path: Path) -> None:

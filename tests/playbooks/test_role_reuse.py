@@ -1,5 +1,6 @@
 """The roles work from a playbook outside this repository."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -16,25 +17,23 @@ def test_roles_find_their_files_from_an_external_playbook(tmp_path: Path) -> Non
         "ansible_python_interpreter": sys.executable,
         "ansible_host": "10.0.0.1",
         "paxosnode_id": 1,
+        "cluster_base_port": "standard",
     }
-    host_facts = {"data": {"has_log": False}, "unit": {"exists": True, "pid": None}}
     play = {
         "hosts": "all",
         "vars": {
             "cluster_security": "plaintext",
             "cluster_release": {"release": "0123456789ab"},
-            "cluster_machine": {"facts": host_facts},
         },
-        "roles": ["backup", "paxosnode"],
+        "roles": ["bankclient", "paxosnode"],
         "tasks": [{"debug": {"var": name}} for name in ("cluster_cert_dir", "cluster_source")],
-        "handlers": [{"name": "Reload systemd", "debug": {}}],  # The test host may not run systemd.
     }
     (tmp_path / "hosts.yml").write_text(yaml.safe_dump({"paxosnodes": {"hosts": {"node1": node}}}))
     (tmp_path / "site.yml").write_text(yaml.safe_dump([play]))
     args = ("--check", "--diff", "-i", str(tmp_path / "hosts.yml"), str(tmp_path / "site.yml"))
     output = run(find_program("ansible-playbook"), *args, code=0)
-    assert "+# Usage: paxos-backup DIRECTORY KEEP" in output
+    assert "+bench_metrics_port: 7299" in output
     assert '+  - {id: 1, address: "10.0.0.1:7101"' in output
-    assert "+ExecStart=/opt/paxos-twisted/0123456789ab/bin/paxosnode" in output
+    assert re.search(r"\+ExecStart=/\S+/0123456789ab/bin/", output)
     assert f"cluster_cert_dir: {ANSIBLE}/.secrets/{tmp_path.name}-lab\n" in output
     assert f"cluster_source: {ANSIBLE.parent}\n" in output

@@ -2,7 +2,7 @@
 # The inventory for your own hosts. This is the only file that you must edit.
 #
 #   1. ansible_host: each host's address, which the other hosts must also be able to reach.
-#   2. ansible_user: the SSH user, which needs sudo. If sudo requires a password, pass --ask-become-pass.
+#   2. ansible_user: the SSH user. If sudo requires a password, pass --ask-become-pass. Without sudo, uncomment ansible_become.
 #   3. Test the connection: ansible all -m ansible.builtin.ping
 #
 # Never change a node's paxosnode_id: its promises and votes are recorded under that ID.
@@ -10,6 +10,7 @@
 all:
   vars:
     ansible_user: student
+    # ansible_become: false
   children:
     paxosnodes:
       hosts:

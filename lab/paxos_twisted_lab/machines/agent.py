@@ -1,40 +1,41 @@
-"""The fault injection agent, which runs as root on each host during failover tests.
+"""The fault injection agent, which runs on each node's host during failover tests.
 
-The agent serves one authenticated connection. The first line is the token. Each later line is a JSON request, which
-gets a one-line reply. The agent exits when the connection closes. Whenever it exits, its systemd unit runs `python -m
-paxos_twisted_lab.machines.agent heal`, so faults are removed even if the controller crashes.
+    python -m paxos_twisted_lab.machines.agent CONFIG [heal]
+
+The agent serves one connection at a time. It sends a challenge, which the controller answers with `sign`. Each later
+line is a JSON request, which gets a one-line reply. The agent heals its host whenever a connection closes, so faults
+are removed even if the controller crashes. If the agent itself is killed, its systemd unit runs the `heal` command.
 """
 
 import hmac
 import json
 import os
 import platform
+import re
+import secrets
 import shutil
+import signal
 import socket
 import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from io import BufferedRWPair
 from pathlib import Path
 from typing import Any, Final
 
-from paxos_twisted.common.address import Address, parse_address
+import msgspec
+
+from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.portability import tune_keepalive
 from paxos_twisted_lab.host_load import read_boot_ns, sample_host
 
-UNIT: Final = "paxosnode.service"
-CLIENT_CONFIG: Final = "/etc/paxos-twisted/cluster.yml"
-NO_RESTART_DROP_IN: Final = Path(f"/run/systemd/system/{UNIT}.d/crash-test.conf")
-"""A systemd drop-in that disables automatic restarts, so that a killed node stays down until it is healed."""
-NFT_TABLE: Final = "paxos_crash_test"
-DATA_DIR: Final = Path("/var/lib/paxosnode")
-FILLER_FILE: Final = DATA_DIR / "crash-test-filler"
 DATA_MB_MAX: Final = 4096
 """Size of the largest file system that the agent may fill. A larger one is probably the system disk."""
 
-ACCEPT_TIMEOUT_S: Final = 600.0
-"""Maximum time to wait for the controller to connect."""
+IDLE_TIMEOUT_S: Final = 300.0
+"""The agent exits after this long without an authenticated connection."""
 KEEPALIVE_INTERVAL_S: Final = 5
 """Authentication timeout and TCP keepalive interval. Three missed probes close the connection."""
 EXIT_TIMEOUT_S: Final = 20.0
@@ -43,33 +44,154 @@ EXIT_TIMEOUT_S: Final = 20.0
 Stream = BufferedRWPair
 
 
-def serve(address: Address, token: str) -> None:
-    """Accept one authenticated connection, and handle its requests until it closes."""
-    NO_RESTART_DROP_IN.parent.mkdir(parents=True, exist_ok=True)
-    NO_RESTART_DROP_IN.write_text("[Service]\nRestart=no\n")
-    run("systemctl", "daemon-reload")
+class HostConfig(msgspec.Struct, forbid_unknown_fields=True):
+    """The contents of `agent.json`, which the `crash_test` Ansible role writes."""
+
+    address: str
+    token: str
+    cluster: str
+    node_id: int
+    control: list[str]
+    """The command that controls the node's service: systemctl or an equivalent."""
+    unit: str
+    runtime_unit_dir: str
+    """The directory for temporary systemd drop-ins, or "" if the node does not run under systemd."""
+    config: str
+    """The path of a cluster configuration with credentials."""
+    state_dir: str
+    """The parent of the node's data directory."""
+
+
+class Host:
+    """The faults that can be injected into one cluster's node without affecting anything else on its host."""
+
+    def __init__(self, config: HostConfig) -> None:
+        self.config = config
+        self._state_dir = Path(config.state_dir)
+        self._filler = self._state_dir / "crash-test-filler"
+        self._table = "paxos_crash_test_" + re.sub(r"[^A-Za-z0-9]", lambda match: f"_{ord(match[0]):x}", config.cluster)
+        self._can_filter = os.geteuid() == 0 and shutil.which("nft") is not None
+
+    def describe(self) -> dict[str, Any]:
+        """Describe this host, including the faults that it supports."""
+        size_mb = shutil.disk_usage(self._state_dir).total >> 20
+        system = platform.freedesktop_os_release().get("PRETTY_NAME", platform.system())
+        return {
+            "text": f"{system}, Linux {platform.release()}, {platform.machine()}, Python {platform.python_version()}",
+            "is_root": os.geteuid() == 0,
+            "can_filter": self._can_filter,
+            "has_small_disk": os.path.ismount(self._state_dir) and size_mb <= DATA_MB_MAX,
+            "boot_ns": read_boot_ns(),
+            "node_count": count_deployed_nodes(),
+        }
+
+    def set_restarts(self, *, enabled: bool) -> None:
+        """Turn systemd's automatic restarts on or off. Without them, a killed node stays down until it is healed."""
+        if not self.config.runtime_unit_dir:
+            return
+        drop_in = Path(self.config.runtime_unit_dir, f"{self.config.unit}.d", "crash-test.conf")
+        if enabled != drop_in.exists():
+            return
+        if enabled:
+            drop_in.unlink()
+        else:
+            drop_in.parent.mkdir(parents=True, exist_ok=True)
+            drop_in.write_text("[Service]\nRestart=no\n")
+        run(*self.config.control, "daemon-reload")
+
+    def inject(self, kind: str, options: Mapping[str, Any]) -> None:
+        """Inject a fault without waiting for its effect. `paxos_twisted_lab.faults` defines the kinds."""
+        if kind in ("kill", "pause"):
+            self._control("kill", f"--signal={'KILL' if kind == 'kill' else 'STOP'}")
+        elif kind == "stop":
+            self._control("stop", "--no-block")
+        elif kind == "disk-full":
+            self._fill_disk()
+        else:  # Filter only the cluster's ports, so that SSH, the agent and other clusters stay reachable.
+            hooks = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("direction", "both")]
+            ruleset = build_ruleset(self._table, hooks, options["ports"], int(options.get("lost", 1000)))
+            run("nft", "--file", "-", text=ruleset)
+
+    def wait_exited(self, kind: str) -> None:
+        """Wait until a killed or stopped node is reported as down. Until then, a start request has no effect."""
+        deadline = time.monotonic() + EXIT_TIMEOUT_S
+        while kind in ("kill", "stop") and time.monotonic() < deadline:
+            if self._control("is-active", check=False).strip() in ("inactive", "failed"):
+                return
+            time.sleep(0.01)
+
+    def heal(self) -> None:
+        """Remove the faults that the agent injects, and start the node."""
+        if self._can_filter:
+            run("nft", "delete", "table", "inet", self._table, check=False)
+        self._filler.unlink(missing_ok=True)
+        self._control("kill", "--signal=CONT", check=False)
+        self._control("start", "--no-block", check=False)
+
+    def clear_message_faults(self) -> None:
+        """Remove the faults that the controller has injected through the node's admin API."""
+        paxosctl = str(Path(sys.executable).with_name("paxosctl"))
+        run(paxosctl, "--config", self.config.config, "fault", str(self.config.node_id), "clear", check=False)
+
+    def run_client(self, requests: int, seed: int) -> Any:
+        """Run `paxos_twisted_lab.machines.remote_client` and return its result."""
+        command = sys.executable, "-m", "paxos_twisted_lab.machines.remote_client", self.config.config
+        return json.loads(run(*command, str(requests), str(seed)))
+
+    def _control(self, *arguments: str, check: bool = True) -> str:
+        return run(*self.config.control, *arguments, self.config.unit, check=check)
+
+    def _fill_disk(self) -> None:
+        """Fill the data disk, including the space that the node reserves as ballast."""
+        self._allocate_free_space()
+        for ballast in self._state_dir.rglob("ballast"):
+            ballast.unlink()
+        self._allocate_free_space()
+
+    def _allocate_free_space(self) -> None:
+        chunk_size = shutil.disk_usage(self._state_dir).free
+        with self._filler.open("ab") as file:
+            allocated = file.tell()
+            while chunk_size >= 1024:
+                try:
+                    os.posix_fallocate(file.fileno(), allocated, chunk_size)
+                    allocated += chunk_size
+                except OSError:
+                    chunk_size //= 2
+
+
+def serve(host: Host) -> None:
+    """Handle authenticated connections, one at a time, until the agent is idle."""
+    address = parse_address(host.config.address)
     family = socket.getaddrinfo(address.host, address.port)[0][0]
     with socket.create_server((address.host, address.port), family=family) as server:
-        notify("READY=1")
-        server.settimeout(ACCEPT_TIMEOUT_S)
-        while True:
-            connection, _ = server.accept()
-            connection.settimeout(KEEPALIVE_INTERVAL_S)
-            with connection, connection.makefile("rwb") as stream:
-                if authenticate(stream, token):
-                    server.close()
+        deadline = time.monotonic() + IDLE_TIMEOUT_S
+        while (remaining_s := deadline - time.monotonic()) > 0:
+            server.settimeout(remaining_s)
+            with suppress(OSError), server.accept()[0] as connection, connection.makefile("rwb") as stream:
+                connection.settimeout(KEEPALIVE_INTERVAL_S)
+                if authenticate(stream, host.config.token):
                     enable_keepalive(connection)
-                    send_reply(stream, describe_host())
-                    handle_requests(stream)
-                    return
+                    serve_controller(host, stream)
+                    deadline = time.monotonic() + IDLE_TIMEOUT_S
+
+
+def sign(token: str, challenge: bytes) -> bytes:
+    """Return the line that answers a challenge. The token itself never crosses the unencrypted connection."""
+    return hmac.new(token.encode(), challenge, "sha256").hexdigest().encode() + b"\n"
 
 
 def authenticate(stream: Stream, token: str) -> bool:
-    """Return whether the peer sends the correct token before the timeout."""
-    try:
-        return hmac.compare_digest(stream.readline(len(token) + 2).strip(), token.encode())
-    except OSError:
-        return False
+    """Return whether the peer answers a fresh challenge correctly.
+
+    Raises:
+        OSError: The connection failed or timed out.
+    """
+    challenge = secrets.token_hex().encode() + b"\n"
+    stream.write(challenge)
+    stream.flush()
+    expected = sign(token, challenge)
+    return hmac.compare_digest(stream.readline(len(expected)), expected)
 
 
 def enable_keepalive(connection: socket.socket) -> None:
@@ -79,25 +201,40 @@ def enable_keepalive(connection: socket.socket) -> None:
     tune_keepalive(connection, interval_s=KEEPALIVE_INTERVAL_S, probes=3)
 
 
-def handle_requests(stream: Stream) -> None:
-    """Handle requests sequentially until the connection closes."""
-    for line in stream:
-        request = json.loads(line)
-        try:
-            if request["action"] == "inject":
-                inject(request["kind"], request["options"])
-                send_reply(stream, {})
-                wait_exited(request["kind"])
-            elif request["action"] == "heal":
-                heal()
-                send_reply(stream, {})
-            elif request["action"] == "sample-host":
-                send_reply(stream, {"sample": sample_host()})
-            else:
-                args = [sys.executable, "-m", "paxos_twisted_lab.machines.remote_client", CLIENT_CONFIG]
-                send_reply(stream, json.loads(run(*args, str(request["requests"]), str(request["seed"]))))
-        except OSError as error:
-            send_reply(stream, {"error": str(error)})
+def serve_controller(host: Host, stream: Stream) -> None:
+    """Handle requests sequentially. Heal the host unless the controller's last request says that it has done so."""
+    action = ""
+    try:
+        with suppress(OSError):
+            send_reply(stream, host.describe())
+            for line in stream:
+                request = json.loads(line)
+                action = request["action"]
+                if action == "done":
+                    return
+                handle_request(host, stream, request)
+    finally:
+        if action != "done":
+            host.heal()
+            host.clear_message_faults()
+
+
+def handle_request(host: Host, stream: Stream, request: Mapping[str, Any]) -> None:
+    """Perform a request and send the reply."""
+    try:
+        if request["action"] == "inject":
+            host.inject(request["kind"], request["options"])
+            send_reply(stream, {})
+            host.wait_exited(request["kind"])
+        elif request["action"] == "heal":
+            host.heal()
+            send_reply(stream, {})
+        elif request["action"] == "sample-host":
+            send_reply(stream, {"sample": sample_host()})
+        else:
+            send_reply(stream, host.run_client(request["requests"], request["seed"]))
+    except OSError as error:
+        send_reply(stream, {"error": str(error)})
 
 
 def send_reply(stream: Stream, value: Mapping[str, Any]) -> None:
@@ -106,92 +243,24 @@ def send_reply(stream: Stream, value: Mapping[str, Any]) -> None:
     stream.flush()
 
 
-def describe_host() -> dict[str, Any]:
-    """Describe this host, including whether its data disk is safe to fill."""
-    size_mb = shutil.disk_usage(DATA_DIR).total >> 20
-    system = platform.freedesktop_os_release().get("PRETTY_NAME", platform.system())
-    text = f"{system}, Linux {platform.release()}, {platform.machine()}, Python {platform.python_version()}"
-    return {
-        "text": text,
-        "has_small_disk": os.path.ismount(DATA_DIR) and size_mb <= DATA_MB_MAX,
-        "boot_ns": read_boot_ns(),
-    }
+def count_deployed_nodes() -> int:
+    """Return the number of nodes that the playbooks have started on this host. Only root sees all of them."""
+    count = 0
+    for path in Path("/proc").glob("[0-9]*/environ"):
+        with suppress(OSError):
+            count += b"PAXOS_DEPLOYMENT=" in path.read_bytes()
+    return count
 
 
-def inject(kind: str, options: Mapping[str, Any]) -> None:
-    """Inject a fault without waiting for its effect. `paxos_twisted_lab.faults` defines the kinds."""
-    if kind in ("kill", "pause"):
-        run("systemctl", "kill", f"--signal={'KILL' if kind == 'kill' else 'STOP'}", UNIT)
-    elif kind == "stop":
-        run("systemctl", "stop", "--no-block", UNIT)
-    elif kind == "disk-full":
-        fill_disk()
-    else:  # Filter only the cluster's ports, so that SSH and the agent stay reachable.
-        hooks = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("direction", "both")]
-        run("nft", "--file", "-", text=build_ruleset(hooks, options["ports"], int(options.get("lost", 1000))))
-
-
-def build_ruleset(hooks: Sequence[str], ports: Sequence[int], loss_per_mille: int) -> str:
+def build_ruleset(table: str, hooks: Sequence[str], ports: Sequence[int], loss_per_mille: int) -> str:
     """Build an nftables ruleset that drops `loss_per_mille` of every 1,000 packets on the given ports."""
     port_list = ", ".join(str(int(port)) for port in ports)
     sampling = f"numgen random mod 1000 < {loss_per_mille} " if loss_per_mille < 1000 else ""
-    lines = [f"table inet {NFT_TABLE} {{"]
+    lines = [f"table inet {table} {{"]
     for hook in hooks:
         lines += [f"chain {hook} {{", f"type filter hook {hook} priority -300"]
         lines += [f"tcp {port_field} {{ {port_list} }} {sampling}drop" for port_field in ("dport", "sport")] + ["}"]
     return "\n".join([*lines, "}"]) + "\n"
-
-
-def fill_disk() -> None:
-    """Fill the data disk, including the space that the node reserves as ballast."""
-    _allocate_free_space()
-    for ballast in DATA_DIR.rglob("ballast"):
-        ballast.unlink()
-    _allocate_free_space()
-
-
-def _allocate_free_space() -> None:
-    chunk_size = shutil.disk_usage(DATA_DIR).free
-    with FILLER_FILE.open("ab") as file:
-        allocated = file.tell()
-        while chunk_size >= 1024:
-            try:
-                os.posix_fallocate(file.fileno(), allocated, chunk_size)
-                allocated += chunk_size
-            except OSError:
-                chunk_size //= 2
-
-
-def wait_exited(kind: str) -> None:
-    """Wait until systemd reports a killed or stopped node as down. Until then, a start request has no effect."""
-    deadline = time.monotonic() + EXIT_TIMEOUT_S
-    while kind in ("kill", "stop") and time.monotonic() < deadline:
-        if run("systemctl", "is-active", UNIT, check=False).strip() in ("inactive", "failed"):
-            return
-        time.sleep(0.01)
-
-
-def heal() -> None:
-    """Remove all faults and start the node."""
-    run("nft", "delete", "table", "inet", NFT_TABLE, check=False)
-    FILLER_FILE.unlink(missing_ok=True)
-    run("systemctl", "kill", "--signal=CONT", UNIT, check=False)
-    run("systemctl", "start", "--no-block", UNIT, check=False)
-
-
-def clean_up() -> None:
-    """Re-enable automatic restarts and remove all faults."""
-    NO_RESTART_DROP_IN.unlink(missing_ok=True)
-    run("systemctl", "daemon-reload")
-    heal()
-
-
-def notify(text: str) -> None:
-    """Send a status notification to systemd, if `NOTIFY_SOCKET` is set."""
-    address = os.environ.get("NOTIFY_SOCKET", "")
-    if address:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-            sock.sendto(text.encode(), "\0" + address[1:] if address.startswith("@") else address)
 
 
 def run(*command: str, text: str | None = None, check: bool = True) -> str:
@@ -202,8 +271,18 @@ def run(*command: str, text: str | None = None, check: bool = True) -> str:
     return result.stdout
 
 
+def main(config_path: str, command: str = "serve") -> None:
+    """Run the agent, or only undo its changes."""
+    host = Host(msgspec.json.decode(Path(config_path).read_bytes(), type=HostConfig))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    try:
+        if command == "serve":
+            host.set_restarts(enabled=False)
+            serve(host)
+    finally:
+        host.set_restarts(enabled=True)
+        host.heal()
+
+
 if __name__ == "__main__":
-    if sys.argv[1] == "heal":
-        clean_up()
-    else:
-        serve(parse_address(sys.argv[1]), os.environ["PAXOS_AGENT_TOKEN"])
+    main(*sys.argv[1:])

@@ -5,6 +5,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -37,6 +38,7 @@ from paxos_twisted_lab.faults import (
 )
 from paxos_twisted_lab.host_load import HostSample, describe_placement, sample_host
 from paxos_twisted_lab.live_backend import LiveBackend
+from paxos_twisted_lab.machines.agent import sign
 
 READY_TIMEOUT_S: Final = 90.0
 """Maximum time for a host to boot and for its node to become ready."""
@@ -88,6 +90,8 @@ class RemoteBackend(LiveBackend):
         }
         self._unresponsive: dict[NodeId, str] = {}
         """The active fault kind of each node that cannot respond."""
+        self._unhealed = 0
+        """The number of faults that may be active."""
         wall_offset_ns = to_wall_time_ns(0)
         clocks = query_all(self.apis.values(), lambda api: measure_clock_offset(api, wall_offset_ns))
         measured = {node: clock for node, clock in clocks.items() if isinstance(clock, ClockOffset)}
@@ -104,7 +108,7 @@ class RemoteBackend(LiveBackend):
             if fault_kind == POWER_LOSS:
                 self._run_power_command(self.agent_config.power_on, node)
         for agent in self._agents.values():
-            agent.close()
+            agent.close(is_healed=not self._unhealed)
 
     async def start_nodes(self, *nodes: NodeId) -> None:
         waiting = set(nodes or self.config.members)
@@ -132,9 +136,14 @@ class RemoteBackend(LiveBackend):
         return [api for node, api in self.apis.items() if node not in self._unresponsive]
 
     def unsupported_reason(self, fault: Fault) -> str:
+        hosts = [agent.host_info for agent in self._agents.values()]
+        if fault.kind in (POWER_LOSS, DISK_FULL) and not all(host["is_root"] for host in hosts):
+            return "this fault requires root, and the cluster was deployed without it"
+        if fault.kind == POWER_LOSS and any(host["node_count"] > 1 for host in hosts):
+            return "a power loss would also affect another cluster on these hosts"
         if fault.kind == POWER_LOSS and not self.agent_config.power_cut:
             return "crash_test_power_off_command is not set (in the virtual lab, it requires root or passwordless sudo)"
-        if fault.kind == DISK_FULL and not all(agent.host_info["has_small_disk"] for agent in self._agents.values()):
+        if fault.kind == DISK_FULL and not all(host["has_small_disk"] for host in hosts):
             return "filling a disk requires a small, dedicated data file system on every node"
         supported = (*UNRESPONSIVE_FAULTS, PARTITION, PACKET_LOSS, DISK_FULL, MESSAGE_FAULT, LEADER_TRANSFER)
         return "" if fault.kind in supported else f"the remote backend does not support the fault {fault.kind!r}"
@@ -142,7 +151,8 @@ class RemoteBackend(LiveBackend):
     async def inject(self, fault: Fault) -> InjectedFault:
         await self.save_recordings()
         start_ns = self.now_ns()
-        if fault.kind in (MESSAGE_FAULT, LEADER_TRANSFER):
+        self._unhealed += 1
+        if fault.kind == LEADER_TRANSFER or self._is_message_fault(fault):
             await deferToThread(self.send_fault_request, fault)
         elif fault.kind == POWER_LOSS:
             for node in fault.nodes:
@@ -163,7 +173,7 @@ class RemoteBackend(LiveBackend):
     async def heal(self, injected: InjectedFault) -> None:
         injected.healed_ns = self.now_ns()
         nodes, kind = injected.fault.nodes, injected.fault.kind
-        if kind == MESSAGE_FAULT:
+        if self._is_message_fault(injected.fault):
             await deferToThread(partial(self.send_fault_request, injected.fault, heal=True))
         elif kind == POWER_LOSS:
             for node in nodes:
@@ -172,6 +182,7 @@ class RemoteBackend(LiveBackend):
             await self._call_agents({node: {"action": "heal"} for node in nodes})
         for node in nodes:
             self._unresponsive.pop(node, None)
+        self._unhealed -= 1
         await self.start_nodes(*nodes)
 
     async def run_remote_clients(self, requests: int, seed: int) -> list[RemoteHistory]:
@@ -203,9 +214,20 @@ class RemoteBackend(LiveBackend):
             "paxos-twisted": paxos_twisted.__version__,
             "engine": shared.engine,
             "application": shared.application,
+            "network faults": "packet filter"
+            if self._can_filter
+            else "nodes drop peer messages; clients are not cut off",
             **{self.agent_config.hosts[node]: agent.host_info["text"] for node, agent in self._agents.items()},
             "nodes": f"{len(self.config.members)}, {describe_placement(boot_times_ns)}",
         }
+
+    @property
+    def _can_filter(self) -> bool:
+        return all(agent.host_info["can_filter"] for agent in self._agents.values())
+
+    def _is_message_fault(self, fault: Fault) -> bool:
+        """Return whether the nodes inject the fault themselves, which they do unless every host can filter packets."""
+        return fault.kind == MESSAGE_FAULT or (fault.kind in (PARTITION, PACKET_LOSS) and not self._can_filter)
 
     async def _call_agents(self, agent_requests: Mapping[NodeId, Mapping[str, Any]]) -> dict[NodeId, dict[str, Any]]:
         """Send requests to several agents concurrently, and return their replies."""
@@ -251,7 +273,8 @@ class _AgentClient:
         except OSError as error:
             raise ClusterError(f"cannot connect to the agent at {address}: {error}") from error
         self._stream = self._socket.makefile("rwb")
-        self._stream.write(f"{agent_config.token}\n".encode())
+        with suppress(OSError):  # Reading the reply reports the failure.
+            self._stream.write(sign(agent_config.token, self._stream.readline()))
         self.host_info = self._read_reply()
 
     def call(self, request: Mapping[str, Any]) -> dict[str, Any]:
@@ -263,9 +286,10 @@ class _AgentClient:
         self._stream.write(json.dumps(request).encode() + b"\n")
         return self._read_reply()
 
-    def close(self) -> None:
-        """Close the connection, which causes the agent to exit and heal its host."""
-        self._stream.close()
+    def close(self, *, is_healed: bool) -> None:
+        """Close the connection. The agent then heals its host, unless `is_healed` is set."""
+        with suppress(OSError), self._stream:  # The host may have lost power.
+            self._stream.write(b'{"action": "done"}\n' if is_healed else b"")
         self._socket.close()
 
     def _read_reply(self) -> dict[str, Any]:

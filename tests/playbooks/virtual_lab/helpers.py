@@ -39,7 +39,7 @@ def parse_recap(output: str) -> dict[str, dict[str, int]]:
 
 def node_pids(run: Run) -> dict[str, str]:
     """Return each node's PID, for detecting restarts."""
-    show = ("sudo", "systemctl", "show", "--property=MainPID", "--value", "paxosnode.service")
+    show = ("sudo", "systemctl", "show", "--property=MainPID", "--value", "paxosnode@virtual.service")
     return {name: run("./paxoslab", "ssh", name, *show).strip() for name in ("node1", "node2", "node3")}
 
 
@@ -87,13 +87,13 @@ def run_failover_test(run: Run, scenario_names: list[str], report_dir: Path) -> 
 
 def destroy_and_check(run: Run, node: str) -> None:
     """Run destroy.yml, and check that it removes exactly the managed files from `node` and the monitoring host."""
-    unrelated = ["/etc/prometheus/rules/theirs.yml", "/opt/paxos-twisted/theirs"]
+    unrelated = ["/etc/prometheus/rules/theirs.yml", "/opt/paxos-twisted-virtual/theirs"]
     run("./paxoslab", "ssh", "monitor", f"sudo touch {' '.join(unrelated)}")
     run(*playbook("destroy", "-e", "confirm=virtual"))
-    installed_paths = "/opt/paxos-twisted/* /etc/paxos* /var/lib/paxosnode/data /usr/local/bin/* /usr/local/lib/paxos*"
+    installed_paths = "/opt/paxos-*/* /etc/paxos* /var/lib/paxos*/data /usr/local/bin/* /etc/systemd/system/paxos*"
     monitoring_paths = "/etc/prometheus/certs/* /etc/prometheus/rules/* /etc/prometheus/targets/* /etc/grafana/paxos"
     command = f"sudo sh -c 'ls -d {installed_paths} {monitoring_paths} 2>/dev/null'"
     for name, expected in (node, []), ("monitor", unrelated):
-        output = run("./paxoslab", "ssh", name, f"{command}; systemctl is-active paxosnode || true")
+        output = run("./paxoslab", "ssh", name, f"{command}; systemctl is-active paxosnode@virtual || true")
         assert output.split() == [*expected, "inactive"]
     assert not SECRETS.exists()

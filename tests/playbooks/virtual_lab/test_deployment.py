@@ -32,13 +32,21 @@ def test_check_mode_succeeds_before_deployment(run: Run) -> None:
 
 
 def test_deploy_succeeds_and_is_idempotent(run: Run, deployed_lab: str) -> None:
+    """The second run repairs one file, and changes nothing else."""
     assert "all nodes agree" in deployed_lab
     assert "Skipping Grafana: monitor cannot download" in deployed_lab
     assert re.search(
         r"Leader: +node\d.*http://10.79.79.100:9090.*Grafana:.*bankclient --bench", deployed_lab, re.DOTALL
     )
+    run("./paxoslab", "ssh", "node2", "sudo chmod 666 /etc/paxosnode-virtual/cluster.yml")
     second = parse_recap(run(*playbook("deploy")))
-    assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0)
+    assert {name: row["changed"] for name, row in second.items()} == dict.fromkeys(second, 0) | {"node2": 1}
+
+
+def test_printed_configuration_works_on_the_controller(run: Run, deployed_lab: str) -> None:
+    (config,) = re.findall(r"export PAXOS_CONFIG=(\S+)", deployed_lab)
+    assert "leader" in run("paxosctl", "status", "--wait", "30s", PAXOS_CONFIG=config)
+    run("bankclient", "--bench", "-n", "20", PAXOS_CONFIG=config)
 
 
 @pytest.mark.usefixtures("deployed_lab")
@@ -60,7 +68,7 @@ def test_cluster_survives_leader_crash_and_partition(run: Run, tmp_path: Path) -
 def test_clients_on_different_hosts_share_state(run: Run) -> None:
     """Each client contacts its local node, which may redirect it to the leader."""
     for number, (name, balance) in enumerate([("node1", 100), ("node2", 200), ("node3", 300)], 1):
-        config = "--config /etc/paxosnode/cluster.yml"
+        config = "--config /etc/paxosnode-virtual/cluster.yml"
         command = f"sudo bankclient {config} --endpoints 10.79.79.{number}:7101 --cluster virtual deposit 7007 100"
         assert f"account 7007: balance {balance}" in run("./paxoslab", "ssh", name, command)
 

@@ -54,9 +54,9 @@ PY
 
 
 def test_power_loss_discards_only_unsynced_writes(run: Run) -> None:
-    write = "cd /var/lib/paxosnode; echo old | tee synced unsynced; sync synced unsynced .;"
+    write = "cd /var/lib/paxosnode-virtual; echo old | tee synced unsynced; sync synced unsynced .;"
     write += "echo new | dd of=synced conv=notrunc,fsync; echo new | dd of=unsynced conv=notrunc; cat unsynced"
-    read = "cd /var/lib/paxosnode; cat synced unsynced; rm synced unsynced; sync ."
+    read = "cd /var/lib/paxosnode-virtual; cat synced unsynced; rm synced unsynced; sync ."
     for _ in range(3):  # The host may write the page back early, for example if another process calls sync.
         assert run_on_monitor(run, write).split() == ["old", "new"]
         run("./paxoslab", "power-cut", "monitor")
@@ -73,7 +73,7 @@ def test_preflight_reports_all_host_problems(run: Run, tmp_path: Path) -> None:
     listen = "sudo systemd-run --quiet --unit=squatter /usr/bin/python3 -m http.server 7101"
     run("./paxoslab", "ssh", "node1", listen)
     run("./paxoslab", "ssh", "node1", "until ss --listening --numeric --tcp | grep -q :7101; do sleep 0.1; done")
-    run("./paxoslab", "ssh", "node2", "sudo fallocate --length 250M /var/lib/paxosnode/photos")
+    run("./paxoslab", "ssh", "node2", "sudo fallocate --length 250M /var/lib/paxosnode-virtual/photos")
     run("./paxoslab", "power-cut", "node3")
     run("./paxoslab", "ssh", "monitor", OLD_PYTHON)
     (tmp_path / "hosts.yml").write_text("all: {hosts: {monitor: {ansible_python_interpreter: /opt/old/python}}}\n")
@@ -81,12 +81,12 @@ def test_preflight_reports_all_host_problems(run: Run, tmp_path: Path) -> None:
     text = " ".join(output.split())
     assert "Host preflight checks failed. No changes were made." in text
     assert "node1: port 7101 is in use by python3 (pid" in text
-    assert re.search(r"node2: has \d+ MB left at /var/lib/paxosnode, but a node needs 100 or more", text)
+    assert re.search(r"node2: has \d+ MB left at /var/lib/paxosnode-virtual, but a node needs 100 or more", text)
     assert "node3 cannot be reached: no response; check the address and that the host is up" in text
     assert "monitor: has Python 3.10.12 as /usr/bin/python3, and 3.11 is needed" in text
     assert all(row["changed"] == 0 for row in parse_recap(output).values())
     run("./paxoslab", "ssh", "node1", "sudo systemctl stop squatter.service")
-    run("./paxoslab", "ssh", "node2", "sudo rm /var/lib/paxosnode/photos")
+    run("./paxoslab", "ssh", "node2", "sudo rm /var/lib/paxosnode-virtual/photos")
     run("./paxoslab", "boot", "node3")
 
 
@@ -101,7 +101,7 @@ def test_wrong_ssh_key_is_reported(run: Run, tmp_path: Path) -> None:
 @pytest.mark.usefixtures("deployed_lab")
 def test_eavesdropper_with_config_gains_no_access(run: Run, tmp_path: Path) -> None:
     def run_on_node(command: str) -> str:
-        return run("./paxoslab", "ssh", "node1", f"sudo PAXOS_CONFIG=/etc/paxosnode/cluster.yml {command}")
+        return run("./paxoslab", "ssh", "node1", f"sudo PAXOS_CONFIG=/etc/paxosnode-virtual/cluster.yml {command}")
 
     before, account = node_pids(run), 4711471147
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as sniffer:
@@ -117,7 +117,7 @@ def test_eavesdropper_with_config_gains_no_access(run: Run, tmp_path: Path) -> N
         while b"GET /livez" not in (packet := sniffer.recv(1 << 17)):
             assert not any(item in packet for item in (b"evelyn", token[-20:].encode(), account.to_bytes(8, "big")))
 
-    (tmp_path / "cluster.yml").write_text(run_on_node("cat /etc/paxosnode/cluster.yml"))
+    (tmp_path / "cluster.yml").write_text(run_on_node("cat /etc/paxosnode-virtual/cluster.yml"))
     stolen = config.load(tmp_path / "cluster.yml")
     ensure_certificates(stolen)
     anonymous, forger = (ssl._create_unverified_context() for _ in range(2))
@@ -144,13 +144,20 @@ def test_eavesdropper_with_config_gains_no_access(run: Run, tmp_path: Path) -> N
 
 @pytest.mark.usefixtures("deployed_lab")
 def test_node_starts_after_late_disk_mount(run: Run) -> None:
-    path = "/var/lib/paxosnode"
+    path = "/var/lib/paxosnode-virtual"
     unmount = f"mkdir /mnt/disk && mount --bind {path} /mnt/disk && umount {path}"
     remount = f"mount --bind /mnt/disk {path} && umount /mnt/disk"
-    refused = "until systemctl show --property=ExecMainStatus paxosnode | grep -q =2; do sleep 0.2; done"
-    served = "until systemctl is-active --quiet paxosnode; do sleep 0.2; done"
+    refused = "until systemctl show --property=ExecMainStatus paxosnode@virtual | grep -q =2; do sleep 0.2; done"
+    served = "until systemctl is-active --quiet paxosnode@virtual; do sleep 0.2; done"
     script = " && ".join(
-        ["systemctl stop paxosnode", unmount, "systemctl start --no-block paxosnode", refused, remount, served]
+        [
+            "systemctl stop paxosnode@virtual",
+            unmount,
+            "systemctl start --no-block paxosnode@virtual",
+            refused,
+            remount,
+            served,
+        ]
     )
     run("./paxoslab", "ssh", "node2", f"sudo timeout 120 sh -c '{script}'")
 
@@ -164,7 +171,8 @@ def test_node_starts_after_late_disk_mount(run: Run) -> None:
             "address of node 1: 10.79.79.1:7101 becomes 10.79.79.1:7111",
             id="a port that all nodes would have to change at once",
         ),
-        pytest.param(["cluster_name=other"], "node1 runs cluster 'virtual', not 'other'", id="another cluster"),
+        pytest.param(["cluster_name=other"], "node1: port 7101 is in use by paxosnode", id="another cluster's ports"),
+        pytest.param(["ansible_become=false"], "it was deployed with root", id="the same cluster without root"),
         pytest.param(
             ["cluster_application=kv"], "the nodes' data was written with different settings", id="another application"
         ),
@@ -182,31 +190,41 @@ def test_unsafe_change_leaves_cluster_untouched(run: Run, settings: list[str], m
 @pytest.mark.parametrize("name", sorted(set(PLAYBOOKS) - READ_ONLY_PLAYBOOKS))
 def test_playbook_spares_another_cluster_with_the_same_name(run: Run, tmp_path: Path, name: str) -> None:
     settings = f"cluster_cert_dir={tmp_path} confirm=virtual deploy_stop_all=yes replace_node=node2"
+    settings += " paxosnode_restore_from=/dev/null" if name == "restore.yml" else ""
     output = run(*playbook(name.removesuffix(".yml"), "-e", settings), code=2)
     assert "monitor and cluster_cert_dir do not have the same CA" in " ".join(output.split())
     assert not any(row["changed"] for row in parse_recap(output).values())
 
 
 @pytest.mark.usefixtures("deployed_lab")
-def test_monitoring_host_of_another_cluster_is_recognized(run: Run) -> None:
-    run_on_monitor(run, "mv /etc/paxos-twisted /etc/away")
+def test_monitoring_host_of_another_cluster_is_recognized(run: Run, tmp_path: Path) -> None:
+    """The host has no client configuration, so only the CA of its Prometheus identifies it."""
+    run_on_monitor(run, "mv /etc/paxos-twisted-virtual /etc/away")
     try:
-        output = run(*playbook("check_hosts", "--limit", "monitor", "-e", "cluster_name=other"), code=2)
+        output = run(*playbook("check_hosts", "--limit", "monitor", "-e", f"cluster_cert_dir={tmp_path}"), code=2)
     finally:
-        run_on_monitor(run, "mv /etc/away /etc/paxos-twisted")
-    assert "monitor runs cluster 'virtual', not 'other'" in " ".join(output.split())
+        run_on_monitor(run, "mv /etc/away /etc/paxos-twisted-virtual")
+    assert "monitor and cluster_cert_dir do not have the same CA" in " ".join(output.split())
 
 
 @pytest.mark.usefixtures("deployed_lab")
 def test_destroy_spares_a_cluster_that_it_cannot_identify(run: Run, tmp_path: Path) -> None:
     """The cluster first appears to use plaintext, and then to have left only its data behind."""
     destroy = playbook("destroy", "--limit", "node2", "-e", f"confirm=virtual cluster_cert_dir={tmp_path}")
-    for path, message in (("/etc/paxosnode/certs", "confirm_ca=none"), ("/etc/paxosnode", "its cluster is unknown")):
-        run("./paxoslab", "ssh", "node2", f"sudo mv {path} /etc/away && sudo mv /etc/paxos-twisted /etc/client")
+    for path, message in (
+        ("/etc/paxosnode-virtual/certs", "confirm_ca=none"),
+        ("/etc/paxosnode-virtual", "its cluster is unknown"),
+    ):
+        run("./paxoslab", "ssh", "node2", f"sudo mv {path} /etc/away && sudo mv /etc/paxos-twisted-virtual /etc/client")
         try:
             output = run(*destroy, code=2)
         finally:
-            run("./paxoslab", "ssh", "node2", f"sudo mv /etc/away {path} && sudo mv /etc/client /etc/paxos-twisted")
+            run(
+                "./paxoslab",
+                "ssh",
+                "node2",
+                f"sudo mv /etc/away {path} && sudo mv /etc/client /etc/paxos-twisted-virtual",
+            )
         assert message in " ".join(output.split())
         assert not any(row["changed"] for row in parse_recap(output).values())
 
@@ -224,8 +242,8 @@ def test_lost_ca_is_replaced_after_confirmation(run: Run) -> None:
 @pytest.mark.usefixtures("deployed_lab")
 def test_node_with_missing_or_foreign_data_is_not_started(run: Run) -> None:
     before = node_pids(run)
-    data = "/var/lib/paxosnode"
-    run("./paxoslab", "ssh", "node2", f"sudo systemctl stop paxosnode && sudo mv {data}/data {data}/away")
+    data = "/var/lib/paxosnode-virtual"
+    run("./paxoslab", "ssh", "node2", f"sudo systemctl stop paxosnode@virtual && sudo mv {data}/data {data}/away")
     output = run(*playbook("deploy"), code=2)
     assert "node2 has no data, but node1 and node3 have data." in output
     assert "Is its disk mounted?" in output
@@ -253,7 +271,7 @@ def test_node_with_missing_or_foreign_data_is_not_started(run: Run) -> None:
     output = " ".join(run(*playbook("deploy", "--tags", "nodes"), code=2).split())
     assert f"node2: the data directory {data}/data cannot be used by node 2 of cluster virtual" in output
     run("./paxoslab", "ssh", "node2", f"sudo rm -r {data}/data && sudo mv {data}/away {data}/data")
-    run("./paxoslab", "ssh", "node2", "sudo systemctl start paxosnode")
+    run("./paxoslab", "ssh", "node2", "sudo systemctl start paxosnode@virtual")
     after = node_pids(run)
     assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
 
@@ -261,15 +279,20 @@ def test_node_with_missing_or_foreign_data_is_not_started(run: Run) -> None:
 @pytest.mark.usefixtures("deployed_lab")
 def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_path: Path) -> None:
     """Restore onto the broken release, so that the next test needs no deployment of its own."""
-    run("./paxoslab", "ssh", "node1", "sudo bankclient --config /etc/paxosnode/cluster.yml deposit 9009 100")
+    run("./paxoslab", "ssh", "node1", "sudo bankclient --config /etc/paxosnode-virtual/cluster.yml deposit 9009 100")
     paxosctl = "sudo -i paxosctl --output json"
     before = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/last.backup"))
     backup = tmp_path / "last.backup"
     backup.write_bytes(base64.b64decode(run("./paxoslab", "ssh", "monitor", "sudo base64 /tmp/last.backup")))
-    deploy = playbook("deploy", "--tags", "nodes", "-e", f"paxosnode_restore_from={backup}")
+    deploy = playbook("restore", "--tags", "nodes", "-e", f"paxosnode_restore_from={backup}")
     assert "A backup can only be restored into a new cluster" in " ".join(run(*deploy, code=2).split())
     for name in ("node1", "node2", "node3"):
-        run("./paxoslab", "ssh", name, "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
+        run(
+            "./paxoslab",
+            "ssh",
+            name,
+            "sudo systemctl stop paxosnode@virtual && sudo rm -r /var/lib/paxosnode-virtual/data",
+        )
     run(*deploy, *versions["broken"])
     after = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/again.backup"))
     assert after["digest"] == before["digest"]

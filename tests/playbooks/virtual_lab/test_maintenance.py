@@ -65,13 +65,20 @@ def test_tuning_change_is_rolled_out_under_load(run: Run) -> None:
         run(*playbook("deploy", "--tags", "nodes", *args))
         for name, pid in node_pids(run).items():
             assert pid not in ("0", before[name])
-            assert ("321ms" in run("./paxoslab", "ssh", name, "sudo cat /etc/paxosnode/cluster.yml")) == bool(args)
+            assert ("321ms" in run("./paxoslab", "ssh", name, "sudo cat /etc/paxosnode-virtual/cluster.yml")) == bool(
+                args
+            )
 
 
 @pytest.mark.usefixtures("background_deposits")
 def test_lost_disk_is_replaced(run: Run) -> None:
     before = node_pids(run)
-    run("./paxoslab", "ssh", "node2", "sudo systemctl stop paxosnode && sudo rm -r /var/lib/paxosnode/data")
+    run(
+        "./paxoslab",
+        "ssh",
+        "node2",
+        "sudo systemctl stop paxosnode@virtual && sudo rm -r /var/lib/paxosnode-virtual/data",
+    )
     assert "The requested cluster change is unsafe" in run(
         *playbook("replace", "-e", "replace_node=node1"), code=2
     )  # Node 1 is not the node that lost its disk.
@@ -79,7 +86,7 @@ def test_lost_disk_is_replaced(run: Run) -> None:
     after = node_pids(run)
     assert (after["node1"], after["node3"]) == (before["node1"], before["node3"])
     for name in after:  # No unit may be stuck in the deactivating state.
-        assert run("./paxoslab", "ssh", name, "systemctl is-active paxosnode").strip() == "active"
+        assert run("./paxoslab", "ssh", name, "systemctl is-active paxosnode@virtual").strip() == "active"
 
 
 @pytest.mark.usefixtures("background_deposits")
@@ -90,19 +97,21 @@ def test_cluster_scales_under_load(run: Run) -> None:
     for members in ("5", "3"):
         output = run(*playbook("scale", "--skip-tags", "monitoring"), PAXOSLAB_MEMBERS=members)
         assert "none failed" in output
-        listing = run("./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode/cluster.yml member list")
+        listing = run(
+            "./paxoslab", "ssh", "node1", "sudo paxosctl --config /etc/paxosnode-virtual/cluster.yml member list"
+        )
         assert f"{members} members" in listing
     assert node_pids(run) == before
-    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode || true")
+    assert "inactive" in run("./paxoslab", "ssh", "node5", "systemctl is-active paxosnode@virtual || true")
     # Keep node4, so that later tests include a removed node.
     machine.destroy(Lab.existing(SUBNET).machine("node5"))
 
 
 @pytest.mark.usefixtures("background_deposits")
 def test_backups_are_created_verified_and_pruned(run: Run) -> None:
-    directory = "/var/backups/paxos-twisted"
+    directory = "/var/backups/paxos-twisted-virtual"
     run("./paxoslab", "ssh", "monitor", f"sudo install -D /dev/null {directory}/2001-01-01T000000Z.backup")
-    # The playbook also runs restore.yml.
+    # The playbook also runs verify_backup.yml.
     output = " ".join(run(*playbook("backup", "-e", "backup_retention_count=1")).split())
     assert "is valid: cluster virtual" in output
     assert "the second cluster has the same state" in output
@@ -121,7 +130,7 @@ def test_certificates_are_renewed_under_load(run: Run) -> None:
 @pytest.mark.usefixtures("background_deposits")
 def test_upgrade_and_rollback_under_load(run: Run, versions: Versions) -> None:
     """The playbook checks the client history and the number of leader changes."""
-    status = "sudo paxosctl --config /etc/paxosnode/cluster.yml --output json status"
+    status = "sudo paxosctl --config /etc/paxosnode-virtual/cluster.yml --output json status"
     # Finalizing is a no-op for this version, which tests the shortest possible load.
     finalize = ("-e", "upgrade_finalize=yes")
     for args, loads, count in ((versions["next"], 1, 3), (finalize, 2, 0)):
@@ -129,7 +138,13 @@ def test_upgrade_and_rollback_under_load(run: Run, versions: Versions) -> None:
         assert output.count("none failed") == loads
         assert "leadership moved 1 time(s)" in output
         assert run("./paxoslab", "ssh", "node1", status).count(f'"version": "{get_future_version()}"') == count
-        run("./paxoslab", "ssh", "node1", "/opt/paxos-twisted/current/bin/python -m extra", code=0 if count else 1)
+        run(
+            "./paxoslab",
+            "ssh",
+            "node1",
+            "/opt/paxos-twisted-virtual/current/bin/python -m extra",
+            code=0 if count else 1,
+        )
 
 
 def test_soak_experiment_runs_on_hosts(run: Run, tmp_path: Path) -> None:

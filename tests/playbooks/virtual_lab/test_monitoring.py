@@ -92,11 +92,11 @@ def test_existing_monitoring_services_are_left_unchanged(run: Run, tmp_path: Pat
     """Without their marker comments, the deployed services look as if someone else had installed them."""
     markers = "/etc/default/prometheus /etc/default/prometheus-*er /etc/systemd/system/grafana-server.service.d/*"
     snapshot = (
-        f"find {markers} /etc/prometheus -name paxos -prune -o -type f -exec md5sum {{}} + | sort;"
+        f"find {markers} /etc/prometheus -name paxos-virtual -prune -o -type f -exec md5sum {{}} + | sort;"
         "systemctl show -p MainPID prometheus prometheus-alertmanager prometheus-node-exporter grafana-server"
     )
     roles = "node_exporter prometheus grafana"
-    run_on_monitor(run, f"cp /etc/systemd/system/paxos-targets.service /root; sed -i '1i# Not ours.' {markers}")
+    run_on_monitor(run, f"cp /etc/systemd/system/paxos-targets@virtual.service /root; sed -i '1i# Not ours.' {markers}")
     before = run_on_monitor(run, snapshot)
     try:
         output = run(*playbook("deploy"), code=2)
@@ -106,13 +106,15 @@ def test_existing_monitoring_services_are_left_unchanged(run: Run, tmp_path: Pat
             assert f"{role}_install_method=existing" in run_roles(run, tmp_path, role, code=2)
         run_roles(run, tmp_path, roles, "-e", "destroy_packages=yes", entry="destroy")
         run_roles(run, tmp_path, roles, *(f"-e{role}_install_method=existing" for role in roles.split()))
-        assert "2 rule files found" in run_on_monitor(run, "promtool check config /etc/prometheus/paxos/snippet.yml")
+        assert "2 rule files found" in run_on_monitor(
+            run, "promtool check config /etc/prometheus/paxos-virtual/snippet.yml"
+        )
         assert run_on_monitor(run, snapshot) == before
     finally:
         run_on_monitor(
             run,
-            f"sed -i 1d {markers}; mv /root/paxos-targets.service /etc/systemd/system;"
-            "systemctl daemon-reload; systemctl restart paxos-targets",
+            f"sed -i 1d {markers}; mv /root/paxos-targets@virtual.service /etc/systemd/system;"
+            "systemctl daemon-reload; systemctl restart paxos-targets@virtual",
         )
 
 

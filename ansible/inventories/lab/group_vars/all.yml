@@ -8,9 +8,12 @@ cluster_profile: default
 # log: every read occupies a slot, as the course requires. read-index: reads bypass the log, which is faster.
 cluster_read_mode: log
 
-# repo: install from Grafana's package repository. file: install grafana_package_file.
-# existing: add the dashboards to your own Grafana. none: only write the provisioning files.
-grafana_install_method: repo
+# On hosts whose home directories are on NFS, keep the data on a local disk.
+# cluster_data_root: /var/tmp
+
+# The default is repo (Grafana's package repository) with root and apt, and standalone (a release archive) otherwise.
+# file: install grafana_package_file. existing: add the dashboards to your own Grafana. none: only write the provisioning files.
+# grafana_install_method: none
 
 # If the hosts already run these services, add the cluster to them instead. See the README of each role.
 # prometheus_install_method: existing

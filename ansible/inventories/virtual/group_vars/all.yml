@@ -1,6 +1,7 @@
 ---
 # Settings of the virtual lab. Each role's README describes its variables.
 cluster_name: virtual
+cluster_base_port: standard
 cluster_read_mode: log
 cluster_test_load_enabled: true
 # Each lab on this host has its own CA.

@@ -1,4 +1,4 @@
 ---
-backup_dir: /var/backups/paxos-twisted
+backup_dir: "{{ cluster_layout.backup_dir }}"
 backup_schedule: daily
 backup_retention_count: 14

@@ -1,42 +1,45 @@
 ---
-- name: Install the job's script
-  ansible.builtin.copy:
-    src: "{{ backup_job.name }}"
-    dest: /usr/local/lib/{{ backup_job.name }}
-    owner: root
-    group: root
-    mode: "0755"
-
-- name: Write the job's service and timer
-  ansible.builtin.template:
-    src: job.{{ item }}.j2
-    dest: /etc/systemd/system/{{ backup_job.name }}.{{ item }}
-    owner: root
-    group: root
-    mode: "0644"
-  loop: [service, timer]
+- name: Write the job's script, service and timer
+  paxos_files:
+    files:
+      - path: "{{ backup_service.argv[0] }}"
+        content: "{{ lookup('ansible.builtin.file', backup_job.name, rstrip=false) }}"
+        mode: "0755"
+      - "{{ backup_service | unit_file(cluster_machine.facts) }}"
+      - path: "{{ cluster_layout.unit_dir }}/{{ backup_timer }}"
+        content: "{{ lookup('ansible.builtin.template', 'job.timer.j2') }}"
+  register: backup_files
 
 - name: Start and enable the timer
-  ansible.builtin.systemd_service:
-    name: "{{ backup_job.name }}.timer"
+  paxos_service:
+    layout: "{{ cluster_layout }}"
+    name: "{{ backup_timer }}"
     enabled: true
-    state: started
-    daemon_reload: true
-  when: not ansible_check_mode
+    state: "{{ 'restarted' if backup_files is changed else 'started' }}"
+  when: cluster_layout.manager != 'daemon'
+
+- name: Schedule the job with cron
+  ansible.builtin.cron:
+    name: "{{ backup_service.argv[0] }}"
+    special_time: "{{ backup_job.calendar }}"
+    job: "{{ cluster_layout.control | join(' ') }} start {{ cluster_layout.units[backup_job.name] }}"
+  when: cluster_layout.manager == 'daemon' and backup_can_use_cron
+
+- name: Report that the job is not scheduled
+  ansible.builtin.debug:
+    msg: >-
+      The job runs only now. Without systemd, scheduling it requires cron on {{ inventory_hostname }}, and a backup_schedule of
+      hourly, daily, weekly or monthly.
+  when: cluster_layout.manager == 'daemon' and not backup_can_use_cron
 
 - name: Start the test load
   ansible.builtin.include_role:
     name: cluster
     tasks_from: start_load
 
-# Sync the journal first, because the job's last lines may not have been written yet.
 - name: Run the job once
-  ansible.builtin.shell: |
-    since=$(date +%s.%6N)
-    systemctl start {{ backup_job.name }}.service; code=$?
-    journalctl --sync
-    journalctl --identifier={{ backup_job.name }} --since="@$since" --output=cat --no-pager --quiet
-    exit $code
+  ansible.builtin.shell: "{{ backup_service.argv | map('quote') | join(' ') }} 2>&1"
+  environment: "{{ backup_service.environment }}"
   register: backup_result
   changed_when: false
   failed_when: false

@@ -1,3 +1,3 @@
 ---
 bankclient_user: "{{ ansible_user | default('root') }}"
-bankclient_metrics_port: 7299
+bankclient_metrics_port: "{{ cluster_host.bench_port }}"

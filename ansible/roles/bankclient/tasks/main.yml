@@ -1,43 +1,34 @@
 ---
 - name: Install the client configuration and the operator certificate
-  when: not ansible_check_mode or cluster_release.release in cluster_machine.facts.programs.complete
-  block:
-    - name: Create the client's directories
-      ansible.builtin.file:
-        path: "{{ item }}"
-        state: directory
-        owner: root
-        group: root
-        mode: "0755"
-      loop: ["{{ cluster_client_config | dirname }}", "{{ cluster_client_certs }}"]
-
-    - name: Install the operator certificate
-      ansible.builtin.import_tasks: certificate.yml
-
-    - name: Write the client configuration
-      ansible.builtin.copy:
+  paxos_files:
+    files: >-
+      {{ bankclient_directories + bankclient_certificate_files + bankclient_files
+         + (bankclient_default_files | rejectattr('path', 'equalto', cluster_layout.client_dir) if cluster_machine.facts.is_default else []) }}
+  vars:
+    bankclient_directories:
+      - {path: "{{ cluster_layout.client_dir }}", state: directory}
+      - {path: "{{ cluster_client_certs }}", state: directory}
+    bankclient_files:
+      - path: "{{ cluster_client_config }}"
         content: |
           {{ cluster_config_content | trim }}
           bench_metrics_port: {{ bankclient_metrics_port }}
-        dest: "{{ cluster_client_config }}"
-        owner: root
-        group: root
-        mode: "0644"
         validate: "{{ cluster_home }}/bin/paxosctl config check %s --as {{ cluster_client_config }}"
-
-    - name: Set PAXOS_CONFIG for login shells
-      ansible.builtin.copy:
+      - path: "{{ cluster_layout.client_dir }}/activate"
+        content: |
+          # Source this file to use the commands and the configuration of cluster {{ cluster_name }}.
+          export PATH={{ cluster_bin }}:$PATH PAXOS_CONFIG={{ cluster_client_config }}
+    # The clients use the host's first cluster by default.
+    bankclient_default_files:
+      - {path: /etc/paxos-twisted, state: link, target: "{{ cluster_layout.client_dir }}"}
+      - path: /etc/profile.d/paxos-twisted.sh
         content: |
           export PAXOS_CONFIG={{ cluster_client_config }}
-        dest: /etc/profile.d/paxos-twisted.sh
-        owner: root
-        group: root
-        mode: "0644"
 
 - name: Send a read request
   ansible.builtin.command:
     argv: >-
-      {{ ['/usr/local/bin/' ~ cluster_client[0], '--config', cluster_client_config, '--timeout', '10s'] + bankclient_probe_commands[cluster_application] }}
+      {{ [cluster_bin ~ '/' ~ cluster_client[0], '--config', cluster_client_config, '--timeout', '10s'] + bankclient_probe_commands[cluster_application] }}
   changed_when: false
   when: not ansible_check_mode and cluster_application in bankclient_probe_commands
   tags: [verify]

@@ -5,3 +5,7 @@ bankclient_probe_commands:
   kv: [list, deploy]
   chat: [rooms]
   auction: [auctions]
+bankclient_certificate_files: >-
+  {{ (cluster_trust + ['operator.crt']) | copy_files(cluster_cert_dir, cluster_client_certs, owner=bankclient_user, mode='0444')
+     + ['operator.key'] | copy_files(cluster_cert_dir, cluster_client_certs, owner=bankclient_user, mode='0400')
+     if cluster_security == 'tls' else [] }}

@@ -12,13 +12,16 @@ cluster_primary_backup: {}
 cluster_snapshot_interval_slots: 100000
 cluster_session_ttl_slots: 10000000
 cluster_state_quota_mib: 512
-cluster_port: 7101
-cluster_http_port: 7201
-cluster_etcd_port: 2379
+cluster_base_port: auto
 cluster_security: tls
 cluster_cert_dir: "{{ cluster_repository }}/ansible/.secrets/{{ inventory_dir | basename }}-{{ cluster_name }}"
 cluster_source: "{{ cluster_repository }}"
 cluster_extra_wheels: []
 cluster_build_dir: "{{ cluster_repository }}/ansible/.build"
-cluster_install_dir: /opt/paxos-twisted
+cluster_install_dir: ""
+cluster_user_root: ~/.local/state/paxos-twisted
+cluster_data_root: ""
+cluster_allow_network_storage: false
+cluster_python_archive: ""
+cluster_python_checksum: ""
 cluster_test_load_enabled: false

@@ -8,9 +8,12 @@ shift 2
 
 cd "$directory"
 rm -rf bin lib # An interrupted installation may have left them.
-"$python" -m venv "$directory"
-bin/python -m pip --isolated install --quiet --no-index --no-cache-dir --no-compile wheelhouse/*.whl
-rm -r wheelhouse
+tar -xf wheelhouse/*.tar -C wheelhouse
+# pip runs from its wheel, because some distributions install ensurepip only as a separate package.
+mv wheelhouse/pip-*.whl pip.whl
+"$python" -m venv --without-pip "$directory"
+bin/python pip.whl/pip --isolated install --quiet --no-index --no-cache-dir --no-compile wheelhouse/*.whl
+rm -r wheelhouse pip.whl
 
 # This directory is read-only for the service, so compile the bytecode and build Twisted's plugin cache now. The excluded
 # modules are never imported, yet make up over half of the code.

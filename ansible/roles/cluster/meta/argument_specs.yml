@@ -1,6 +1,7 @@
 ---
 argument_specs:
-  main:
+  # Under main, Ansible would repeat the validation for every role that depends on this one.
+  inventory:
     short_description: Shared cluster settings, preflight checks and software installation
     description:
       - Defines the settings shared by nodes, clients and monitoring. The other roles depend on it.
@@ -8,7 +9,7 @@ argument_specs:
     options:
       cluster_name:
         type: str
-        description: Cluster name. Nodes reject peers and clients that use a different name.
+        description: Cluster name, from which units, paths and default ports derive. Nodes reject peers and clients that use a different name.
       cluster_application:
         type: str
         description: Application to replicate, such as bank, kv, chat, auction, etcd or the name of a custom one.
@@ -56,6 +57,11 @@ argument_specs:
         type: str
         choices: [read-index, log]
         description: Whether reads use ReadIndex or go through the log like writes. The default depends on the profile.
+      cluster_base_port:
+        type: raw
+        description: >-
+          The cluster uses the eight ports after this one. With auto, a deployed cluster keeps its ports, and a new one derives
+          them from its name and, without root, its user. With standard, it uses 7101, 7201, 2379 and so on.
       cluster_port:
         type: int
         description: TCP port for peer and client connections.
@@ -104,7 +110,26 @@ argument_specs:
         description: Directory on the controller that caches wheels. It is safe to delete.
       cluster_install_dir:
         type: path
-        description: Installation directory on the hosts. Each release gets a subdirectory.
+        description: Directory on the hosts in which the cluster creates its installation directory. A 0.3.0 deployment uses it directly.
+      cluster_user_root:
+        type: path
+        description: Without root, the directory on the hosts in which each cluster gets a private subdirectory.
+      cluster_data_root:
+        type: path
+        description: >-
+          Directory on the hosts in which the cluster creates its data directories. The default is /var/lib with root, and the
+          cluster's private directory otherwise. Choose it before the first deployment.
+      cluster_allow_network_storage:
+        type: bool
+        description: Whether a node's log may be on a network file system, where replicas fail together and fsync may be unreliable.
+      cluster_python_archive:
+        type: str
+        description: >-
+          URL, or path on the controller, of a tar archive with a relocatable Python. It is installed on hosts whose own Python is
+          older than 3.11.
+      cluster_python_checksum:
+        type: str
+        description: Checksum of cluster_python_archive, in the form sha256:DIGEST.
       cluster_test_load_enabled:
         type: bool
         description: >-

@@ -3,6 +3,18 @@
 - name: Package the custom application
   ansible.builtin.import_tasks: application.yml
 
+- name: Fetch a newer Python
+  ansible.builtin.include_tasks: python.yml
+  vars:
+    cluster_archive: {name: cluster_python, source: "{{ cluster_python_archive }}", checksum: "{{ cluster_python_checksum }}"}
+  when: cluster_needs_python
+
+- name: Identify the host's platform
+  ansible.builtin.set_fact:
+    cluster_platform: >-
+      {{ [cluster_python.version | default(cluster_machine.facts.python[:2] | join('.')), cluster_machine.facts.machine, cluster_machine.facts.libc[1]]
+         | join('-') }}
+
 - name: Build the wheelhouse on the controller
   check_mode: false
   run_once: true
@@ -20,7 +32,7 @@
           --requirement {{ cluster_lock_dir | quote }}/build.txt
         creates: "{{ cluster_backend_dir }}/hatchling-*.whl"
 
-    # One archive uploads much faster than many files. Debian 12, the oldest supported system, has glibc 2.36.
+    # One archive uploads much faster than many files.
     - name: Download the dependencies for each target platform
       ansible.builtin.shell:
         cmd: |
@@ -28,15 +40,16 @@
           wheels=$(mktemp -d download.XXXXXX)
           trap 'rm -r "$wheels"' EXIT
           {{ cluster_pip }} download {{ cluster_pip_locked }} --dest "$wheels" --requirement {{ cluster_lock_file | quote }} \
+            --requirement {{ cluster_repository | quote }}/requirements/installer.txt \
             --implementation cp --python-version {{ item.split('-')[0] | quote }} --platform manylinux2014_{{ cluster_architecture }} \
-            {% for glibc in range(36, 16, -1) %} --platform manylinux_2_{{ glibc }}_{{ cluster_architecture }}{% endfor +%}
+            {% for glibc in range(item.split('-')[2].split('.')[1] | int, 16, -1) %} --platform manylinux_2_{{ glibc }}_{{ cluster_architecture }}{% endfor +%}
           (cd "$wheels" && tar -cf wheels.tar *.whl)
           mv "$wheels/wheels.tar" {{ item | quote }}.tar
         chdir: "{{ cluster_cache_dir }}"
         creates: "{{ item }}.tar"
       vars:
         cluster_architecture: "{{ item.split('-')[1] | quote }}"
-      loop: "{{ ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts', 'platform']) | unique }}"
+      loop: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_platform') | unique }}"
 
     # The build is reproducible, so unchanged sources keep their release ID. The backend runs directly from its wheels.
     - name: Build the project's wheel
@@ -71,9 +84,10 @@
 - name: Identify the release for the host's platform
   ansible.builtin.set_fact:
     cluster_release:
-      release: "{{ (([cluster_machine.facts.platform, cluster_lock_digest] + cluster_checksums) | join(' ') | hash('sha256'))[:12] }}"
-      dependencies: "{{ cluster_cache_dir }}/{{ cluster_machine.facts.platform }}.tar"
+      release: "{{ ((cluster_inputs + cluster_checksums) | join(' ') | hash('sha256'))[:12] }}"
+      dependencies: "{{ cluster_cache_dir }}/{{ cluster_platform }}.tar"
       wheels: "{{ cluster_wheels.results | map(attribute='stat.path') }}"
       commands: "{{ lookup('ansible.builtin.file', cluster_source_dir ~ '/pyproject.toml') | console_scripts }}"
   vars:
+    cluster_inputs: "{{ [cluster_platform, cluster_python.executable | default(''), cluster_lock_digest] }}"
     cluster_checksums: "{{ cluster_wheels.results | map(attribute='stat.checksum') | sort }}"

@@ -1,21 +1,11 @@
 ---
-# Make this release's commands the default for users and timers.
+# Make this release's commands the default for users and timers. Only the host's first cluster provides /usr/local/bin.
 
-- name: Point the current symlink at the release
-  ansible.builtin.file:
-    src: "{{ cluster_release.release }}"
-    dest: "{{ cluster_install_dir }}/current"
-    state: link
-    force: "{{ ansible_check_mode }}"
-    follow: false
-  when: cluster_machine.facts.programs.current != cluster_release.release
-
-- name: Link the commands into /usr/local/bin
-  ansible.builtin.command:
-    argv: "{{ ['ln', '--symbolic', '--force', '--target-directory=/usr/local/bin'] + cluster_unlinked }}"
-  vars:
-    cluster_unlinked: >-
-      {{ cluster_release.commands | map('regex_replace', '^', cluster_install_dir ~ '/current/bin/')
-         | difference(cluster_machine.facts.linked) }}
-  changed_when: true
-  when: cluster_unlinked | length > 0
+- name: Link the release's commands
+  paxos_files:
+    files: >-
+      {{ [{'path': cluster_layout.install_dir ~ '/current', 'state': 'link', 'target': cluster_release.release}]
+         + (cluster_release.commands | link_files(cluster_bin, '/usr/local/bin') if cluster_machine.facts.is_default else []) }}
+  when: >-
+    cluster_machine.facts.programs.current != cluster_release.release
+    or (cluster_machine.facts.is_default and cluster_release.commands is not subset(cluster_machine.facts.linked | map('basename')))

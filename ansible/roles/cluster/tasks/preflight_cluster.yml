@@ -43,7 +43,7 @@
   block:
     - name: Query the membership epoch
       ansible.builtin.command:
-        argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_node_config }}", --output, json, member, list]
+        argv: ["{{ cluster_bin }}/paxosctl", --config, "{{ cluster_node_config }}", --output, json, member, list]
       register: cluster_members
       changed_when: false
       failed_when: false

@@ -9,52 +9,59 @@
 # Every bid in a nonexistent auction gets the same reply, which would test nothing.
 - name: Open the auction for the test load
   ansible.builtin.command:
-    argv: [/usr/local/bin/auctionclient, "--config={{ cluster_client_config }}", start, "{{ cluster_auction }}", open]
+    argv: ["{{ cluster_bin }}/auctionclient", "--config={{ cluster_client_config }}", start, "{{ cluster_auction }}", open]
   changed_when: false
   when: cluster_test_load_enabled | bool and cluster_application == 'auction'
   run_once: true
 
-- name: Stop any test load left by a failed run
-  ansible.builtin.systemd_service:
-    name: paxos-load.service
-    state: stopped
-  changed_when: false
-  failed_when: false
-  when: cluster_test_load_enabled | bool
-  run_once: true
-
-- name: Start the paxos-load service
-  ansible.builtin.command:
-    argv: "{{ cluster_bench_argv | flatten + (['--auction=' ~ cluster_auction] if cluster_application == 'auction' else []) }}"
-  vars:
-    cluster_bench_argv:
-      - systemd-run
-      - --unit=paxos-load
-      - --collect
-      - --property=StandardOutput=truncate:/run/paxos-load.json
-      - --property=RuntimeDirectory=paxos-load
-      - --property=KillSignal=SIGINT
-      - --property=TimeoutStopSec=30
-      - /usr/local/bin/{{ cluster_client[0] }}
-      - "{{ cluster_client[1:] }}"
-      - --config={{ cluster_client_config }}
-      - --output=json
-      - --bench
-      - --clients=4
-      - --requests=1000000
-      - --rate=100
-      - --no-progress
-      - --metrics-file=/run/paxos-load/metrics
-  changed_when: false
-  when: cluster_test_load_enabled | bool
-  run_once: true
-
-# Without this wait, a short operation could finish before the benchmark starts.
-- name: Wait for the first reply to the test load
-  ansible.builtin.wait_for:
-    path: /run/paxos-load/metrics
-    search_regex: bankclient_request_duration_seconds_count\S* [1-9]
-    timeout: 60
-    msg: The test load received no replies. Check that the cluster is available, and see `journalctl --unit=paxos-load`.
+- name: Start the test load
   when: cluster_test_load_enabled | bool and not ansible_check_mode
   run_once: true
+  block:
+    - name: Write the test load's unit
+      paxos_files:
+        files:
+          - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
+          - {path: "{{ cluster_layout.run_dir }}/load.json", state: absent}
+          - "{{ cluster_load_service | unit_file(cluster_machine.facts) }}"
+        prune: ["{{ cluster_layout.run_dir }}/load-*.prom"]
+      vars:
+        cluster_load_service:
+          name: paxos-load
+          description: Test load for Paxos-Twisted cluster {{ cluster_name }}
+          argv: "{{ cluster_bench_argv | flatten + (['--auction=' ~ cluster_auction] if cluster_application == 'auction' else []) }}"
+          settings:
+            StandardOutput: file:{{ cluster_layout.run_dir }}/load.json
+            StandardError: journal
+            KillSignal: SIGINT
+            TimeoutStopSec: 30
+        cluster_bench_argv:
+          - "{{ cluster_bin }}/{{ cluster_client[0] }}"
+          - "{{ cluster_client[1:] }}"
+          - --config={{ cluster_client_config }}
+          - --output=json
+          - --bench
+          - --clients=4
+          - --requests=1000000
+          - --rate=100
+          - --no-progress
+          - --metrics-file={{ cluster_layout.run_dir }}/{{ cluster_auction }}.prom
+      changed_when: false
+
+    # This also replaces any load that a failed run has left behind.
+    - name: Start the test load's service
+      paxos_service:
+        layout: "{{ cluster_layout }}"
+        name: "{{ cluster_layout.units['paxos-load'] }}"
+        state: restarted
+      changed_when: false
+
+    # Without this wait, a short operation could finish before the benchmark starts.
+    - name: Wait for the first reply to the test load
+      ansible.builtin.wait_for:
+        path: "{{ cluster_layout.run_dir }}/{{ cluster_auction }}.prom"
+        search_regex: bankclient_request_duration_seconds_count\S* [1-9]
+        timeout: 60
+        msg: >-
+          The test load received no replies. Check that the cluster is available, and run this on {{ inventory_hostname }}:
+          {{ cluster_layout.journal | join(' ') }} --unit={{ cluster_layout.units['paxos-load'] }}

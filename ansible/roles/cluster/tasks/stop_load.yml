@@ -5,16 +5,16 @@
   when: cluster_test_load_enabled | bool and not ansible_check_mode
   run_once: true
   block:
-    - name: Stop the paxos-load service
-      ansible.builtin.systemd_service:
-        name: paxos-load.service
+    - name: Stop the test load's service
+      paxos_service:
+        layout: "{{ cluster_layout }}"
+        name: "{{ cluster_layout.units['paxos-load'] }}"
         state: stopped
       changed_when: false
-      failed_when: false
 
     - name: Read the test load's results
       ansible.builtin.slurp:
-        src: /run/paxos-load.json
+        src: "{{ cluster_layout.run_dir }}/load.json"
       register: cluster_load_result
 
     - name: Check that no request failed

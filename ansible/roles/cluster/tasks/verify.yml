@@ -3,7 +3,7 @@
 # require that all nodes are ready.
 - name: Check that all nodes are ready and none has diverged
   ansible.builtin.command:
-    argv: [/usr/local/bin/paxosctl, --config, "{{ cluster_client_config }}", --output, json, verify, --wait, 2s]
+    argv: ["{{ cluster_bin }}/paxosctl", --config, "{{ cluster_client_config }}", --output, json, verify, --wait, 2s]
   register: cluster_compared
   changed_when: false
   check_mode: false

@@ -2,14 +2,27 @@
 # Internal variables derived from the inventory. Do not override them.
 cluster_repository: "{{ '.' | repository_path }}"
 cluster_config_content: "{{ lookup('ansible.builtin.template', cluster_repository ~ '/ansible/roles/cluster/templates/cluster.yml.j2') }}"
+# facts.yml replaces this with a fact that has the final ports.
 cluster_inventory_hosts: "{{ hostvars | cluster_hosts(groups['all']) }}"
 cluster_inventory_nodes: "{{ groups['paxosnodes'] | cluster_nodes(cluster_inventory_hosts) }}"
-cluster_unit: paxosnode.service
-cluster_node_config: /etc/paxosnode/cluster.yml
-cluster_node_certs: /etc/paxosnode/certs
-cluster_node_data: /var/lib/paxosnode/data
-cluster_client_config: /etc/paxos-twisted/cluster.yml
-cluster_client_certs: /etc/paxos-twisted/certs
+cluster_host: "{{ cluster_inventory_hosts[inventory_hostname] }}"
+cluster_unit: "{{ cluster_layout.units.paxosnode }}"
+cluster_node_config: "{{ cluster_layout.node_dir }}/cluster.yml"
+cluster_node_certs: "{{ cluster_layout.node_dir }}/certs"
+cluster_node_data: "{{ cluster_layout.state_dir }}/data"
+cluster_client_config: "{{ cluster_layout.client_dir }}/cluster.yml"
+cluster_client_certs: "{{ cluster_layout.client_dir }}/certs"
+cluster_controller_config: "{{ [playbook_dir, cluster_cert_dir | expanduser, 'client/cluster.yml'] | path_join }}"
+cluster_bin: "{{ cluster_layout.install_dir }}/current/bin"
+# The directory from which the node exporter reads additional metrics.
+cluster_textfile_dir: >-
+  {{ cluster_layout.monitoring_dir ~ '/node-exporter' if 'paxos-node-exporter' in cluster_machine.facts.units else '/var/lib/prometheus/node-exporter' }}
+# The architecture's name in the release archives of Go programs.
+cluster_go_architecture: "{{ {'x86_64': 'amd64', 'aarch64': 'arm64'}.get(cluster_machine.facts.machine, cluster_machine.facts.machine) }}"
+# These belong to the archive that cluster_archive describes. See fetch_archive.yml.
+cluster_archive_dir: "{{ cluster_archive | archive_dir(cluster_layout) }}"
+cluster_archive_file: "{{ [playbook_dir, cluster_build_dir | expanduser, 'archives', cluster_archive_dir | basename ~ '.tar'] | path_join }}"
+cluster_needs_python: "{{ cluster_machine.facts.python[:2] < [3, 11] }}"
 cluster_source_dir: "{{ [playbook_dir, cluster_source | expanduser] | path_join }}"
 # cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
 cluster_lock_dir: "{{ cluster_source_dir if (cluster_source_dir ~ '/requirements') is directory else cluster_repository }}/requirements"
@@ -19,7 +32,7 @@ cluster_lock_digest: "{{ lookup('ansible.builtin.file', cluster_lock_file, clust
 cluster_cache_dir: "{{ [playbook_dir, cluster_build_dir | expanduser, cluster_lock_digest[:12]] | path_join }}"
 cluster_inspect_service_script: "{{ lookup('ansible.builtin.file', cluster_repository ~ '/ansible/roles/cluster/files/inspect-service.sh') }}"
 cluster_application_build: "{{ cluster_application_built.stdout | default('{}') | from_json }}"
-cluster_home: "{{ cluster_install_dir }}/{{ cluster_release.release }}"
+cluster_home: "{{ cluster_layout.install_dir }}/{{ cluster_release.release }}"
 # The client command: bankclient, kvclient, chatclient, auctionclient or paxosclient NAME.
 cluster_client: >-
   {{ [cluster_application ~ 'client'] if cluster_application in ['bank', 'kv', 'chat', 'auction'] else ['paxosclient', cluster_application] }}

@@ -12,3 +12,4 @@ galaxy_info:
       versions: [noble]
 dependencies:
   - role: cluster
+    when: false # This role gathers the facts itself, after it has validated its options.

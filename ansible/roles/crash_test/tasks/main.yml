@@ -23,21 +23,36 @@
     - name: Prepare the hosts
       ansible.builtin.import_tasks: prepare.yml
 
+    - name: Start the agents
+      ansible.builtin.import_tasks: agents.yml
+
+    # Each scenario prints a warning if it cannot reach the relay.
     - name: Start the client metrics relay
-      ansible.builtin.command:
-        cmd: sh
-        stdin: "{{ lookup('ansible.builtin.template', 'start-service.sh.j2') }}"
-      vars:
-        crash_test_unit: paxos-metrics-relay.service
-        crash_test_secret: PAXOS_RELAY_TOKEN={{ crash_test_relay_token }}
-        crash_test_command: >-
-          --service-type=exec --property=DynamicUser=yes
-          {{ crash_test_python }} -m paxos_twisted_lab.machines.relay {{ crash_test_relay | quote }}
-      changed_when: false
-      failed_when: false  # Each scenario prints a warning if it cannot reach the relay.
       become: true
-      no_log: true
-      when: inventory_hostname == crash_test_relay_host
+      when: inventory_hostname == crash_test_relay_host and cluster_machine.facts is defined
+      block:
+        - name: Write the relay's unit
+          paxos_files:
+            files:
+              - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
+              - {path: "{{ cluster_layout.run_dir }}/relay.env", secret: "PAXOS_RELAY_TOKEN={{ crash_test_relay_token }}", mode: "0600"}
+              - "{{ crash_test_service | unit_file(cluster_machine.facts) }}"
+          vars:
+            crash_test_service:
+              name: paxos-relay
+              description: Client metrics relay for Paxos-Twisted cluster {{ cluster_name }}
+              argv: ["{{ crash_test_python }}", -m, paxos_twisted_lab.machines.relay, "{{ crash_test_relay }}"]
+              settings: {EnvironmentFile: "{{ cluster_layout.run_dir }}/relay.env"}
+              system_settings: {DynamicUser: "yes"}
+          changed_when: false
+
+        - name: Start the relay
+          paxos_service:
+            layout: "{{ cluster_layout }}"
+            name: "{{ cluster_layout.units['paxos-relay'] }}"
+            state: restarted
+          changed_when: false
+          failed_when: false
 
     - name: Run the scenarios
       ansible.builtin.include_tasks: scenario.yml
@@ -68,14 +83,16 @@
       delegate_to: localhost
       run_once: true
 
-    - name: Stop the client metrics relay
-      ansible.builtin.systemd_service:
-        name: paxos-metrics-relay.service
+    - name: Stop the agents and the relay
+      paxos_service:
+        layout: "{{ cluster_layout }}"
+        name: ["{{ cluster_layout.units['paxos-agent'] }}", "{{ cluster_layout.units['paxos-relay'] }}"]
         state: stopped
-      failed_when: false  # It exits by itself when idle.
+      changed_when: false
+      failed_when: false  # They exit by themselves when idle.
       ignore_unreachable: true
       become: true
-      when: inventory_hostname == crash_test_relay_host
+      when: cluster_machine.facts is defined
 
     - name: Show the results
       ansible.builtin.debug:

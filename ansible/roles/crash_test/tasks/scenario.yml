@@ -1,7 +1,4 @@
 ---
-- name: Start the agents
-  ansible.builtin.import_tasks: agents.yml
-
 - name: Run scenario {{ '%s (%d of %d)' | format(crash_test_scenario, ansible_loop.index, ansible_loop.length) }}
   ansible.builtin.command:
     argv: "{{ crash_test_runner + ['run', crash_test_work_dir, crash_test_report_path, crash_test_scenario] }}"

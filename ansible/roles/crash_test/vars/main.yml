@@ -1,16 +1,14 @@
 ---
-crash_test_python: "{{ cluster_install_dir }}/current/bin/python"
-crash_test_agent: "{{ crash_test_python }} -m paxos_twisted_lab.machines.agent"
+crash_test_python: "{{ cluster_bin }}/python"
 crash_test_ids: "{{ cluster_inventory_nodes | map(attribute='id') | map('string') }}"
-crash_test_agents: "{{ cluster_inventory_nodes | map(attribute='http') | map('regex_replace', ':\\d+$', ':' ~ crash_test_port) }}"
+crash_test_agents: "{{ cluster_inventory_nodes | map(attribute='agent') }}"
 # Prefer the monitoring host, which no scenario disrupts.
 crash_test_relay_host: >-
   {{ (groups['monitoring'] | select('in', groups['clients'] | default([])) + groups['clients'] | default([])) | first | default('')
      if groups['monitoring'] | default([]) else '' }}
 crash_test_relay: >-
-  {{ cluster_inventory_hosts[crash_test_relay_host].address | host_port(hostvars[crash_test_relay_host].bankclient_metrics_port | default(7299))
+  {{ cluster_inventory_hosts[crash_test_relay_host].address | host_port(cluster_inventory_hosts[crash_test_relay_host].bench_port)
      if crash_test_relay_host else '' }}
-crash_test_random_token: "{{ lookup('ansible.builtin.password', '/dev/null', length=32, chars=['ascii_letters', 'digits']) }}"
 # The schema is `AgentConfig` in lab/paxos_twisted_lab/machines/backend.py.
 crash_test_machines:
   token: "{{ crash_test_token }}"
@@ -20,6 +18,23 @@ crash_test_machines:
   power_on: "{{ crash_test_power_on_command }}"
   relay: "{{ crash_test_relay }}"
   relay_token: "{{ crash_test_relay_token }}"
+  grafana_url: "{{ cluster_grafana_url | default(crash_test_grafana_url) }}"
+crash_test_monitor: "{{ cluster_inventory_hosts[groups['monitoring'] | first] }}"
+crash_test_monitor_ports: "{{ hostvars[groups['monitoring'] | first].cluster_machine.facts.listeners | default([]) | map(attribute='port') }}"
+crash_test_grafana_url: >-
+  {{ 'http://' ~ crash_test_monitor.address | host_port(crash_test_monitor.grafana_port)
+     if crash_test_monitor.grafana_port | int in crash_test_monitor_ports else '' }}
+# The schema is `HostConfig` in lab/paxos_twisted_lab/machines/agent.py.
+crash_test_host_config:
+  address: "{{ cluster_host.address | host_port(crash_test_port) }}"
+  token: "{{ crash_test_token }}"
+  cluster: "{{ cluster_name | string }}"
+  node_id: "{{ paxosnode_id | int }}"
+  control: "{{ cluster_layout.control }}"
+  unit: "{{ cluster_unit }}"
+  runtime_unit_dir: "{{ cluster_layout.runtime_unit_dir }}"
+  config: "{{ cluster_client_config if cluster_machine.facts.client_config else cluster_node_config }}"
+  state_dir: "{{ cluster_layout.state_dir }}"
 crash_test_work_dir: "{{ crash_test_agents_dir | default(crash_test_temporary.path) }}"
 crash_test_environment: "{{ {'PYTHONPATH': cluster_application_build.unpacked} if cluster_application_build else {} }}"
 crash_test_runner: ["{{ ansible_playbook_python }}", -m, paxos_twisted_lab.machines]

@@ -5,8 +5,17 @@ argument_specs:
     options:
       grafana_install_method:
         type: str
-        choices: [repo, auto, file, existing, none]
+        choices: [repo, auto, file, standalone, existing, none]
         description: How to install Grafana. The role's README describes each method.
+      grafana_archive:
+        type: str
+        description: With the standalone method, the URL or the path on the controller of the release archive.
+      grafana_checksum:
+        type: str
+        description: Checksum of the archive, in the form sha256:DIGEST or sha256:URL.
+      grafana_binary:
+        type: str
+        description: With the standalone method, the path of a program on the host to run instead of the archive's.
       grafana_package_file:
         type: str
         description: Path of a .deb on the controller, for the file method.

@@ -1,4 +1,11 @@
 ---
+# destroy.yml removes a standalone server together with the cluster's other units and directories.
+- name: Skip a server that cannot be this cluster's
+  ansible.builtin.meta: end_role
+  when: >-
+    grafana_config_dir is match(cluster_layout.monitoring_dir | regex_escape)
+    or (grafana_config_dir == '/etc/grafana' and grafana_owner | length > 0)
+
 - name: Inspect the host
   ansible.builtin.import_tasks: inspect.yml
 

@@ -15,16 +15,24 @@
       or with -e grafana_install_method=file -e grafana_package_file=PATH.
   when: grafana_download_failed
 
+- name: Install the standalone Grafana
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: install_program
+  vars:
+    cluster_archive: "{{ grafana_program }}"
+  when: grafana_is_standalone
+
 # This precedes the installation so that Grafana never starts with its default password or listen address.
 - name: Write the server settings
   ansible.builtin.import_tasks: settings.yml
-  when: grafana_is_managed
+  when: grafana_is_ours
 
 - name: Install Grafana
   ansible.builtin.include_tasks:
     file: install-{{ 'file' if grafana_install_method == 'file' else 'repo' }}.yml
   # With auto, a host that already has Grafana needs no internet access.
-  when: grafana_has_service and not (grafana_install_method == 'auto' and grafana_state.installed)
+  when: grafana_is_managed and not ansible_check_mode and not (grafana_install_method == 'auto' and grafana_state.installed)
 
 - name: Provision the data source and dashboards
   ansible.builtin.import_tasks: configure.yml
@@ -33,11 +41,8 @@
   ansible.builtin.import_tasks: existing.yml
   when: grafana_install_method == 'existing'
 
-- name: Apply pending restarts
-  ansible.builtin.meta: flush_handlers
-
 - name: Start Grafana
-  ansible.builtin.import_tasks: service.yml
+  ansible.builtin.include_tasks: service.yml
   when: grafana_has_service
 
 - name: Verify Grafana
@@ -47,8 +52,8 @@
 
 - name: Record the Grafana URL and password file
   ansible.builtin.set_fact:
-    grafana_url: "{{ 'http://' ~ grafana_host | host_port(grafana_port) if grafana_is_managed or grafana_install_method == 'existing' else '' }}"
-    grafana_admin_password_file: "{{ grafana_admin_password_file if grafana_is_managed else '' }}"
+    grafana_url: "{{ 'http://' ~ grafana_host | host_port(grafana_port) if grafana_is_ours or grafana_install_method == 'existing' else '' }}"
+    grafana_admin_password_file: "{{ grafana_admin_password_file if grafana_is_ours else '' }}"
   vars:
     grafana_host: "{{ ansible_host | default(inventory_hostname) if grafana_listens_everywhere else grafana_listen_address }}"
   tags: [verify]

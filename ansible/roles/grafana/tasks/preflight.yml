@@ -1,4 +1,14 @@
 ---
+- name: Check that the cluster can use the Grafana package
+  ansible.builtin.fail:
+    msg: >-
+      The Grafana package on {{ inventory_hostname }}
+      {{ 'serves cluster ' ~ grafana_owner if grafana_owner else 'cannot be installed without root and apt' }}.
+      No changes were made. Set grafana_install_method=standalone to run a server for this cluster.
+  when: >-
+    (grafana_may_install and not cluster_machine.facts.can_install_packages)
+    or ((grafana_may_install or grafana_config_dir == '/etc/grafana') and grafana_owner | length > 0)
+
 - name: Inspect the host
   ansible.builtin.import_tasks: inspect.yml
 
@@ -17,7 +27,7 @@
 
 - name: Check that the existing Grafana is present
   ansible.builtin.fail:
-    msg: grafana_install_method is existing, but {{ inventory_hostname }} has no Grafana. Use repo, file or none.
+    msg: grafana_install_method is existing, but {{ inventory_hostname }} has no Grafana. Use repo, file, standalone or none.
   when: grafana_install_method == 'existing' and not grafana_state.managed and grafana_state.foreign_installation | length == 0
 
 - name: Check that the package file exists
@@ -29,7 +39,7 @@
 - name: Check the length of the admin password
   ansible.builtin.fail:
     msg: The password in {{ grafana_admin_password_file }} must have at least 12 characters. Delete the file to generate one.
-  when: grafana_may_install and grafana_admin_password_file is file and grafana_admin_password | length < 12
+  when: (grafana_may_install or grafana_is_standalone) and grafana_admin_password_file is file and grafana_admin_password | length < 12
 
 - name: Check whether Grafana can be downloaded
   ansible.builtin.uri:
@@ -48,3 +58,11 @@
       {{ inventory_hostname }} cannot download {{ grafana_repo_key }} ({{ grafana_download_error }}).
       Set grafana_repo to a mirror, or set grafana_install_method to file or none.
   when: grafana_install_method == 'repo' and grafana_download_failed
+
+- name: Check the standalone Grafana
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: preflight_program
+  vars:
+    cluster_archive: "{{ grafana_program }}"
+  when: grafana_is_standalone

@@ -1,9 +1,14 @@
 ---
 - name: Enable and start Grafana
-  ansible.builtin.systemd_service:
-    name: grafana-server.service
+  paxos_service:
+    layout: "{{ cluster_layout }}"
+    name: "{{ grafana_unit }}"
     enabled: true
-    state: started
+    state: "{{ 'restarted' if grafana_needs_restart else 'started' }}"
+  vars:
+    grafana_needs_restart: >-
+      {{ grafana_settings is changed or grafana_package | default({}) is changed
+         or grafana_provisioning.changed_paths | intersect(grafana_provisioning_files.values()) | length > 0 }}
 
 - name: Wait for Grafana to become healthy
   ansible.builtin.uri:
@@ -28,12 +33,14 @@
 - name: Reset the Grafana admin password
   ansible.builtin.command:
     cmd: >-
-      runuser -u grafana -- /usr/share/grafana/bin/grafana cli
-      --homepath /usr/share/grafana --config {{ grafana_config_dir | quote }}/grafana.ini
-      --configOverrides "cfg:default.paths.data=/var/lib/grafana cfg:default.paths.logs=/var/log/grafana"
+      {% if cluster_machine.facts.is_root %}runuser -u {{ cluster_layout.monitoring_account if grafana_is_standalone else 'grafana' }} --{% endif %}
+      {{ grafana_executable if grafana_is_standalone else grafana_home ~ '/bin/grafana' }} cli --homepath {{ grafana_home }}
+      {% if not grafana_is_standalone %}--config {{ grafana_config_dir | quote }}/grafana.ini
+      --configOverrides "cfg:default.paths.data=/var/lib/grafana cfg:default.paths.logs=/var/log/grafana"{% endif %}
       admin reset-admin-password --password-from-stdin
-    chdir: /usr/share/grafana
+    chdir: "{{ grafana_home }}"
     stdin: "{{ grafana_admin_password }}"
+  environment: "{{ grafana_standalone_environment if grafana_is_standalone else {} }}"
   when: grafana_login.status != 200
   changed_when: true
   no_log: true

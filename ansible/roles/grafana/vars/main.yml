@@ -3,17 +3,48 @@ grafana_may_install: "{{ grafana_install_method in ['auto', 'repo', 'file'] }}"
 grafana_download_failed: "{{ grafana_probe.status | default(200) != 200 }}"
 grafana_download_error: "{{ grafana_probe.msg | regex_replace('^.*<urlopen error |>$', '') }}"
 grafana_is_managed: "{{ grafana_may_install and not grafana_download_failed }}"
-grafana_has_service: "{{ grafana_is_managed and not ansible_check_mode }}"
+grafana_is_standalone: "{{ grafana_install_method == 'standalone' }}"
+grafana_program:
+  name: grafana
+  source: "{{ grafana_archive }}"
+  checksum: "{{ grafana_checksum }}"
+  binary: "{{ grafana_binary }}"
+  port: "{{ grafana_port }}"
+grafana_executable: "{{ grafana_binary or grafana_program | archive_dir(cluster_layout) ~ '/bin/grafana' }}"
+grafana_home: "{{ grafana_executable | dirname | dirname if grafana_is_standalone else '/usr/share/grafana' }}"
+grafana_is_ours: "{{ grafana_is_managed or grafana_is_standalone }}"
+grafana_has_service: "{{ grafana_is_ours and not ansible_check_mode }}"
+grafana_unit: "{{ cluster_layout.units['paxos-grafana'] if grafana_is_standalone else 'grafana-server.service' }}"
+grafana_environment:
+  GF_SERVER_HTTP_ADDR: "{{ grafana_listen_address }}"
+  GF_SERVER_HTTP_PORT: "{{ grafana_port }}"
+  GF_AUTH_ANONYMOUS_ENABLED: "{{ grafana_anonymous | bool | lower }}"
+  GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer
+  GF_USERS_ALLOW_SIGN_UP: "false"
+  GF_SNAPSHOTS_ENABLED: "false"
+  GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: "{{ grafana_config_dir }}/paxos/Paxos/overview.json"
+  GF_DASHBOARDS_MIN_REFRESH_INTERVAL: 1s
+  GF_ANALYTICS_REPORTING_ENABLED: "false"
+  GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
+grafana_standalone_environment:
+  GF_PATHS_DATA: "{{ grafana_config_dir }}/data"
+  GF_PATHS_LOGS: "{{ grafana_config_dir }}/data/log"
+  GF_PATHS_PLUGINS: "{{ grafana_config_dir }}/data/plugins"
+  GF_PATHS_PROVISIONING: "{{ grafana_config_dir }}/provisioning"
+  GF_LOG_MODE: file
+  # Browsers send a host's cookies to all of its ports.
+  GF_AUTH_LOGIN_COOKIE_NAME: grafana_session_{{ grafana_port }}
 grafana_override_file: /etc/systemd/system/grafana-server.service.d/paxos.conf
 # This is outside /etc/grafana, where every package upgrade resets owners and modes.
-grafana_environment_file: /etc/default/grafana-server-paxos
+grafana_environment_file: "{{ grafana_config_dir ~ '/environment' if grafana_is_standalone else '/etc/default/grafana-server-paxos' }}"
 grafana_provisioning_files:
   datasource: "{{ grafana_config_dir }}/provisioning/datasources/paxos.yml"
   dashboards: "{{ grafana_config_dir }}/provisioning/dashboards/paxos.yml"
 grafana_admin_password: "{{ lookup('ansible.builtin.file', grafana_admin_password_file) }}"
 grafana_listens_everywhere: "{{ grafana_listen_address in ['', '0.0.0.0', '::'] }}"
 grafana_api_url: http://{{ ('127.0.0.1' if grafana_listens_everywhere else grafana_listen_address) | host_port(grafana_port) }}/api
-grafana_dashboard_paths: "{{ grafana_source_dashboards.files | map(attribute='path') | sort }}"
-grafana_dashboard_names: "{{ grafana_dashboard_paths | map('relpath', grafana_dashboards) }}"
-grafana_dashboard_uids: "{{ query('ansible.builtin.file', *grafana_dashboard_paths) | map('from_json') | map(attribute='uid') }}"
+grafana_dashboard_files: "{{ grafana_dashboards | list_files('**/*.json') | copy_files(grafana_dashboards, grafana_config_dir ~ '/paxos') }}"
+grafana_dashboard_uids: "{{ grafana_dashboard_files | map(attribute='content') | map('from_json') | map(attribute='uid') }}"
 grafana_state: "{{ grafana_inspection.stdout | from_yaml }}"
+# The other cluster that the packaged service serves, or "".
+grafana_owner: "{{ [cluster_machine.facts.package_owners.grafana] | reject('equalto', cluster_name | string) | join }}"

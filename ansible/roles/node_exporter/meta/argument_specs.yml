@@ -8,8 +8,17 @@ argument_specs:
         description: Whether this host has a node exporter for Prometheus to scrape.
       node_exporter_install_method:
         type: str
-        choices: [package, existing]
-        description: Whether to install the distribution's package, or to scrape an existing exporter without changing it.
+        choices: [package, standalone, existing]
+        description: Whether to install the distribution's package, run an exporter for this cluster only, or scrape an existing one.
+      node_exporter_archive:
+        type: str
+        description: With the standalone method, the URL or the path on the controller of the release archive.
+      node_exporter_checksum:
+        type: str
+        description: Checksum of the archive, in the form sha256:DIGEST or sha256:URL.
+      node_exporter_binary:
+        type: str
+        description: With the standalone method, the path of a program on the host to run instead of the archive's.
       node_exporter_listen_address:
         type: str
         description: Address to listen on. Prometheus always connects to the inventory address.

@@ -1,4 +1,9 @@
 ---
+# destroy.yml removes a standalone exporter together with the cluster's other units.
+- name: Skip a package that cannot be this cluster's
+  ansible.builtin.meta: end_role
+  when: not cluster_machine.facts.can_install_packages or node_exporter_owner | length > 0
+
 - name: Inspect the host
   ansible.builtin.import_tasks: inspect.yml
 

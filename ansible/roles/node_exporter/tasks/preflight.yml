@@ -1,4 +1,12 @@
 ---
+- name: Check that the cluster can use the node exporter package
+  ansible.builtin.fail:
+    msg: >-
+      The node exporter package on {{ inventory_hostname }}
+      {{ 'serves cluster ' ~ node_exporter_owner if node_exporter_owner else 'cannot be installed without root and apt' }}.
+      No changes were made. Set node_exporter_install_method=standalone to run a server for this cluster.
+  when: node_exporter_is_managed and (node_exporter_owner | length > 0 or not cluster_machine.facts.can_install_packages)
+
 - name: Check for another node exporter
   when: node_exporter_is_managed
   block:
@@ -12,3 +20,11 @@
           (found {{ node_exporter_state.foreign_installation | join(', ') }}). It was not changed.
           Set node_exporter_install_method=existing to scrape it as it is.
       when: node_exporter_state.foreign_installation | length > 0
+
+- name: Check the standalone node exporter
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: preflight_program
+  vars:
+    cluster_archive: "{{ node_exporter_program }}"
+  when: node_exporter_is_standalone

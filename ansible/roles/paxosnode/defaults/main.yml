@@ -1,5 +1,5 @@
 ---
-paxosnode_user: paxosnode
+paxosnode_user: "{{ cluster_layout.node_account }}"
 paxosnode_log_level: info
 paxosnode_json_log: true
 paxosnode_watchdog: 10s

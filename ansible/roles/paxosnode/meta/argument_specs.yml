@@ -11,7 +11,7 @@ argument_specs:
         description: Unique node ID, from 1 to 999. It must never change.
       paxosnode_user:
         type: str
-        description: System account that runs the node.
+        description: With root, the system account that runs the node. By default, each cluster has its own.
       paxosnode_log_level:
         type: str
         choices: [debug, info, warn, error, critical]

@@ -5,53 +5,32 @@
     name: "{{ paxosnode_user }}"
     system: true
     shell: /usr/sbin/nologin
-    home: /var/lib/paxosnode
+    home: "{{ cluster_layout.state_dir }}"
     create_home: false
+  when: cluster_machine.facts.is_root
 
 - name: Run node preflight checks
-  ansible.builtin.import_tasks: preflight.yml
+  ansible.builtin.include_tasks:
+    file: preflight.yml
+    apply:
+      tags: [clients, nodes]
+  when: cluster_machine.facts.data.has_log and cluster_machine.facts.unit.release != cluster_home
   tags: [clients] # must run before the release's command-line tools are activated
 
-- name: Configure the node
-  when: not ansible_check_mode or cluster_machine.facts.unit.exists
-  block:
-    - name: Create the node's directories
-      ansible.builtin.file:
-        path: "{{ item.path }}"
-        state: directory
-        owner: "{{ item.owner }}"
-        group: "{{ paxosnode_user }}"
-        mode: "0750"
-      loop:
-        - {path: "{{ cluster_node_config | dirname }}", owner: root}
-        - {path: "{{ cluster_node_certs }}", owner: root}
-        - {path: "{{ cluster_node_data | dirname }}", owner: "{{ paxosnode_user }}"}
-
-    - name: Install the node's certificate
-      ansible.builtin.import_tasks: certificate.yml
-
-    - name: Write the node's configuration
-      ansible.builtin.copy:
+- name: Write the node's systemd unit, configuration and certificates
+  paxos_files:
+    files: "{{ paxosnode_directories + paxosnode_certificate_files + paxosnode_files }}"
+  vars:
+    paxosnode_directories:
+      - {path: "{{ cluster_layout.node_dir }}", state: directory, group: "{{ paxosnode_user }}", mode: "0750"}
+      - {path: "{{ cluster_node_certs }}", state: directory, group: "{{ paxosnode_user }}", mode: "0750"}
+      - {path: "{{ cluster_layout.state_dir }}", state: directory, owner: "{{ paxosnode_user }}", group: "{{ paxosnode_user }}", mode: "0750"}
+    paxosnode_files:
+      - path: "{{ cluster_node_config }}"
         content: "{{ cluster_config_content }}"
-        dest: "{{ cluster_node_config }}"
-        owner: root
         group: "{{ paxosnode_user }}"
         mode: "0640"
         validate: "{{ cluster_home }}/bin/paxosctl config check %s --as {{ cluster_node_config }}"
-      notify: Sync the node's configuration to disk
-
-    - name: Write the node's systemd unit
-      ansible.builtin.template:
-        src: paxosnode.service.j2
-        dest: "{{ paxosnode_unit_file }}"
-        owner: root
-        group: root
-        mode: "0644"
-        validate: >-
-          sh -c 'd=$(mktemp -d) && cp %s $d/{{ cluster_unit }} && systemd-analyze verify $d/{{ cluster_unit }}; r=$?; rm -r $d; exit $r'
-      notify:
-        - Reload systemd
-        - Sync the node's configuration to disk
-
-- name: Reload systemd if the unit changed
-  ansible.builtin.meta: flush_handlers
+      - path: "{{ cluster_layout.unit_dir }}/{{ cluster_unit }}"
+        content: "{{ lookup('ansible.builtin.template', 'paxosnode.service.j2') }}"
+        validate: "{{ 'systemd-analyze verify %s' if cluster_machine.facts.is_root else '' }}"

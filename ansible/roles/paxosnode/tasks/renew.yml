@@ -10,7 +10,8 @@
   failed_when: false # the old certificate may have expired or been revoked
 
 - name: Install the new certificate
-  ansible.builtin.import_tasks: certificate.yml
+  paxos_files:
+    files: "{{ paxosnode_certificate_files }}"
 
 - name: Wait until the node loads the new certificate
   ansible.builtin.uri:

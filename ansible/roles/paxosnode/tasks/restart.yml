@@ -1,20 +1,6 @@
 ---
-# Include this from a play with `serial: 1`, so that only one node is down at a time.
-
-- name: Compare the running node's deployment hash
-  ansible.builtin.shell: >-
-    grep -qzx PAXOS_DEPLOYMENT={{ paxosnode_deployment }} "/proc/$(systemctl show --property=MainPID --value {{ cluster_unit }})/environ"
-  register: paxosnode_running
-  check_mode: false
-  changed_when: false
-  failed_when: false
-  when: not paxosnode_restart | default(false) | bool
-
-- name: Skip the restart if the node is up to date
-  ansible.builtin.meta: end_role
-  when: >-
-    not paxosnode_restart | default(false) | bool
-    and (paxosnode_running.rc == 0 or ansible_check_mode and not cluster_machine.facts.unit.exists)
+# Include this from a play with `serial: 1`, so that only one node is down at a time. After start.yml,
+# paxosnode_is_outdated tells whether the node needs a restart.
 
 - name: Wait until all other nodes are ready
   ansible.builtin.uri:
@@ -29,11 +15,11 @@
   delay: 1
 
 - name: Restart the paxosnode service
-  ansible.builtin.systemd_service:
+  paxos_service:
+    layout: "{{ cluster_layout }}"
     name: "{{ cluster_unit }}"
     enabled: true
     state: restarted
-    no_block: true
 
 - name: Wait for the node to become ready
   ansible.builtin.import_tasks: wait.yml

@@ -15,15 +15,8 @@
 
     - name: Create the data directory from the backup
       ansible.builtin.command:
-        argv:
-          - runuser
-          - --user={{ paxosnode_user }}
-          - --
-          - "{{ cluster_home }}/bin/paxosctl"
-          - --config={{ cluster_node_config }}
-          - restore
-          - "{{ paxosnode_copy }}"
-          - "{{ paxosnode_id }}"
+        argv: >-
+          {{ paxosnode_as_user + [cluster_home ~ '/bin/paxosctl', '--config', cluster_node_config, 'restore', paxosnode_copy, paxosnode_id | string] }}
       changed_when: true
   always:
     - name: Remove the backup from the host

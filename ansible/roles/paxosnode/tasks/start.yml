@@ -7,54 +7,34 @@
 
 - name: Initialize the data directory of a new node
   ansible.builtin.command:
-    argv:
-      - runuser
-      - --user={{ paxosnode_user }}
-      - --
-      - "{{ cluster_home }}/bin/python"
-      - -c
-      - |-
-        import pathlib, sys
-        from paxos_twisted.storage.directory import create
-        create(pathlib.Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]))
-      - "{{ cluster_node_data }}"
-      - "{{ cluster_name }}"
-      - "{{ paxosnode_id }}"
+    argv: >-
+      {{ paxosnode_as_user + [cluster_home ~ '/bin/python', '-c', paxosnode_script, cluster_node_data, cluster_name | string, paxosnode_id | string] }}
     creates: "{{ cluster_node_data }}/node.db"
+  vars:
+    paxosnode_script: |-
+      import pathlib, sys
+      from paxos_twisted.storage.directory import create
+      create(pathlib.Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]))
   when: not cluster_machine.facts.data.has_log
 
 - name: Start and enable the node
-  ansible.builtin.systemd_service:
+  paxos_service:
+    layout: "{{ cluster_layout }}"
     name: "{{ cluster_unit }}"
     enabled: true
     state: started
-    no_block: true
-  when: not ansible_check_mode or cluster_machine.facts.unit.exists
+  register: paxosnode_service
+
+- name: Compare the running node's deployment hash
+  ansible.builtin.set_fact:
+    paxosnode_is_outdated: "{{ paxosnode_service.deployment not in ['', paxosnode_deployment] }}"
 
 - name: Reconcile the membership with the inventory
+  ansible.builtin.include_tasks: membership.yml
   when:
     # After a failed scale.yml run, the configuration files may list a membership that the cluster has not committed.
     - scale_members is defined or cluster_found | changes_members(cluster_config_content)
     - not ansible_check_mode
-  block:
-    - name: Wait for the node's HTTP endpoint
-      ansible.builtin.uri:
-        url: "{{ paxosnode_api_url }}/status"
-        client_cert: "{{ paxosnode_cert or omit }}"
-        client_key: "{{ paxosnode_key or omit }}"
-        validate_certs: false # the host connects to its own node
-        timeout: 3
-      register: paxosnode_responses
-      until: paxosnode_responses is succeeded
-      retries: "{{ paxosnode_ready_timeout }}"
-      delay: 1
-
-    - name: Apply the membership change
-      ansible.builtin.command:
-        argv: ["{{ cluster_home }}/bin/paxosctl", -c, "{{ cluster_node_config }}", --output=json, member, apply, --wait, "{{ paxosnode_ready_timeout }}s"]
-      register: paxosnode_members
-      changed_when: paxosnode_members.rc != 0 or (paxosnode_members.stdout | from_json).changed
-      run_once: true
 
 - name: Wait for the node to become ready
   ansible.builtin.import_tasks: wait.yml

@@ -4,7 +4,9 @@
     argv: [systemd-analyze, security, --no-pager, "{{ cluster_unit }}"]
   register: paxosnode_security
   changed_when: false
+  failed_when: false # older versions of systemd cannot compute it
   check_mode: false
+  when: cluster_machine.facts.is_root # sandboxing requires root
 
 - name: Check that the systemd unit is hardened
   ansible.builtin.assert:
@@ -15,3 +17,4 @@
       Run `systemd-analyze security {{ cluster_unit }}` on the host to see which settings are not in effect.
   vars:
     paxosnode_exposure: "{{ paxosnode_security.stdout | regex_search('exposure level for .*: ([0-9.]+)', '\\1') | first }}"
+  when: paxosnode_security.rc | default(1) == 0

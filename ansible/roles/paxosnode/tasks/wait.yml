@@ -27,10 +27,11 @@
       failed_when: false
 
     - name: Read the end of the node's log
-      ansible.builtin.command:
-        argv: [journalctl, "--unit={{ cluster_unit }}", --lines=15, --no-pager, --output=cat]
+      paxos_service:
+        layout: "{{ cluster_layout }}"
+        name: "{{ cluster_unit }}"
+        log_lines: 15
       register: paxosnode_log
-      changed_when: false
       failed_when: false
 
     - name: Report that the node is not ready
@@ -38,5 +39,5 @@
         msg: |-
           {{ inventory_hostname }} is not ready after {{ paxosnode_ready_timeout }} s: {{ paxosnode_readyz.content | default(paxosnode_readyz.msg) | trim }}
           Its log ends with:
-          {{ paxosnode_log.stdout | indent(2, first=true) }}
+          {{ paxosnode_log.log | default('') | indent(2, first=true) }}
       when: paxosnode_status is failed # with any_errors_fatal, healthy hosts also enter the rescue section

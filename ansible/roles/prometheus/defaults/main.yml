@@ -1,15 +1,18 @@
 ---
-prometheus_install_method: package
+prometheus_install_method: "{{ 'package' if cluster_machine.facts.use_packages.prometheus else 'standalone' }}"
+prometheus_archive: https://github.com/prometheus/prometheus/releases/download/v3.5.0/prometheus-3.5.0.linux-{{ cluster_go_architecture }}.tar.gz
+prometheus_checksum: "{{ 'sha256:' ~ prometheus_archive | dirname ~ '/sha256sums.txt' if prometheus_archive is match('https://') else '' }}"
+prometheus_binary: ""
 prometheus_listen_address: "0.0.0.0"
-prometheus_port: 9090
+prometheus_port: "{{ cluster_host.prometheus_port }}"
 prometheus_retention: 15d
 prometheus_extra_scrape_configs: []
 prometheus_runbook_url: https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md
 prometheus_alertmanager_listen_address: "127.0.0.1"
 prometheus_alertmanager_port: 9093
 prometheus_alertmanager_config: "{{ prometheus_source_dir }}/alertmanager.yml"
-prometheus_user: prometheus
-prometheus_group: prometheus
+prometheus_user: "{{ cluster_layout.monitoring_account if prometheus_install_method == 'standalone' else 'prometheus' }}"
+prometheus_group: "{{ cluster_layout.monitoring_account if prometheus_install_method == 'standalone' else 'prometheus' }}"
 # cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
 prometheus_source_dir: >-
   {{ (cluster_source if (cluster_source ~ '/prometheus') is directory else (role_path ~ '/../../..') | realpath) ~ '/prometheus' }}

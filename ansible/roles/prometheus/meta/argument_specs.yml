@@ -5,8 +5,17 @@ argument_specs:
     options:
       prometheus_install_method:
         type: str
-        choices: [package, existing]
-        description: Whether to install the distribution's packages, or only to add files for an existing server.
+        choices: [package, standalone, existing]
+        description: Whether to install the distribution's packages, run a server for this cluster only, or add files for an existing one.
+      prometheus_archive:
+        type: str
+        description: With the standalone method, the URL or the path on the controller of the release archive.
+      prometheus_checksum:
+        type: str
+        description: Checksum of the archive, in the form sha256:DIGEST or sha256:URL.
+      prometheus_binary:
+        type: str
+        description: With the standalone method, the path of a program on the host to run instead of the archive's.
       prometheus_listen_address:
         type: str
         choices: ["0.0.0.0", "127.0.0.1"]

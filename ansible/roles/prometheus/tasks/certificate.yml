@@ -26,21 +26,11 @@
       run_once: true
       become: false
       delegate_to: localhost
-
-    - name: Create the certificate directory
-      ansible.builtin.file:
-        path: "{{ prometheus_directory }}/certs"
-        state: directory
-        owner: root
-        group: "{{ prometheus_group }}"
-        mode: "0750"
+      when: (cluster_cert_dir ~ '/prometheus.crt') is not file
 
     - name: Copy the certificates and the private key
-      ansible.builtin.copy:
-        src: "{{ cluster_cert_dir }}/{{ item }}"
-        dest: "{{ prometheus_directory }}/certs/{{ item }}"
-        owner: root
-        group: "{{ prometheus_group }}"
-        mode: "0440"
-      loop: [ca.crt, prometheus.crt, prometheus.key]
-      diff: false
+      paxos_files:
+        files: >-
+          {{ [{'path': prometheus_directory ~ '/certs', 'state': 'directory', 'group': prometheus_group, 'mode': '0750'}]
+             + ['ca.crt', 'prometheus.crt', 'prometheus.key']
+               | copy_files(cluster_cert_dir, prometheus_directory ~ '/certs', group=prometheus_group, mode='0440') }}

@@ -1,4 +1,14 @@
 ---
+# destroy.yml removes a standalone server together with the cluster's other units and directories.
+- name: Remove the files for an existing server
+  paxos_files:
+    files: [{path: "/etc/prometheus/paxos{{ cluster_layout.suffix }}", state: absent}]
+  when: cluster_machine.facts.is_root
+
+- name: Skip a package that cannot be this cluster's
+  ansible.builtin.meta: end_role
+  when: not cluster_machine.facts.can_install_packages or prometheus_owner | length > 0
+
 - name: Inspect the host
   ansible.builtin.import_tasks: inspect.yml
 
@@ -23,16 +33,11 @@
         purge: true
       when: destroy_packages | default(false) | bool and prometheus_packages | length > 0
 
-# On someone else's server, files with these names outside /etc/prometheus/paxos belong to its owner.
-- name: Find the cluster's rules, targets and certificates
-  ansible.builtin.find:
-    paths: "{{ [prometheus_directory] | product(['certs', 'rules', 'targets']) | map('path_join') }}"
-    patterns: "{{ ['ca.crt', 'prometheus.crt', 'prometheus.key', 'paxos-*.yml'] + prometheus_target_names | product(['.yml']) | map('join') }}"
-  register: prometheus_cluster_files
-  when: prometheus_is_managed and prometheus_state.managed
-
+# On someone else's server, files with these names belong to its owner.
 - name: Remove the cluster's rules, targets and certificates
-  ansible.builtin.file:
-    path: "{{ item }}"
-    state: absent
-  loop: "{{ prometheus_cluster_files.files | default([]) | map(attribute='path') + ['/etc/prometheus/paxos'] }}"
+  paxos_files:
+    files: >-
+      {{ (['certs/ca.crt', 'certs/prometheus.crt', 'certs/prometheus.key'] + prometheus_target_names | map('regex_replace', '(.+)', 'targets/\1.yml'))
+         | map('regex_replace', '^', '/etc/prometheus/') | absent_files }}
+    prune: [/etc/prometheus/rules/paxos-*.yml]
+  when: prometheus_is_managed and prometheus_state.managed

@@ -3,14 +3,20 @@
   ansible.builtin.include_tasks: preflight.yml
   when: prometheus_inspection is not defined
 
-- name: Install Prometheus and Alertmanager
+- name: Install the Prometheus and Alertmanager packages
   ansible.builtin.import_tasks: install.yml
   when: prometheus_is_managed
 
-# Check mode does not install the packages, so their user and validation tools may be missing.
+- name: Install the standalone Prometheus
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: install_program
+  vars:
+    cluster_archive: "{{ prometheus_program }}"
+  when: prometheus_is_standalone
+
 - name: Configure Prometheus and Alertmanager
   ansible.builtin.import_tasks: configure.yml
-  when: not ansible_check_mode or not prometheus_is_managed or prometheus_is_installed
 
 - name: Start the services
   ansible.builtin.import_tasks: service.yml

@@ -1,6 +1,15 @@
 ---
+- name: Check that the cluster can use the Prometheus package
+  ansible.builtin.fail:
+    msg: >-
+      The Prometheus package on {{ inventory_hostname }}
+      {{ 'serves cluster ' ~ prometheus_owner if prometheus_owner else 'cannot be installed without root and apt' }}.
+      No changes were made. Set prometheus_install_method=standalone to run a server for this cluster.
+  when: prometheus_is_managed and (prometheus_owner | length > 0 or not cluster_machine.facts.can_install_packages)
+
 - name: Inspect the host
   ansible.builtin.import_tasks: inspect.yml
+  when: prometheus_is_managed
 
 - name: Refuse to reconfigure an existing Prometheus or Alertmanager
   ansible.builtin.fail:
@@ -19,4 +28,12 @@
     database: "{{ item.key }}"
     key: "{{ item.value }}"
   loop: "{{ {'passwd': prometheus_user, 'group': prometheus_group} | dict2items }}"
-  when: not prometheus_is_managed
+  when: prometheus_install_method == 'existing' and cluster_machine.facts.is_root
+
+- name: Check the standalone Prometheus
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: preflight_program
+  vars:
+    cluster_archive: "{{ prometheus_program }}"
+  when: prometheus_is_standalone

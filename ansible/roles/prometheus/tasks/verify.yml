@@ -6,7 +6,7 @@
     prometheus_host: "{{ ansible_host | default(inventory_hostname) if prometheus_listen_address == '0.0.0.0' else prometheus_listen_address }}"
 
 - name: Query the Prometheus API
-  when: prometheus_is_managed and not ansible_check_mode
+  when: prometheus_install_method != 'existing' and not ansible_check_mode
   block:
     - name: Wait until all nodes are scraped
       ansible.builtin.uri:
@@ -45,3 +45,4 @@
         - prometheus_alertmanagers.json.data.activeAlertmanagers | length == 1
       retries: 20
       delay: 1
+      when: prometheus_is_managed

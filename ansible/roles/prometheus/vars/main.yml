@@ -2,8 +2,24 @@
 prometheus_is_managed: "{{ prometheus_install_method == 'package' }}"
 prometheus_is_installed: "{{ prometheus_state.installed and prometheus_alertmanager_state.installed }}"
 # On an existing server, a separate directory prevents collisions with the owner's rules, targets and certificates.
-prometheus_directory: /etc/prometheus{{ '' if prometheus_is_managed else '/paxos' }}
-prometheus_rule_files: "{{ query('ansible.builtin.fileglob', prometheus_source_dir ~ '/rules/*.yml') | map('basename') | sort }}"
+prometheus_directory: >-
+  {{ '/etc/prometheus' if prometheus_is_managed
+     else '/etc/prometheus/paxos' ~ cluster_layout.suffix if prometheus_install_method == 'existing' and cluster_machine.facts.is_root
+     else cluster_layout.monitoring_dir ~ '/prometheus' }}
+prometheus_flags:
+  - --web.listen-address={{ prometheus_listen_address }}:{{ prometheus_port }}
+  - --web.cors.origin=none # Matches no origin. By default, any website can query the API through a visitor's browser.
+  - --storage.tsdb.retention.time={{ prometheus_retention }}
+prometheus_unit: "{{ 'prometheus.service' if prometheus_is_managed else cluster_layout.units['paxos-prometheus'] }}"
+prometheus_is_standalone: "{{ prometheus_install_method == 'standalone' }}"
+prometheus_program:
+  name: prometheus
+  source: "{{ prometheus_archive }}"
+  checksum: "{{ prometheus_checksum }}"
+  binary: "{{ prometheus_binary }}"
+  port: "{{ prometheus_port }}"
+prometheus_executable: "{{ prometheus_binary or prometheus_program | archive_dir(cluster_layout) ~ '/prometheus' }}"
+prometheus_rule_files: "{{ (prometheus_source_dir ~ '/rules') | list_files('*.yml') }}"
 # Each name has a template, targets-NAME.yml.j2.
 prometheus_target_names: "{{ ['paxosnode', 'machine', 'bankclient'] + (['alertmanager'] if prometheus_is_managed else []) }}"
 prometheus_config_text: >-
@@ -13,3 +29,22 @@ prometheus_config: >-
   {{ (prometheus_config_text if cluster_security == 'tls' else prometheus_config_text | regex_replace('.* # TLS\n', '')) | from_yaml }}
 prometheus_state: "{{ prometheus_inspection.stdout | from_yaml }}"
 prometheus_alertmanager_state: "{{ prometheus_alertmanager_inspection.stdout | from_yaml }}"
+prometheus_service:
+  name: paxos-prometheus
+  description: Prometheus for Paxos-Twisted cluster {{ cluster_name }}
+  argv: >-
+    {{ [prometheus_executable, '--config.file=' ~ prometheus_directory ~ '/prometheus.yml', '--storage.tsdb.path=' ~ prometheus_directory ~ '/data',
+        '--log.level=warn'] + prometheus_flags }}
+  settings: {ExecReload: /bin/sh -c "kill -HUP $$MAINPID"}
+  system_settings: {User: "{{ prometheus_user }}"}
+  is_permanent: true
+# The service follows membership changes. It needs paxosctl, which client hosts have.
+prometheus_targets_service:
+  name: paxos-targets
+  description: Prometheus target discovery for Paxos-Twisted cluster {{ cluster_name }}
+  argv: ["{{ cluster_bin }}/paxosctl", --config, "{{ cluster_client_config }}", prometheus-sd, "{{ prometheus_directory }}/targets/paxosnode.yml"]
+  environment: {PAXOS_IDENTITY: "{{ prometheus_directory }}/certs/prometheus.crt"}
+  system_settings: {User: "{{ prometheus_user }}", ProtectSystem: strict, ProtectHome: "yes", ReadWritePaths: "{{ prometheus_directory }}/targets"}
+  is_permanent: true
+# The other cluster that the packaged service serves, or "".
+prometheus_owner: "{{ [cluster_machine.facts.package_owners.prometheus] | reject('equalto', cluster_name | string) | join }}"

@@ -1,0 +1,106 @@
+"""Jinja filters that read files on the controller, and describe files on the hosts for the paxos_files module."""
+
+import base64
+import hashlib
+import re
+import tarfile
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+
+def list_files(directory: str, pattern: str) -> list[str]:
+    """Return the relative paths of the files below a directory on the controller that match a glob pattern."""
+    return sorted(str(path.relative_to(directory)) for path in Path(directory).glob(pattern))
+
+
+def copy_files(names: Iterable[str], source: str, destination: str, **attributes: str) -> list[dict[str, str]]:
+    """Describe copies of the named files in the directory `source`. Private keys are marked as secrets."""
+    return [
+        {
+            "path": f"{destination}/{name}",
+            "secret" if name.endswith(".key") else "content": Path(source, name).expanduser().read_text(),
+            **attributes,
+        }
+        for name in names
+    ]
+
+
+def link_files(names: Iterable[str], source: str, destination: str) -> list[dict[str, str]]:
+    """Describe symbolic links to the named files in the directory `source`."""
+    return [{"path": f"{destination}/{name}", "state": "link", "target": f"{source}/{name}"} for name in names]
+
+
+def absent_files(paths: Iterable[str], if_empty: bool = False) -> list[dict[str, str]]:
+    """Describe the removal of the given paths, or only of those that are empty directories."""
+    return [{"path": path, "state": "absent-if-empty" if if_empty else "absent"} for path in paths]
+
+
+def unit_file(service: Mapping[str, Any], facts: Mapping[str, Any]) -> dict[str, str]:
+    """Describe the unit file of an auxiliary service, for the host's service manager.
+
+    Args:
+        service: The `name` (a key of the layout's units), `description` and `argv`. Optional keys are `environment`,
+            more [Service] `settings`, `system_settings` that apply only with root, and `is_permanent` for a service
+            that starts at boot and restarts after a failure.
+        facts: The result of the paxos_facts module.
+    """
+    layout, is_permanent = facts["layout"], service.get("is_permanent", False)
+    is_system = layout["manager"] == "system"
+    lines = ["# Written by the Paxos-Twisted playbooks.", "", "[Unit]", f"Description={service['description']}"]
+    if is_system:
+        lines += ["Wants=network-online.target", "After=network-online.target"]
+    else:
+        lines.append(f"ConditionHost={facts['hostname']}")
+    lines += [] if is_permanent else ["CollectMode=inactive-or-failed"]
+    lines += ["", "[Service]", "ExecStart=" + " ".join(map(_quote, service["argv"])).replace("$", "$$")]
+    lines += [f"Environment={_quote(f'{name}={value}')}" for name, value in service.get("environment", {}).items()]
+    settings = service.get("settings", {}) | (service.get("system_settings", {}) if is_system else {})
+    lines += [f"{name}={value}" for name, value in settings.items()]
+    if is_permanent:
+        target = "multi-user.target" if is_system else "default.target"
+        lines += ["Restart=always", "RestartSec=5", "NoNewPrivileges=yes", "", "[Install]", f"WantedBy={target}"]
+    return {"path": f"{layout['unit_dir']}/{layout['units'][service['name']]}", "content": "\n".join(lines) + "\n"}
+
+
+def _quote(value: object) -> str:
+    """Quote a word in a unit file."""
+    text = str(value).replace("%", "%%")
+    return text if re.fullmatch(r"[\w@%+=:,./-]+", text) else '"' + re.sub(r'(["\\])', r"\\\1", text) + '"'
+
+
+def archive_dir(archive: Mapping[str, str], layout: Mapping[str, Any]) -> str:
+    """Return the directory on the host into which an archive with a `name`, `source` and `checksum` is unpacked."""
+    version = hashlib.sha256(f"{Path(archive['source']).name} {archive['checksum']}".encode()).hexdigest()[:12]
+    return f"{layout['install_dir']}/paxos-programs/{archive['name']}-{version}"
+
+
+def archived_python_version(path: str) -> str:
+    """Return the version, such as "3.13", of the interpreter in the archive's TOP/bin, or "" if there is none."""
+    with tarfile.open(path) as archive:
+        matches = (re.fullmatch(r"[^/]+/bin/python(3\.\d\d)", member.name) for member in archive)
+        return next((match[1] for match in matches if match), "")
+
+
+def certificate_fingerprints(pem: str) -> list[str]:
+    """Return the first 16 hexadecimal digits of the SHA-256 fingerprint of each certificate, in order."""
+    bodies = re.findall(r"(?s)-----BEGIN CERTIFICATE-----(.*?)-----END", pem)
+    return [hashlib.sha256(base64.b64decode(body)).hexdigest()[:16] for body in bodies]
+
+
+class FilterModule:
+    """Ansible's entry point for filter plugins."""
+
+    def filters(self) -> dict[str, Any]:
+        """Return the filters by name."""
+        functions = (
+            list_files,
+            copy_files,
+            link_files,
+            absent_files,
+            unit_file,
+            archive_dir,
+            archived_python_version,
+            certificate_fingerprints,
+        )
+        return {function.__name__: function for function in functions}

@@ -1,0 +1,420 @@
+#!/usr/bin/python
+"""An Ansible module that inspects a host and decides where a cluster's files go. It must run on Python 3.8."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import glob
+import hashlib
+import os
+import platform
+import pwd
+import re
+import shutil
+import socket
+import stat
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from ansible.module_utils.basic import AnsibleModule
+
+DOCUMENTATION = """
+module: paxos_facts
+short_description: Inspect a host's capabilities and its part of a cluster
+description:
+  - This module changes nothing. It returns C(facts), whose C(layout) has the cluster's paths and unit names.
+  - With root, the layout is system-wide. Otherwise, it is in the user's home directory.
+options:
+  name: {description: The cluster's name., type: str, required: true}
+  address: {description: The address that other hosts connect to., type: str, default: ""}
+  install_dir: {description: Overrides the parent directory of the releases., type: path, default: ""}
+  data_root: {description: Overrides the parent directory of the data., type: path, default: ""}
+  node_account: {description: Overrides the account that runs the node., type: str, default: ""}
+  user_root: {description: The directory for all clusters of a user without root., type: path, required: true}
+"""
+
+SERVICES = (
+    "paxosnode",
+    "paxos-agent",
+    "paxos-relay",
+    "paxos-load",
+    "paxos-targets",
+    "paxos-backup",
+    "paxos-backup-verify",
+    "paxos-prometheus",
+    "paxos-node-exporter",
+    "paxos-grafana",
+)
+
+MONITORING_SERVICES = {
+    "prometheus": "paxos-prometheus",
+    "node_exporter": "paxos-node-exporter",
+    "grafana": "paxos-grafana",
+}
+"""The unit that runs each monitoring service unless the service comes from a package."""
+
+DEFAULT_CLIENT_DIR = "/etc/paxos-twisted"
+"""Where clients look for their configuration. It is a link to the directory of the host's first cluster."""
+
+ACCOUNT_LENGTH_MAX = 32
+UNIT_PROPERTIES = "LoadState,ActiveState,MainPID,UnitFileState,Result,StatusText"
+LOGIND = ("org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager")
+
+
+def read(path: str) -> str:
+    """Return a file's text, or "" if it cannot be read."""
+    try:
+        with open(path, errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""
+
+
+def run(*command: str) -> str:
+    """Return a command's output, or "" if it cannot be run."""
+    try:
+        return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False).stdout
+    except OSError:
+        return ""
+
+
+def find_cluster_name(*paths: str) -> str:
+    """Return the first cluster name in the given configurations, scrape targets or generated files, or ""."""
+    for path in paths:
+        # A target file names the cluster in its header, even if it has no targets.
+        text = re.sub(r"^# The machines of cluster (\S+)\. ", r"cluster: \1 ", read(path))
+        match = re.search(
+            r'(?m)(?:^cluster: |{cluster: |^#.* for cluster |^Description=.* of cluster )"?([\w.-]+)', text
+        )
+        if match:
+            return match[1]
+    return ""
+
+
+def read_authorities(directory: str) -> list[str]:
+    """Return the first 16 hexadecimal digits of the SHA-256 fingerprint of each CA in a configuration directory."""
+    bodies = re.findall(r"(?s)-----BEGIN CERTIFICATE-----(.*?)-----END", read(f"{directory}/certs/ca.crt"))
+    return [hashlib.sha256(base64.b64decode(body)).hexdigest()[:16] for body in bodies]
+
+
+def find_legacy_cluster() -> str:
+    """Return the name of the cluster that has the fixed paths of version 0.3.0, or ""."""
+    client_configs = [] if os.path.islink(DEFAULT_CLIENT_DIR) else [f"{DEFAULT_CLIENT_DIR}/cluster.yml"]
+    return find_cluster_name(
+        "/etc/paxosnode/cluster.yml",
+        "/etc/systemd/system/paxosnode.service",
+        *client_configs,
+        "/etc/prometheus/paxos/targets/machine.yml",
+    )
+
+
+def make_account_name(prefix: str, suffix: str) -> str:
+    """Return a valid user name that is unique for the suffix."""
+    if len(prefix + suffix) <= ACCOUNT_LENGTH_MAX and re.fullmatch(r"[a-z0-9_-]*", suffix):
+        return prefix + suffix
+    return f"{prefix}_{hashlib.sha256(suffix.encode()).hexdigest()[:12]}"
+
+
+def plan_system_layout(name: str, is_legacy: bool, install_dir: str, data_root: str) -> dict[str, Any]:
+    """Return the layout of a cluster that is deployed with root."""
+    suffix, instance = ("", "") if is_legacy else (f"-{name}", f"@{name}")
+    return {
+        "manager": "system",
+        "control": ["systemctl"],
+        "journal": ["journalctl", "--no-pager", "--output=cat"],
+        "unit_dir": "/etc/systemd/system",
+        "runtime_unit_dir": "/run/systemd/system",
+        "units": {service: f"{service}{instance}.service" for service in SERVICES},
+        "suffix": suffix,
+        "base_dir": "",
+        "install_dir": (is_legacy and install_dir) or f"{install_dir or '/opt'}/paxos-twisted{suffix}",
+        "node_dir": f"/etc/paxosnode{suffix}",
+        "client_dir": f"/etc/paxos-twisted{suffix}",
+        "state_dir": f"{data_root or '/var/lib'}/paxosnode{suffix}",
+        "monitoring_dir": f"{data_root or '/var/lib'}/paxos-monitoring{suffix}",
+        "run_dir": f"/run/paxos-twisted{suffix}",
+        "backup_dir": f"/var/backups/paxos-twisted{suffix}",
+        "node_account": make_account_name("paxosnode", suffix),
+        "monitoring_account": make_account_name("paxosmon", suffix),
+    }
+
+
+def plan_user_layout(name: str, user: Any, user_root: str, install_dir: str, data_root: str) -> dict[str, Any]:
+    """Return the layout of a cluster that is deployed without root.
+
+    Paths and units include the host name, because several hosts may share the home directory.
+    """
+    host = platform.node().partition(".")[0]
+    base = f"{user_root}/{name}/{host}"
+    suffix = "-{}-{}-{}".format(re.sub(r"[^\w.-]", "_", user.pw_name), name, host)
+    units = {service: f"{service}@{name}:{host}.service" for service in SERVICES}
+    runtime_dir, unit_dir = f"/run/user/{user.pw_uid}", f"{user.pw_dir}/.config/systemd/user"
+    environment = ["env", f"XDG_RUNTIME_DIR={runtime_dir}"]
+    # A deployment keeps its service manager.
+    has_units = any(os.path.exists(f"{unit_dir}/{unit}") for unit in units.values())
+    can_use_systemd = is_lingering(user) and os.path.exists(f"{runtime_dir}/systemd/private")
+    if has_units or (can_use_systemd and not os.path.exists(f"{base}/daemonctl")):
+        services = {
+            "manager": "user",
+            "control": [*environment, "systemctl", "--user"],
+            "journal": [*environment, "journalctl", "--user", "--no-pager", "--output=cat"],
+            "unit_dir": unit_dir,
+            "runtime_unit_dir": f"{runtime_dir}/systemd/user",
+            "units": units,
+        }
+    else:
+        services = {
+            "manager": "daemon",
+            "control": [sys.executable, f"{base}/daemonctl"],
+            "journal": [sys.executable, f"{base}/daemonctl", "log"],
+            "unit_dir": f"{base}/units",
+            "runtime_unit_dir": "",
+            "units": {service: f"{service}.service" for service in SERVICES},
+        }
+    return {
+        **services,
+        "suffix": suffix,
+        "base_dir": base,
+        "install_dir": f"{install_dir}/paxos-twisted{suffix}" if install_dir else f"{base}/releases",
+        "node_dir": f"{base}/node",
+        "client_dir": f"{base}/client",
+        "state_dir": f"{data_root}/paxosnode{suffix}" if data_root else f"{base}/state",
+        "monitoring_dir": f"{data_root}/paxos-monitoring{suffix}" if data_root else f"{base}/monitoring",
+        "run_dir": f"{base}/run",
+        "backup_dir": f"{user_root}-backups/{name}",
+        "node_account": user.pw_name,
+        "monitoring_account": user.pw_name,
+    }
+
+
+def is_lingering(user: Any) -> bool:
+    """Return whether the user's systemd instance keeps running after logout."""
+    return os.path.exists(f"/var/lib/systemd/linger/{user.pw_name}")
+
+
+def survives_logout(manager: str, user: Any) -> bool:
+    """Return whether services that run under `manager` keep running after the user logs out."""
+    if manager == "daemon":
+        return "true" not in run("busctl", "get-property", *LOGIND, "KillUserProcesses")
+    return manager == "system" or is_lingering(user)
+
+
+def inspect_units(layout: dict[str, Any]) -> dict[str, dict[str, Any]]:
+    """Return the state of each of the cluster's units that exists, by service."""
+    units = {key: unit for key, unit in layout["units"].items() if os.path.exists(f"{layout['unit_dir']}/{unit}")}
+    output = run(*layout["control"], "show", f"--property={UNIT_PROPERTIES}", *units.values()) if units else ""
+    blocks = output.split("\n\n") + [""] * len(units)
+    return {service: describe_unit(blocks[index], exists=True) for index, service in enumerate(units)}
+
+
+def describe_unit(properties: str, exists: bool) -> dict[str, Any]:
+    """Summarize the output of `systemctl show`."""
+    state = dict(re.findall(r"(\w+)=(.*)", properties))
+    pid = int(state.get("MainPID", 0)) or None
+    return {
+        "exists": exists,
+        "active": state.get("ActiveState", "unknown"),
+        "enabled": state.get("UnitFileState", ""),
+        "result": state.get("Result", ""),
+        "status": state.get("StatusText", ""),
+        "pid": pid,
+        "release": read(f"/proc/{pid}/cmdline").partition("/bin/python")[0],
+    }
+
+
+def list_listeners(our_pids: set[int]) -> list[dict[str, Any]]:
+    """Return the listening TCP ports. The process is unknown if it belongs to another user or PID namespace."""
+    listeners = {}
+    for line in run("ss", "-Hlntp").splitlines():
+        port = int(line.split()[3].rpartition(":")[2])
+        owner = re.search(r'"(.*?)",pid=(\d+)', line)
+        process, pid = (owner[1], int(owner[2])) if owner else ("", None)
+        listeners[port, pid] = {"port": port, "pid": pid, "process": process, "is_ours": pid in our_pids}
+    return list(listeners.values())
+
+
+def find_mount(path: str, mounts: str) -> tuple[str, str]:
+    """Return the mount point and file system type of a resolved path, given the text of /proc/self/mounts."""
+    found = "/", ""
+    for _, point, kind, *_ in map(str.split, mounts.splitlines()):
+        # Later entries hide earlier ones at the same mount point.
+        if f"{path}/".startswith(f"{point.rstrip('/')}/") and len(point) >= len(found[0]):
+            found = point, kind
+    return found
+
+
+def find_existing_ancestor(path: str) -> str:
+    """Return the resolved path of the directory, or of its nearest ancestor that exists."""
+    while not os.path.isdir(path):
+        path = os.path.dirname(path)
+    return os.path.realpath(path)
+
+
+def find_foreign_directories(layout: dict[str, Any]) -> list[str]:
+    """Return the cluster's directories that another user has created in a public place, such as /var/tmp."""
+    trusted = {0, os.geteuid()}
+    with contextlib.suppress(KeyError):
+        trusted.add(pwd.getpwnam(layout["node_account"]).pw_uid)
+    directories = [Path(layout[key]) for key in ("install_dir", "node_dir", "state_dir", "monitoring_dir")]
+    paths = {path for directory in directories for path in (directory, *directory.parents) if os.path.lexists(path)}
+    return sorted(
+        str(path) for path in paths if path.parent.stat().st_mode & stat.S_IWOTH and path.lstat().st_uid not in trusted
+    )
+
+
+def inspect_data(directory: str) -> dict[str, Any]:
+    """Describe a data directory and its file system."""
+    entries = sorted(os.listdir(directory)) if os.path.isdir(directory) else []
+    ancestor = find_existing_ancestor(directory)
+    mount, kind = find_mount(ancestor, read("/proc/self/mounts"))
+    return {
+        "entries": entries[:10],
+        "has_log": "node.db" in entries,
+        "free_mb": shutil.disk_usage(ancestor).free >> 20,
+        "mount": mount,
+        "file_system": kind,
+        "is_writable": os.access(ancestor, os.W_OK),
+    }
+
+
+def inspect_programs(directory: str) -> dict[str, Any]:
+    """Describe the installed releases, oldest first, and the unpacked archives."""
+    # Old releases are deleted, and the directory may have other contents, so match only release IDs.
+    paths = [path for path in glob.glob(f"{directory}/{'[0-9a-f]' * 12}/") if not os.path.islink(path[:-1])]
+    releases = [os.path.basename(path[:-1]) for path in sorted(paths, key=os.path.getmtime)]
+    current = f"{directory}/current"
+    return {
+        "releases": releases,
+        "complete": [release for release in releases if os.path.exists(f"{directory}/{release}/.complete")],
+        "current": os.readlink(current) if os.path.islink(current) else "",
+        "archives": [os.path.dirname(path) for path in glob.glob(f"{directory}/paxos-programs/*/.complete")],
+        "is_executable": not os.statvfs(find_existing_ancestor(directory)).f_flag & os.ST_NOEXEC,
+    }
+
+
+def find_package_owners(legacy_name: str) -> dict[str, str]:
+    """Return the cluster that each of the host's packaged monitoring services serves, or "" if there is none."""
+    targets = "/etc/prometheus/targets/machine.yml"
+    owners = {"prometheus": find_cluster_name(targets) if "Written by ansible/deploy.yml" in read(targets) else ""}
+    is_exporting = os.path.exists("/etc/systemd/system/multi-user.target.wants/prometheus-node-exporter.service")
+    markers = {
+        "node_exporter": "/etc/default/prometheus-node-exporter" if is_exporting else "",
+        "grafana": "/etc/grafana/provisioning/datasources/paxos.yml",
+    }
+    for service, path in markers.items():
+        # Version 0.3.0 did not name the cluster in these files.
+        owner = find_cluster_name(path) or legacy_name or owners["prometheus"]
+        owners[service] = owner if read(path).startswith("# Written by ansible/deploy.yml") else ""
+    return owners
+
+
+def is_default_cluster(name: str, layout: dict[str, Any]) -> bool:
+    """Return whether the cluster may provide the host's commands and its default client configuration."""
+    owner = find_cluster_name(f"{DEFAULT_CLIENT_DIR}/cluster.yml")
+    if owner or not layout["suffix"]:
+        return owner in (name, "")
+    link = "/usr/local/bin/paxosctl"
+    return not os.path.lexists(link) or (
+        os.path.islink(link) and os.readlink(link).startswith(f"{layout['install_dir']}/")
+    )
+
+
+def resolves_to_loopback(address: str) -> bool:
+    """Return whether this host resolves a name, other than localhost, to a loopback address."""
+    with contextlib.suppress(OSError):
+        return address not in ("", "localhost") and socket.gethostbyname(address).startswith("127.")
+    return False
+
+
+def inspect_host(
+    name: str, address: str, install_dir: str, data_root: str, node_account: str, user_root: str
+) -> dict[str, Any]:
+    """Return the host's facts. The arguments are the module's options."""
+    is_root, legacy_name = os.geteuid() == 0, find_legacy_cluster()
+    login = pwd.getpwuid(int(os.environ.get("SUDO_UID", "0")) if is_root else os.geteuid())
+    system_layout = plan_system_layout(name, legacy_name == name, install_dir, data_root)
+    user_root = re.sub("^~", lambda _: login.pw_dir, user_root)
+    user_layout = plan_user_layout(name, login, user_root, install_dir, data_root)
+    layout, other_layout = (system_layout, user_layout) if is_root else (user_layout, system_layout)
+    if is_root and node_account:
+        layout["node_account"] = node_account
+
+    owners = find_package_owners(legacy_name)
+    directories = [layout["node_dir"], layout["client_dir"], f"{layout['monitoring_dir']}/prometheus"]
+    if is_root:
+        directories.append(f"/etc/prometheus/paxos{layout['suffix']}")
+        directories += ["/etc/prometheus"] if owners["prometheus"] == name else []
+    # The host's identity is that of its node, or else of its client, or else of its Prometheus configuration.
+    own_dir = next(filter(os.path.exists, directories), layout["node_dir"])
+    units = inspect_units(layout)
+    can_install_packages = is_root and bool(shutil.which("apt-get"))
+    return {
+        "layout": layout,
+        "user": "" if is_root else login.pw_name,
+        "is_root": is_root,
+        "hostname": platform.node(),
+        "python": list(sys.version_info[:3]),
+        "python_executable": sys.executable,
+        "machine": platform.machine(),
+        "libc": list(platform.libc_ver()),
+        "has_systemd": os.path.isdir("/run/systemd/system"),
+        "commands": [command for command in ("crontab", "nft", "ss", "tar") if shutil.which(command)],
+        "can_install_packages": can_install_packages,
+        "survives_logout": survives_logout(layout["manager"], login),
+        "is_default": is_root and is_default_cluster(name, layout),
+        "package_owners": owners,
+        "use_packages": {
+            service: can_install_packages and owners[service] in (name, "") and unit not in units
+            for service, unit in MONITORING_SERVICES.items()
+        },
+        "units": units,
+        "unit": units.get("paxosnode") or describe_unit("", exists=False),
+        "unit_config": "".join(
+            re.findall(r"--config (\S+)", read(f"{layout['unit_dir']}/{layout['units']['paxosnode']}"))
+        ),
+        "foreign_dirs": find_foreign_directories(layout),
+        "has_daemon_log": os.path.exists(f"{layout['run_dir']}/paxosnode.log"),
+        "config": read(f"{layout['node_dir']}/cluster.yml"),
+        "client_config": read(f"{layout['client_dir']}/cluster.yml"),
+        "cluster": find_cluster_name(f"{own_dir}/cluster.yml", f"{own_dir}/targets/machine.yml"),
+        "authorities": read_authorities(own_dir),
+        "other_mode_authorities": read_authorities(other_layout["client_dir"]),
+        "data": inspect_data(f"{layout['state_dir']}/data"),
+        "listeners": list_listeners({unit["pid"] for unit in units.values() if unit["pid"]}),
+        "loopback": address if resolves_to_loopback(address) else "",
+        "linked": [
+            path
+            for path in glob.glob("/usr/local/bin/*")
+            if is_root and os.path.islink(path) and os.readlink(path).startswith(f"{layout['install_dir']}/current/")
+        ],
+        "programs": inspect_programs(layout["install_dir"]),
+    }
+
+
+def main() -> None:
+    """Run the module."""
+    options = {
+        "name": {"required": True},
+        "address": {"default": ""},
+        "install_dir": {"type": "path", "default": ""},
+        "data_root": {"type": "path", "default": ""},
+        "node_account": {"default": ""},
+        "user_root": {"required": True},
+    }
+    module = AnsibleModule(options, supports_check_mode=True)
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
+    for option in ("install_dir", "data_root", "user_root"):
+        value = module.params[option] = module.params[option].rstrip("/")
+        if value and not value.startswith(("/", "~")):
+            module.fail_json(msg=f"cluster_{option} is {value!r}; it must be an absolute path")
+    try:
+        module.exit_json(changed=False, facts=inspect_host(**module.params))
+    except OSError as error:
+        module.fail_json(msg=f"cannot inspect the host: {error}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,34 @@
+---
+# Put a tar archive into the controller's cache. The hosts need no internet access.
+# cluster_archive has these keys:
+#
+#   name       The prefix of the role variables that describe the archive.
+#   source     A URL, or a path on the controller.
+#   checksum   sha256: followed by the digest, or by the URL of a file that lists it.
+
+- name: Require the checksum of {{ cluster_archive.source }}
+  ansible.builtin.fail:
+    msg: Set {{ cluster_archive.name }}_checksum to sha256:DIGEST, where DIGEST is the archive's SHA-256 digest. No changes were made.
+  when: cluster_archive.checksum is not match('sha(256|512):.')
+
+- name: Fetch and verify {{ cluster_archive.source }}
+  when: cluster_archive_file is not file # Only verified files enter the cache.
+  check_mode: false
+  become: false
+  delegate_to: localhost
+  throttle: 1
+  block:
+    - name: Create the archive cache
+      ansible.builtin.file:
+        path: "{{ cluster_archive_file | dirname }}"
+        state: directory
+        mode: "0755"
+      changed_when: false
+
+    - name: Fetch and verify the archive
+      ansible.builtin.get_url:
+        url: "{{ cluster_archive.source if '://' in cluster_archive.source else 'file://' ~ [playbook_dir, cluster_archive.source | expanduser] | path_join }}"
+        checksum: "{{ cluster_archive.checksum }}"
+        dest: "{{ cluster_archive_file }}"
+        mode: "0644"
+      changed_when: false

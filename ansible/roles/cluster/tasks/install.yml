@@ -1,0 +1,28 @@
+---
+- name: Create the installation directory
+  paxos_files:
+    files: [{path: "{{ cluster_home }}", state: directory}]
+
+- name: Install a newer Python
+  ansible.builtin.include_tasks: unpack_archive.yml
+  vars:
+    cluster_archive: "{{ cluster_python.archive }}"
+  when: cluster_needs_python
+
+- name: Upload the wheels
+  ansible.builtin.copy:
+    src: "{{ item }}"
+    dest: "{{ cluster_home }}/wheelhouse/"
+    mode: "0644"
+    directory_mode: "{{ '0755' if cluster_machine.facts.is_root else '0700' }}"
+  loop: "{{ [cluster_release.dependencies] + cluster_release.wheels }}"
+  loop_control:
+    label: "{{ item | basename }}"
+  diff: false
+
+- name: Install the wheels and smoke-test the commands
+  ansible.builtin.command:
+    argv: >-
+      {{ ['sh', '-s', cluster_python.executable | default(cluster_machine.facts.python_executable), cluster_home, 'paxosnode', 'paxosctl', cluster_client[0]] }}
+    stdin: "{{ lookup('ansible.builtin.file', 'install.sh') }}"
+  changed_when: true

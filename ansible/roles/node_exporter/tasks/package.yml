@@ -1,0 +1,24 @@
+---
+# This comes first because the package starts the service, by default on every interface.
+- name: Write the node exporter's command-line flags
+  paxos_files:
+    files:
+      - path: /etc/default/prometheus-node-exporter
+        content: |
+          # Written by ansible/deploy.yml for cluster {{ cluster_name }}
+          ARGS="{{ node_exporter_listen_flag }}"
+  register: node_exporter_flags
+
+- name: Install the node exporter
+  ansible.builtin.apt:
+    name: prometheus-node-exporter
+    install_recommends: false
+    update_cache: true
+  when: not node_exporter_state.installed and not ansible_check_mode
+
+- name: Enable and start the node exporter
+  paxos_service:
+    layout: "{{ cluster_layout }}"
+    name: prometheus-node-exporter.service
+    enabled: true
+    state: "{{ 'restarted' if node_exporter_flags is changed and node_exporter_state.installed else 'started' }}"

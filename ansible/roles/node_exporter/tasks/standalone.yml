@@ -1,0 +1,32 @@
+---
+- name: Install the node exporter
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: install_program
+  vars:
+    cluster_archive: "{{ node_exporter_program }}"
+
+- name: Write the node exporter's unit
+  paxos_files:
+    files:
+      - {path: "{{ cluster_layout.monitoring_dir }}", state: directory}
+      - {path: "{{ cluster_layout.monitoring_dir }}/node-exporter", state: directory}
+      - "{{ node_exporter_service | unit_file(cluster_machine.facts) }}"
+  vars:
+    node_exporter_service:
+      name: paxos-node-exporter
+      description: Node exporter for Paxos-Twisted cluster {{ cluster_name }}
+      argv:
+        - "{{ node_exporter_executable }}"
+        - "{{ node_exporter_listen_flag }}"
+        - --collector.textfile.directory={{ cluster_layout.monitoring_dir }}/node-exporter
+      system_settings: {User: "{{ cluster_layout.monitoring_account }}"}
+      is_permanent: true
+  register: node_exporter_unit
+
+- name: Enable and start the node exporter
+  paxos_service:
+    layout: "{{ cluster_layout }}"
+    name: "{{ cluster_layout.units['paxos-node-exporter'] }}"
+    enabled: true
+    state: "{{ 'restarted' if node_exporter_unit is changed else 'started' }}"

@@ -1,0 +1,317 @@
+"""Several clusters on the same three hosts: those of two users without sudo, and then two with root.
+
+Ann's services run under her systemd instance. Her home directory is shared between the hosts, and she names the
+monitoring programs. Bob's services are daemons, and his monitoring programs come from archives.
+"""
+
+import hashlib
+import json
+import re
+import shlex
+import subprocess
+import tarfile
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+from virtual.plan import SHARED_MOUNT, Lab
+
+from paxos_twisted_client import connect
+from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
+from tests.playbooks.virtual_lab.helpers import SUBNET, Run, Versions, parse_recap
+from tests.test_doc_examples import ROOT, SCRIPT_PREAMBLE, parse_blocks
+
+pytestmark = pytest.mark.stage("lab-shared")
+
+LAB = Lab.from_subnet(SUBNET, nodes=4)
+NODES = ("node1", "node2", "node3")
+PROGRAMS = f"{SHARED_MOUNT}/programs/usr/bin"
+STANDALONE_BINARIES = {
+    "prometheus_binary": f"{PROGRAMS}/prometheus",
+    "node_exporter_binary": f"{PROGRAMS}/prometheus-node-exporter",
+    "grafana_install_method": "none",
+}
+
+ADD_USERS = f"""
+apt-get -qq update && apt-get -qq install --no-install-recommends libpam-systemd cron
+useradd --uid 2001 --home-dir {SHARED_MOUNT}/ann --shell /bin/bash ann
+useradd --uid 2002 --create-home --shell /bin/bash bob
+for user in ann bob; do
+    home=$(getent passwd $user | cut -d: -f6)
+    mkdir -p $home/.ssh && cp ~lab/.ssh/authorized_keys $home/.ssh && chown -R $user: $home && chmod 755 $home
+done
+loginctl enable-linger ann
+"""
+
+UNPACK_PROGRAMS = f"""
+cd /tmp && apt-get -qq download prometheus prometheus-node-exporter
+for package in prometheus*.deb; do dpkg --extract $package {SHARED_MOUNT}/programs; done
+"""
+
+
+@dataclass
+class Group:
+    """A group of students with its own inventory and SSH connections. Every group calls its cluster "lab"."""
+
+    run: Run
+    user: str
+    directory: Path
+
+    @classmethod
+    def create(cls, run: Run, user: str, directory: Path, hosts: tuple[str, ...] = NODES, **variables: Any) -> "Group":
+        """Write the group's inventory. The first host also runs the monitoring."""
+        common = json.loads(run("inventories/virtual/hosts.py"))["all"]["vars"]
+        common |= {"ansible_user": user, "ansible_become": user == "lab", "cluster_test_load_enabled": True}
+        nodes = {name: {"ansible_host": LAB.machine(name).address, "paxosnode_id": int(name[-1])} for name in hosts}
+        groups = {
+            "paxosnodes": {"hosts": nodes},
+            "clients": {"hosts": nodes},
+            "monitoring": {"hosts": {hosts[0]: None}},
+        }
+        variables = common | {"cluster_cert_dir": str(directory / "secrets")} | variables
+        (directory / "hosts.json").write_text(json.dumps({"all": {"vars": variables, "children": groups}}))
+        return cls(run, user, directory)
+
+    @property
+    def config(self) -> Path:
+        """The client configuration that deploy.yml writes on the controller."""
+        return self.directory / "secrets/client/cluster.yml"
+
+    def play(self, name: str, *args: str, code: int = 0) -> str:
+        """Run a playbook, log out, and return the output."""
+        command = ("ansible-playbook", "-i", str(self.directory / "hosts.json"), f"{name}.yml", *args)
+        sockets = self.directory / "ssh"
+        try:
+            return self.run(*command, code=code, ANSIBLE_SSH_CONTROL_PATH_DIR=str(sockets))
+        finally:
+            for path in sockets.glob("*"):
+                subprocess.run(["ssh", "-S", path, "-O", "exit", "host"], capture_output=True, check=False)
+
+    def run_failover_test(self, scenarios: str) -> dict[str, Any]:
+        """Run failover_test.yml, and return its results by scenario."""
+        self.play("failover_test", "-e", f"crash_test_scenarios={scenarios} crash_test_report_dir={self.directory}/out")
+        report = json.loads((self.directory / "out/report.json").read_text())
+        return {scenario["name"]: scenario for scenario in report["scenarios"]}
+
+    @contextmanager
+    def undisturbed(self, pattern: str) -> Iterator[None]:
+        """Run a benchmark and checked deposits meanwhile. No node whose command line matches may restart."""
+        before, stop = find_nodes(self.run, pattern), threading.Event()
+        assert [len(pids) for pids in before] == [1, 1, 1]
+
+        def deposit_until_stopped() -> None:
+            with connect(self.config, "bank") as bank:
+                balance = bank.balance(8008)
+                while not stop.wait(0.1):
+                    balance += 1
+                    assert bank.deposit(8008, 1) == balance
+
+        def benchmark_until_stopped() -> None:
+            while not stop.is_set():
+                self.run("bankclient", "--bench", "-n", "400", "--rate", "20", PAXOS_CONFIG=str(self.config))
+
+        with ThreadPoolExecutor() as threads:
+            loads = [threads.submit(load) for load in (deposit_until_stopped, benchmark_until_stopped)]
+            try:
+                yield
+            finally:
+                stop.set()
+            for load in loads:
+                load.result()
+        assert find_nodes(self.run, pattern) == before
+
+
+def run_as_root(run: Run, host: str, script: str) -> str:
+    return run("./paxoslab", "ssh", host, f"sudo sh -ec {shlex.quote(script)}")
+
+
+def find_nodes(run: Run, pattern: str) -> list[list[str]]:
+    """Return the IDs of the node processes on each host whose command line matches."""
+    return [run_as_root(run, host, f"pgrep -f '{pattern}.*--node-i[d]' || true").split() for host in NODES]
+
+
+def make_archive(name: str, program: Path, member: str, directory: Path) -> dict[str, str]:
+    """Pack a program as its project does, and return the role variables for the archive."""
+    path = directory / f"{name}.tar.gz"
+    with tarfile.open(path, "w:gz", compresslevel=1) as archive, program.open("rb") as file:
+        entry = archive.gettarinfo(program, f"{name}-1.0/{member}")
+        entry.mode = 0o755
+        archive.addfile(entry, file)
+    return {f"{name}_archive": str(path), f"{name}_checksum": f"sha256:{hashlib.sha256(path.read_bytes()).hexdigest()}"}
+
+
+@pytest.fixture(scope="module")
+def shared_hosts(run: Run) -> None:
+    """Create the accounts, and unpack Debian's monitoring programs without installing them."""
+    for host in NODES:
+        run_as_root(run, host, ADD_USERS)
+    run_as_root(run, "node1", UNPACK_PROGRAMS)
+
+
+@pytest.fixture(scope="module")
+def ann(run: Run, shared_hosts: None, tmp_path_factory: pytest.TempPathFactory) -> Group:
+    group = Group.create(
+        run, "ann", tmp_path_factory.mktemp("ann"), cluster_data_root="/var/tmp", **STANDALONE_BINARIES
+    )
+    assert "(systemctl --user)" in group.play("deploy")
+    return group
+
+
+@pytest.fixture(scope="module")
+def bob(run: Run, shared_hosts: None, tmp_path_factory: pytest.TempPathFactory) -> Group:
+    directory, programs = tmp_path_factory.mktemp("bob"), LAB.shared_dir / "programs/usr/bin"
+    group = Group.create(
+        run,
+        "bob",
+        directory,
+        cluster_profile="lab",
+        crash_test_report_dir=str(directory / "out"),
+        **make_archive("prometheus", programs / "prometheus", "prometheus", directory),
+        **make_archive("node_exporter", programs / "prometheus-node-exporter", "node_exporter", directory),
+        **make_archive("grafana", Path(__file__).parents[1] / "fake_grafana.py", "bin/grafana", directory),
+    )
+    assert "twistd daemons" in group.play("deploy")
+    return group
+
+
+@pytest.mark.usefixtures("shared_hosts")
+def test_missing_sudo_and_wrong_checksum_are_reported(run: Run, tmp_path: Path) -> None:
+    archive = make_archive("node_exporter", Path(__file__), "node_exporter", tmp_path)
+    group = Group.create(run, "bob", tmp_path, **archive)
+    output = group.play("deploy", "-e", "ansible_become=true", code=2)
+    assert "set ansible_become: false to deploy without root" in " ".join(output.split())
+    assert "checksum" in group.play("deploy", "-e", f"node_exporter_checksum=sha256:{'0' * 64}", code=2)
+    assert run_as_root(run, "node1", "find ~bob -name '*paxos*'") == ""
+
+
+def test_port_conflict_is_reported_before_any_change(run: Run, ann: Group, tmp_path: Path) -> None:
+    (port,) = re.findall(r"Base port: (\d+)", ann.config.read_text())
+    output = Group.create(run, "bob", tmp_path, cluster_base_port=port).play("deploy", code=2)
+    assert f"node1: port {int(port) + 1} is in use by another user's process" in " ".join(output.split())
+    assert not any(row["changed"] for row in parse_recap(output).values())
+
+
+def test_services_outlive_the_login_sessions(run: Run, ann: Group, bob: Group) -> None:
+    for host in NODES:
+        for user, state in (("ann", "lingering"), ("bob", "closing")):  # Neither has an open session.
+            wait = f"until loginctl show-user {user} | grep -qx State={state}; do sleep 0.2; done"
+            run_as_root(run, host, f"timeout 300 sh -c '{wait}'")
+    for group in (ann, bob):
+        run("paxosctl", "status", "--wait", "30s", PAXOS_CONFIG=str(group.config))
+
+
+@pytest.mark.usefixtures("ann", "bob")
+@pytest.mark.parametrize(("owner", "reader"), [("ann", "bob"), ("bob", "ann")])
+def test_users_cannot_read_each_others_keys_or_data(run: Run, owner: str, reader: str) -> None:
+    find = (
+        f"find {SHARED_MOUNT} /home /tmp /var/tmp /run -user {owner} -type f -path '*paxos*' -not -path '*/systemd/*'"
+    )
+    paths = run_as_root(run, "node1", find).splitlines()
+    assert {"node.db", "node-1.key", "operator.key", "prometheus.key"} <= {Path(path).name for path in paths}
+    print_readable = shlex.quote('while read -r path; do test ! -r "$path" || echo "$path"; done')
+    readable = {
+        user: run_as_root(run, "node1", f"{find} | runuser -u {user} -- sh -c {print_readable}")
+        for user in (owner, reader)
+    }
+    assert "node.db" in readable[owner]
+    assert readable[reader] == ""
+
+
+def test_clusters_reject_each_others_clients(run: Run, ann: Group, bob: Group) -> None:
+    identity = str(bob.directory / "secrets/operator.crt")
+    with pytest.raises(AssertionError, match="certificate"):
+        run("bankclient", "--identity", identity, "--timeout", "3s", "balance", "1", PAXOS_CONFIG=str(ann.config))
+
+
+def test_one_group_fails_over_maintains_and_destroys_while_the_other_works(run: Run, ann: Group, bob: Group) -> None:
+    with bob.undisturbed("/home/bob/"):
+        results = ann.run_failover_test("all")
+        skipped = {name for name in SCENARIOS if results[name]["verdict"] == "skipped"}
+        assert skipped == {"disk-full", "power-loss", "leaders-killed-in-a-row"}
+        assert all("requires root" in str(results[name]) for name in ("disk-full", "power-loss"))
+        assert "none failed" in ann.play("upgrade", "-e", "cluster_alpha=4096")
+        assert "the second cluster has the same state" in " ".join(ann.play("backup").split())
+        ann.play("destroy", "-e", "confirm=lab")
+    assert_nothing_is_left(run, "ann")
+
+
+def test_bank_demonstration_works_as_documented(run: Run, bob: Group) -> None:
+    script = "".join(block.text for block in parse_blocks(ROOT / "docs" / "bank-demonstration.md"))
+    script = script.replace("$PWD/.secrets/lab-lab", str(bob.directory / "secrets"))
+    environment = {
+        "ANSIBLE_INVENTORY": str(bob.directory / "hosts.json"),
+        "ANSIBLE_SSH_CONTROL_PATH_DIR": str(bob.directory / "ssh"),
+    }
+    output = run("bash", "-c", f"exec 2>&1\n{SCRIPT_PREAMBLE}{script}", **environment)
+    assert output.count("account 7007: balance 150") == 4
+    assert "redirected to node 3" in output
+
+
+def test_daemons_are_maintained_and_removed(run: Run, bob: Group, versions: Versions, tmp_path: Path) -> None:
+    bob.run_failover_test("leader-killed,leader-paused,all-killed")
+    assert "none failed" in bob.play("upgrade", *versions["next"])
+    assert "the second cluster has the same state" in " ".join(bob.play("backup").split())
+    assert "@daily" in run_as_root(run, "node1", "crontab -u bob -l")
+    run("./paxoslab", "power-cut", "node2")
+    run("./paxoslab", "boot", "node2")
+    recap = parse_recap(bob.play("deploy", *versions["next"]))
+    assert (recap["node2"]["changed"], recap["node3"]["changed"]) == (2, 0)  # The node and the exporter start.
+    assert "node2: service active" in bob.play("status")
+    bob.play("collect", "-e", f"collect_to={tmp_path}/collected")
+    with tarfile.open(tmp_path / "collected.tar.gz") as archive:
+        assert len(archive.getnames()) == 1 + len(NODES)
+    bob.play("destroy", "-e", "confirm=lab")
+    assert_nothing_is_left(run, "bob")
+    assert "paxos" not in run_as_root(run, "node1", "crontab -u bob -l || true")
+
+
+def assert_nothing_is_left(run: Run, user: str) -> None:
+    """Check that the user has no process or file of a cluster, except backups and systemd's time stamps."""
+    files = (
+        f"find ~{user} /var/tmp -user {user} -not -type d -path '*paxos*' -not -path '*-backups/*' -not -name 'stamp-*'"
+    )
+    for host in NODES:
+        assert run_as_root(run, host, f"{files}; pgrep -a -u {user} -f 'paxo[s]|prometheu[s]' || true") == ""
+
+
+@pytest.mark.usefixtures("shared_hosts")
+def test_clusters_with_root_do_not_affect_each_other(run: Run, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """The first cluster gets the hosts' monitoring packages and commands, and the second runs its own servers."""
+    power = {"crash_test_power_off_command": ["false"], "crash_test_power_on_command": ["false"]}
+    first, second = (
+        Group.create(run, "lab", tmp_path_factory.mktemp(name), cluster_name=name, **STANDALONE_BINARIES, **power)
+        for name in ("first", "second")
+    )
+    assert ":9090" in first.play("deploy")
+    services = "systemctl show --property=MainPID prometheus prometheus-node-exporter"
+    before = run_as_root(run, "node1", services)
+    with first.undisturbed("/etc/paxosnode-first/"):
+        assert ":9090" not in second.play("deploy")
+        results = second.run_failover_test("all-killed,leader-partitioned,power-loss")
+        assert "would also affect another cluster" in str(results["power-loss"])
+        second.play("destroy", "-e", "confirm=second")
+    assert run_as_root(run, "node1", services) == before
+    assert "first" in run_as_root(run, "node1", "paxosctl status --wait 30s")
+    assert run_as_root(run, "node1", "find /etc /opt /var/lib /run -maxdepth 4 -name '*paxos*second*'") == ""
+
+
+@pytest.mark.requires("micromamba")
+def test_host_with_an_old_python_gets_one_from_an_archive(run: Run, tmp_path: Path) -> None:
+    """Debian 11 has Python 3.9, glibc 2.31 and systemd 247. Its Prometheus is too old, so there is no monitoring."""
+    run("./paxoslab", "up", "--nodes", "4", "--suite", "bullseye", "--data-mb", "300")
+    conda = "micromamba create --yes --override-channels --channel conda-forge python=3.13 --prefix"
+    run(*conda.split(), str(tmp_path / "python"))
+    run("tar", "-C", str(tmp_path), "-cf", str(tmp_path / "python.tar"), "python")
+    group = Group.create(run, "lab", tmp_path, ("node4",))
+    assert "has Python 3.9" in group.play("deploy", code=2)
+    checksum = hashlib.sha256((tmp_path / "python.tar").read_bytes()).hexdigest()
+    python = ("-e", f"cluster_python_archive={tmp_path}/python.tar cluster_python_checksum=sha256:{checksum}")
+    options = (*python, "--skip-tags", "monitoring")
+    group.play("deploy", *options)
+    assert group.run_failover_test("all-killed")["all-killed"]["safety"] == "ok"
+    assert parse_recap(group.play("deploy", *options))["node4"]["changed"] == 0
