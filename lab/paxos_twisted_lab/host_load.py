@@ -4,8 +4,9 @@ import os
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final, NamedTuple
+
+from paxos_twisted.common.portability import read_cpu_ticks
 
 SATURATED_CPU_SHARE: Final = 0.9
 """The CPU utilization from which a host counts as saturated, in reports and alerts."""
@@ -51,14 +52,9 @@ def read_boot_ns() -> int:
 
 
 def sample_host() -> HostSample | None:
-    """Read this host's counters, or return None if it has no `/proc/stat`."""
-    try:
-        fields = Path("/proc/stat").read_text("ascii").split(maxsplit=9)[1:9]
-    except OSError:
-        return None
-    ticks = [int(field) for field in fields]
-    idle, iowait = ticks[3:5]
-    return HostSample(read_boot_ns(), sum(ticks) - idle - iowait, sum(ticks), os.getloadavg()[0], os.cpu_count() or 1)
+    """Read this host's counters, or return None if it has none."""
+    ticks = read_cpu_ticks()
+    return ticks and HostSample(read_boot_ns(), *ticks, os.getloadavg()[0], os.cpu_count() or 1)
 
 
 def group_by_machine(boot_times_ns: Mapping[str, int]) -> list[list[str]]:

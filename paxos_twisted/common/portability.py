@@ -129,6 +129,16 @@ def read_boot_id() -> str:
         return ""
 
 
+def read_cpu_ticks() -> tuple[int, int] | None:
+    """Return the busy and the total clock ticks of all CPUs since boot, or None if the system does not report them."""
+    try:
+        ticks = [int(field) for field in Path("/proc/stat").read_text("ascii").split(maxsplit=9)[1:9]]
+    except OSError:
+        return None
+    idle, iowait = ticks[3:5]
+    return sum(ticks) - idle - iowait, sum(ticks)
+
+
 def read_run_delay(thread_dir: str = "/proc/thread-self") -> float:
     """Return the seconds that a thread, by default the caller, has waited for a CPU, or 0 if unknown."""
     try:

@@ -19,7 +19,7 @@ def test_both_ansible_configs_are_equivalent() -> None:
     def load_config(directory: Path) -> dict[str, dict[str, str]]:
         config = configparser.ConfigParser()
         config.read(directory / "ansible.cfg")
-        for key in ("inventory", "roles_path", "filter_plugins"):
+        for key in ("inventory", "roles_path", "filter_plugins", "library"):
             config["defaults"][key] = str(directory / config["defaults"][key])
         return {name: dict(section) for name, section in config.items()}
 

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import msgspec
+import psutil
 
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.portability import tune_keepalive
@@ -245,11 +246,7 @@ def send_reply(stream: Stream, value: Mapping[str, Any]) -> None:
 
 def count_deployed_nodes() -> int:
     """Return the number of nodes that the playbooks have started on this host. Only root sees all of them."""
-    count = 0
-    for path in Path("/proc").glob("[0-9]*/environ"):
-        with suppress(OSError):
-            count += b"PAXOS_DEPLOYMENT=" in path.read_bytes()
-    return count
+    return sum("PAXOS_DEPLOYMENT" in (process.info["environ"] or {}) for process in psutil.process_iter(["environ"]))
 
 
 def build_ruleset(table: str, hooks: Sequence[str], ports: Sequence[int], loss_per_mille: int) -> str:

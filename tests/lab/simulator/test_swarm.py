@@ -214,7 +214,7 @@ FIXED_LIMITS = {
     "DISK_RESERVE_BYTES", "SNAPSHOT_FREE_BYTES_MIN",
     # Limits on metrics and on features that random runs do not use.
     "SAMPLES_MAX", "USERS_MAX", "idempotency_keys", "idempotency_bytes",
-    "idempotency_total_bytes",
+    "idempotency_total_bytes", "PAPER_KEYS_MAX",
 }  # fmt: skip
 
 
