@@ -33,6 +33,7 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: inventory
+        rolespec_validate: false # these tasks report all problems together, with clearer messages
       when: preflight_strict | default(true) | bool
 
     - name: Check that the required hosts are selected
