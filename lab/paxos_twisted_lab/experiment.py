@@ -13,7 +13,7 @@ Results accumulate in `Experiment.report`, from which the terminal, JSON and HTM
 """
 
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from random import Random
 from typing import Any, Final
@@ -45,7 +45,7 @@ from paxos_twisted_lab.checkers import (
     make_linearizability_check,
 )
 from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault
-from paxos_twisted_lab.host_load import find_longest_lag_s, measure_load, parse_reactor_lag
+from paxos_twisted_lab.host_load import HostSample, find_longest_lag_s, measure_load, parse_reactor_lag
 from paxos_twisted_lab.load import Load, LoadError
 from paxos_twisted_lab.report.analysis import Observations, analyze
 from paxos_twisted_lab.report.model import FaultImpact, Report, ScenarioResult
@@ -131,6 +131,8 @@ class Experiment:
         self._start_ns = backend.now_ns()
         self.initial_statuses: Statuses = {}
         """Node statuses from just before the clients started."""
+        self._initial_metrics: Mapping[NodeId, str] = {}
+        self._initial_host_samples: Mapping[str, HostSample] = {}
         self._counted_leader_changes: int | None = None
 
     # Scripting API
@@ -440,6 +442,11 @@ class Experiment:
         """Whether the clients have been created."""
         return hasattr(self, "load")
 
+    def save_unchecked_history(self) -> None:
+        """Save the operations since the last call to `verify`, if there are any."""
+        if self.is_started and self.load.history.operations:
+            self._checker.save_history(self.backend.directory / self.scenario.history_name, self.load.history)
+
     def finish(self) -> Report:
         """Update the report and return it. This may be called more than once."""
         scenario = self.scenario
@@ -558,6 +565,7 @@ async def run_script(experiment: Experiment, script: Callable[[Experiment], Awai
         # Once the cluster has started, a failure to recover is a liveness violation.
         is_violation = experiment.is_started and not isinstance(error, UnsupportedFaultError)
         experiment.add_checks([CheckResult(name, Verdict.VIOLATION if is_violation else Verdict.UNKNOWN, str(error))])
+        experiment.save_unchecked_history()
     finally:
         report = experiment.finish()
         if experiment.is_started:

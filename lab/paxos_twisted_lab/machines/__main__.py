@@ -75,6 +75,7 @@ async def run_scenario(backend: RemoteBackend, name: str, state: RunState) -> Sc
     if reason := get_skip_reason(backend, spec):
         skipped = ScenarioResult(name, title, Verdict.SKIPPED, skip_reason=reason, period_s=(start_s, start_s))
         state.metrics.record(run_name, skipped)
+        await deferToThread(state.relay.push, state.metrics.render())  # The dashboard link may end here.
         return skipped
     publisher = MetricsPublisher(backend.clock, state.relay, make_key(run_name, name), state.metrics)
     experiment = Experiment(backend, name, title, secrets.randbelow(2**31), publisher)
@@ -83,9 +84,15 @@ async def run_scenario(backend: RemoteBackend, name: str, state: RunState) -> Sc
         await reset_failure_detectors(experiment, backend)
     await run_script(experiment, partial(run_crash_test, spec=spec))
     scenario = experiment.scenario
+    if experiment.is_started and not scenario.hosts:  # The script failed early, possibly because of the load.
+        with suppress(ClusterError):
+            await experiment.record_load()
     for impact in scenario.faults:
         if impact.injected.healed_ns is None:
-            await backend.heal(impact.injected)
+            try:
+                await backend.heal(impact.injected)
+            except ClusterError as error:
+                experiment.add_checks([CheckResult("the faults were healed", Verdict.UNKNOWN, str(error))])
     if (backend.directory / scenario.history_name).exists():
         scenario.artifacts["client history"] = scenario.history_name
     scenario.period_s = start_s, time.time()

@@ -192,7 +192,7 @@ class ScenarioResult:
 
     @property
     def history_name(self) -> str:
-        """The file name of the most recently checked history in the backend's directory."""
+        """The file name of the most recent history in the backend's directory."""
         return f"{self.name.replace(' ', '-')}-history.jsonl"
 
     @property

@@ -1,0 +1,101 @@
+"""Tests for the scenario runner of the failover test, with simulated hosts."""
+
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+from twisted.internet.defer import maybeDeferred
+
+from paxos_twisted.admin.consistency_check import CheckResult, Verdict
+from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.checker.history import read_history
+from paxos_twisted_lab.backend import ClusterError
+from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
+from paxos_twisted_lab.host_load import HostSample
+from paxos_twisted_lab.machines import __main__ as runner
+from paxos_twisted_lab.machines import publisher
+from paxos_twisted_lab.report.model import Report, ScenarioResult
+from paxos_twisted_lab.simulator.backend import SimulatedBackend
+
+pytestmark = pytest.mark.simulation
+
+
+@pytest.fixture
+def state() -> runner.RunState:
+    return runner.RunState(Report("run", "Test", []), publisher.RelayClient("", ""))
+
+
+@pytest.fixture
+def backend(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Return a cluster on a saturated host, whose clients do not recover in time from `leader-killed`."""
+    for module in runner, publisher:
+        monkeypatch.setattr(module, "deferToThread", maybeDeferred)
+    monkeypatch.setitem(SCENARIOS, "leader-killed", SCENARIOS["leader-killed"]._replace(after_replies=20))
+    monkeypatch.setattr("paxos_twisted_lab.experiment.RECOVERY_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("paxos_twisted_lab.load.Load.all_served_since", lambda *_: False)
+    samples = (HostSample(0, ticks, ticks, 26.0, 2) for ticks in count())
+
+    async def sample_hosts() -> dict[str, HostSample]:
+        return {"node1": next(samples)}
+
+    simulated: Any = SimulatedBackend(1, tmp_path)
+    simulated.send_fault_request = lambda fault, heal: None
+    simulated.sample_hosts = sample_hosts
+    return simulated
+
+
+def run_scenario(backend: Any, state: runner.RunState, name: str = "leader-killed") -> ScenarioResult:
+    scenario: ScenarioResult = backend.run(lambda: runner.run_scenario(backend, name, state))
+    return scenario
+
+
+def test_failed_recovery_keeps_its_history(backend: Any, state: runner.RunState, tmp_path: Path) -> None:
+    scenario = run_scenario(backend, state)
+    assert scenario.safety is Verdict.VIOLATION
+    history = read_history([tmp_path / scenario.artifacts["client history"]], APPLICATIONS["bank"].make_model())
+    assert history.count("ok") == scenario.counts["completed"]
+
+
+def test_failed_recovery_mentions_a_saturated_host(backend: Any, state: runner.RunState) -> None:
+    assert "(saturated)" in run_scenario(backend, state).load_text
+
+
+def test_violation_is_kept_if_healing_fails(backend: Any, state: runner.RunState) -> None:
+    async def heal(injected: object) -> None:
+        raise ClusterError("node 3 is not ready")
+
+    backend.heal = heal
+    scenario = run_scenario(backend, state)
+    assert (scenario.verdict, scenario.safety) == (Verdict.VIOLATION, Verdict.VIOLATION)
+    assert "node 3 is not ready" in [check.text for check in scenario.checks]
+
+
+def test_skipped_scenario_is_published_at_once(
+    backend: Any, state: runner.RunState, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bodies: list[bytes] = []
+    monkeypatch.setattr(state.relay, "push", bodies.append)
+    assert run_scenario(backend, state, "leaders-killed-in-a-row").skip_reason
+    assert b'scenario="leaders-killed-in-a-row"' in b"".join(bodies)
+
+
+@pytest.mark.parametrize(
+    ("verdict", "options", "exit_code"),
+    [
+        (Verdict.VIOLATION, [], 3),
+        (Verdict.UNKNOWN, [], 4),
+        (Verdict.OVER_LIMIT, [], 0),
+        (Verdict.OVER_LIMIT, ["--strict"], 3),
+    ],
+)
+def test_timing_verdict_does_not_hide_a_safety_verdict(
+    state: runner.RunState, tmp_path: Path, verdict: Verdict, options: list[str], exit_code: int
+) -> None:
+    verdicts = {"one-client": verdict, "leader-killed": Verdict.OVER_LIMIT}
+    for name, value in verdicts.items():
+        check = CheckResult("a check", value, "", is_timing=value is Verdict.OVER_LIMIT)
+        runner.save_result(tmp_path, ScenarioResult(name, name, value, [check]), state)
+    result = CliRunner().invoke(runner.main, ["report", str(tmp_path), str(tmp_path / "report"), *verdicts, *options])
+    assert result.exit_code == exit_code, result.output
