@@ -247,6 +247,8 @@ class Experiment:
                 served_ns = self.backend.now_ns()
             impact.is_served = True
             await self._measure_outage(impact, served_ns)
+        elif observe_s:  # The fault affects a majority, so `heal` measures the outage.
+            await self.sleep(observe_s)
         nodes = ", ".join(map(str, targets))
         detail = f"outage: {impact.gap_ms:.0f} ms" if impact.gap_ms else ""
         self.reporter.on_step(f"Injected {name}: node {nodes}", detail)

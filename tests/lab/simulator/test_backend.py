@@ -109,3 +109,11 @@ def test_graceful_restart_causes_one_election_at_any_disk_speed(tmp_path: Path, 
     experiment = Experiment(backend, "restart", "A planned restart", 3)
     (report,) = backend.run(lambda: run_script(experiment, script)).scenarios
     assert report.verdict is Verdict.OK
+
+
+@pytest.mark.parametrize("name", ["slow-links", "follower-partitioned", "leader-killed", "all-killed"])
+def test_crash_test_holds_its_fault(tmp_path: Path, name: str) -> None:
+    spec = SCENARIOS[name]._replace(after_replies=20, hold_s=0.5)
+    (impact,) = run_simulated(tmp_path, partial(run_crash_test, spec=spec)).faults
+    assert impact.injected.healed_ns is not None
+    assert (impact.injected.healed_ns - impact.injected.done_ns) / 1e9 >= spec.hold_s
