@@ -111,8 +111,10 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
         threshold = spec.after_replies * (index + 1)
         await experiment.wait_until(lambda threshold=threshold: load.completed >= threshold)  # type: ignore[misc]
         impacts.append(await experiment.inject(spec.fault, until_served=True, observe_s=observe_s))
-    if impacts:
+    has_recovered = any(impact.is_served for impact in impacts)
+    if has_recovered:
         await experiment.record_load()  # Measure the failover, rather than the restarts that follow.
+    if impacts:
         await experiment.sleep(spec.hold_s - observe_s)
     for impact in impacts:
         await experiment.heal(impact)
@@ -120,7 +122,7 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
         await _run_remote_load(experiment)
     if load.requests is not None:
         await experiment.wait_until(lambda: load.is_done)
-    if not impacts:
+    if not has_recovered:
         await experiment.record_load()
     if not spec.fault and not spec.load.get("link", RELIABLE_LINK).loss:
         statuses = await experiment.wait_quiescent()

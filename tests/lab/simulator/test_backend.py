@@ -117,3 +117,17 @@ def test_crash_test_holds_its_fault(tmp_path: Path, name: str) -> None:
     (impact,) = run_simulated(tmp_path, partial(run_crash_test, spec=spec)).faults
     assert impact.injected.healed_ns is not None
     assert (impact.injected.healed_ns - impact.injected.done_ns) / 1e9 >= spec.hold_s
+
+
+@pytest.mark.parametrize(("name", "includes_restart"), [("leader-killed", False), ("all-killed", True)])
+def test_host_load_is_measured_until_the_clients_recover(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, includes_restart: bool
+) -> None:
+    is_healed = []
+
+    async def record_load(self: Experiment) -> None:
+        is_healed.append(self.scenario.faults[0].injected.healed_ns is not None)
+
+    monkeypatch.setattr(Experiment, "record_load", record_load)
+    run_simulated(tmp_path, partial(run_crash_test, spec=SCENARIOS[name]._replace(after_replies=20, hold_s=0.2)))
+    assert is_healed == [includes_restart]
