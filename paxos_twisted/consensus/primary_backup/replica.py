@@ -562,6 +562,8 @@ class PrimaryBackup(LogReplica):
             self.on_peer_alive(sender)
         else:
             self.outbox.send((sender,), self.make_heartbeat(is_reply=True))
+            if self._has_lost_own_view(heartbeat):
+                self.outbox.send((sender,), ViewDecided(self.node, self.view))
         if heartbeat.is_serving and heartbeat.view_number >= self.view.number:
             if heartbeat.view_number > self.view.number:
                 self._step_down("view")  # A later view has an active primary.
@@ -577,6 +579,14 @@ class PrimaryBackup(LogReplica):
             if heartbeat.entered_view_number < primary.view.number or is_ack_missing:
                 self._resend_new_view(primary, (sender,))
         self._process_new_views()
+
+    def _has_lost_own_view(self, heartbeat: Heartbeat) -> bool:
+        """Return whether the view's only member knows just its number, so that no node could take over [rule 81]."""
+        return (
+            self.view.members == (heartbeat.sender,)
+            and heartbeat.view_number == self.view.number > FIRST_VIEW_NUMBER
+            and not heartbeat.entered_view_number
+        )
 
     def _on_deposed(self, deposed: Deposed) -> None:
         """Adopt the later view that a peer has reported."""

@@ -307,3 +307,16 @@ def test_log_is_compacted_without_a_view_log() -> None:
     cluster.run(100)
     assert [record.slot for record in cluster.hosts[1].records if isinstance(record, AppendRecord)] == [2]
     assert cluster[1].status()["view_log"] == {}
+
+
+def test_only_member_learns_its_corrupt_view_from_a_removed_node() -> None:
+    cluster = start_cluster(2)
+    cluster[2].on_disk(DiskState.FULL)
+    cluster.run_until(lambda: cluster[2].view.members == (1,))
+    (command,) = cluster.propose(1)
+    cluster.run_until(lambda: command in cluster.committed)
+    cluster.kill(1)
+    cluster[2].on_disk(DiskState.GOOD)
+    restart_with_corrupt_view(cluster, 1)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.hosts[1].applied == cluster.hosts[2].applied == [command]

@@ -430,6 +430,17 @@ def _heartbeat_confirms_stale_view(patch: Any) -> None:
 
 
 @primary_backup(
+    "pb-corrupt-view-not-repeated",
+    "In no-partitions mode, a view's only member can learn it again from a node outside it.",
+    5,
+    scenario="no-partitions-lone-primary",
+    caught_by={"scenario"},
+)
+def _corrupt_view_not_repeated(patch: Any) -> None:
+    patch(PrimaryBackup, "_has_lost_own_view", lambda self, heartbeat: False)
+
+
+@primary_backup(
     "pb-unannounced-view-wins",
     "In no-partitions mode, a takeover supersedes the views that crashed nodes never announced.",
     5,

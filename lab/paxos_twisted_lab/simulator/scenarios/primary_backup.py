@@ -897,6 +897,24 @@ def no_partitions_total_failure(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(69, "no-partitions-lone-primary", "liveness in no-partitions mode", engine=PRIMARY_BACKUP)
+def no_partitions_lone_primary(harness: Harness) -> None:
+    """Corrupt the view record of a primary that had no backup, but had announced its view to a joining node."""
+    cluster, (primary, outsider) = _start_full_view(harness, 2, overrides={"mode": NO_PARTITIONS})
+    cluster.kill(outsider)
+    execute(cluster, DEPOSIT_100, primary)
+    drop(cluster, lambda src, dst, message: isinstance(message, Ack))
+    cluster.restart(outsider)
+    engine = get_primary_backup_engine(cluster, outsider)
+    wait(cluster, lambda: engine.view.members == (primary,), "the joining node learns of the view")
+    corrupt(cluster, primary, find_records(cluster, primary, ViewEnteredRecord)[-1][0])
+    cluster.network.filter = None
+    cluster.restart(primary)
+    cluster.run(3 * cluster.settings.delay_ms)
+    harness.check(get_primary_backup_engine(cluster, primary).accepts_proposals, "the primary resumes")
+    cluster.finish()
+
+
 @scenario(69, "no-partitions-full-disk", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_full_disk(harness: Harness) -> None:
     """Remove a backup whose disk is full, delay the announcement, and kill the primary before space is freed."""
