@@ -68,6 +68,10 @@ class PeerTracker:
         peers = [self.by_id[node] for node in view.members if node != self.node]
         return all(peer.has_reported and peer.view_number <= view.number for peer in peers)
 
+    def knows_later_view(self, node: NodeId, view_number: ViewNumber) -> bool:
+        """Return whether `node` is a peer that has reported a view after `view_number`."""
+        return node in self.by_id and self.by_id[node].view_number > view_number
+
     def is_view_unknown(self, view_number: ViewNumber) -> bool:
         """Return whether all peers have reported since startup and know only of views before `view_number`."""
         return all(peer.has_reported and peer.view_number < view_number for peer in self.by_id.values())

@@ -523,6 +523,7 @@ class PrimaryBackup(LogReplica):
         """Return the peers from which committed slots may be fetched.
 
         In no-partitions mode, only the current primary qualifies, because other peers may have a divergent history.
+        It no longer does once it is in a later view, whose slots `_has_diverged` would take for a split brain.
         """
         connected = super().catch_up_sources()
         if self.view_service.needs_majority:
@@ -531,6 +532,7 @@ class PrimaryBackup(LogReplica):
             self.entered_view.number != self.view.number
             or self.is_diverged
             or self.entered_view.primary not in connected
+            or self.peer_tracker.knows_later_view(self.entered_view.primary, self.entered_view.number)
         ):
             return ()
         return (self.entered_view.primary,)

@@ -320,3 +320,19 @@ def test_only_member_learns_its_corrupt_view_from_a_removed_node() -> None:
     restart_with_corrupt_view(cluster, 1)
     cluster.run_until(cluster.is_converged)
     assert cluster.hosts[1].applied == cluster.hosts[2].applied == [command]
+
+
+def test_restarted_backup_does_not_fetch_slots_of_a_view_that_it_has_not_entered() -> None:
+    cluster = start_cluster()
+    cluster.kill(3)
+    cluster.run_until(lambda: cluster[2].view.members == (1, 2))
+    (command,) = cluster.propose(1)
+    cluster.run(1000)
+    cluster.cut_power(1)
+    cluster.cut_power(2)
+    cluster.restart(1)
+    cluster.restart(3)
+    cluster.run(1000)
+    cluster.restart(2)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.hosts[3].applied == [command]

@@ -441,6 +441,17 @@ def _corrupt_view_not_repeated(patch: Any) -> None:
 
 
 @primary_backup(
+    "pb-later-view-fetched",
+    "In no-partitions mode, a node fetches no slots of a view that it has not entered.",
+    5,
+    scenario="no-partitions-early-catch-up",
+    caught_by={"scenario"},
+)
+def _later_view_fetched(patch: Any) -> None:
+    patch(PeerTracker, "knows_later_view", lambda self, node, view_number: False)
+
+
+@primary_backup(
     "pb-unannounced-view-wins",
     "In no-partitions mode, a takeover supersedes the views that crashed nodes never announced.",
     5,

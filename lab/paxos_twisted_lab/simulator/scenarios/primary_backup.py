@@ -915,6 +915,24 @@ def no_partitions_lone_primary(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(69, "no-partitions-early-catch-up", "liveness in no-partitions mode", engine=PRIMARY_BACKUP)
+def no_partitions_early_catch_up(harness: Harness) -> None:
+    """After a total failure, restart a removed backup while its former primary waits for the other backup."""
+    cluster, (primary, backup, removed) = _start_full_view(harness, overrides={"mode": NO_PARTITIONS})
+    cluster.run(2 * ADU_PERSIST_IDLE_MS)
+    cluster.kill(removed)
+    cluster.run(2 * cluster.settings.delay_ms)
+    execute(cluster, DEPOSIT_100, primary)
+    cluster.run(2 * ADU_PERSIST_IDLE_MS)
+    cluster.kill(primary)
+    cluster.kill(backup)
+    for node in (primary, removed, backup):
+        cluster.restart(node)
+        cluster.run(2 * cluster.settings.delay_ms)
+    harness.check(not get_primary_backup_engine(cluster, removed).is_diverged, "no split brain is reported")
+    cluster.finish()
+
+
 @scenario(69, "no-partitions-full-disk", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_full_disk(harness: Harness) -> None:
     """Remove a backup whose disk is full, delay the announcement, and kill the primary before space is freed."""
