@@ -665,10 +665,14 @@ class EPaxosAdapter(EngineAdapter[EPaxos, Settings]):
         return is_marked or super().has_lost_votes(disk)
 
     def generate_settings(self, rand: Callable[[], float]) -> Settings:
-        """Randomize thrifty mode, the heartbeat interval and the retransmission timeout."""
+        """Randomize thrifty mode, the heartbeat interval, the retransmission timeout and the lab profile."""
+        thrifty, heartbeat_ms = rand() < 0.6, 50 + int(rand() * 50)
+        is_lab_profile = heartbeat_ms % 8 == 0
         return msgspec.structs.replace(
             SETTINGS,
-            thrifty=rand() < 0.6,
-            heartbeat_ms=50 + int(rand() * 50),
+            thrifty=thrifty,
+            heartbeat_ms=heartbeat_ms,
+            uses_ring_order=is_lab_profile,
+            uses_paper_attributes=is_lab_profile,
             retransmit_timeout_ms=60 + int(rand() * 100),
         )
