@@ -138,15 +138,17 @@ class Gossip:
 
     @property
     def compactable(self) -> Deps:
-        """The prefix of each instance log that all replicas have executed, or a majority by its covered reports.
+        """The prefix of each instance log that a majority has executed, according to covered reports.
 
         If two replicas each compacted an instance that the other lacks, neither could install the other's snapshot.
         This bound prevents that, because their majorities share a member. Of that member's two reports, the later one
         includes both instances, and the replica that relied on it has executed both. A snapshot carries the
         instances beyond the bound, so the same holds for a replica that installs it.
+
+        The bound also applies to instances that all replicas have executed, because corruption can erase a commit.
         """
         executed = (reports.poll_covered().executed for reports in self._reports.values())
-        return tuple(map(max, self.all_executed, _elementwise_majority(executed, self.durable_executed)))
+        return _elementwise_majority(executed, self.durable_executed)
 
     def has_executed(self, target: Deps, peers: Iterable[NodeId]) -> bool:
         """Return whether this replica and `peers` have durably executed everything up to `target`."""

@@ -39,7 +39,8 @@ class Journal:
         self._outbox = outbox
         self._snapshot_executed = snapshot_executed
         self._limits = limits
-        self._pending_snapshots: dict[Slot, ExecutedSet] = {}  # Keyed by position.
+        self._pending_snapshots: dict[Slot, tuple[ExecutedSet, Deps]] = {}
+        """The executed set and `Gossip.compactable` at the start of each snapshot, keyed by position."""
         self._unwritten_commits: list[Instance] = []
 
     def write_dirty(self) -> None:
@@ -95,11 +96,11 @@ class Journal:
 
     def begin_snapshot(self) -> bytes:
         """Return the engine state for a snapshot that starts at the current position, and record its executed set."""
-        acceptor = self._acceptor
-        self._pending_snapshots[self.position] = get_executed_set(acceptor.instances)
+        acceptor, bounds = self._acceptor, self._gossip.compactable
+        self._pending_snapshots[self.position] = get_executed_set(acceptor.instances), bounds
         commits = tuple(
             acceptor.make_commit(instance)
-            for log, compactable in zip(acceptor.instances.logs, self._gossip.compactable, strict=True)
+            for log, compactable in zip(acceptor.instances.logs, bounds, strict=True)
             for instance in log.list_after(compactable)
             if instance.status == EXECUTED
         )
@@ -107,12 +108,12 @@ class Journal:
 
     def on_snapshot(self, slot: Slot) -> None:
         """Compact instances and records now that the snapshot at `slot` is durable."""
-        snapshot_executed = self._pending_snapshots.pop(slot, None)
+        pending = self._pending_snapshots.pop(slot, None)
         for position in [position for position in self._pending_snapshots if position < slot]:
             del self._pending_snapshots[position]
-        if snapshot_executed is not None:
-            self._snapshot_executed = snapshot_executed
-            self._compact_instances()
+        if pending is not None:
+            self._snapshot_executed, bounds = pending
+            self._compact_instances(bounds)
             self._truncate(slot)
 
     def on_installed(self, slot: Slot, snapshot_executed: ExecutedSet) -> None:
@@ -133,17 +134,16 @@ class Journal:
         """Return whether the durable snapshot covers everything that a peer has `executed`."""
         return all(slot >= peer_slot for slot, peer_slot in zip(self._snapshot_executed.prefix, executed, strict=True))
 
-    def _compact_instances(self) -> None:
+    def _compact_instances(self, bounds: Deps) -> None:
         """Discard executed instances that the durable snapshot covers [rule 76].
 
-        Instances executed by all replicas are discarded immediately. The others in `Gossip.compactable` are discarded,
-        oldest first, once they exceed the retention limits.
+        Only instances up to `bounds` are discarded: immediately if all replicas have executed them, and otherwise
+        oldest first, once they exceed the retention limits. The bounds date from the start of the snapshot, so that
+        they do not rely on a commit that is only in the log.
         """
         retained_bytes = 0
         all_executed = self._gossip.all_executed
-        for replica, (log, compactable) in enumerate(
-            zip(self._acceptor.instances.logs, self._gossip.compactable, strict=True)
-        ):
+        for replica, (log, compactable) in enumerate(zip(self._acceptor.instances.logs, bounds, strict=True)):
             retained_count = 0
             for slot in sorted(log.entries, reverse=True):
                 if not log.is_executed(slot) or not self._snapshot_executed.contains(replica, slot):
@@ -154,7 +154,7 @@ class Journal:
                     retained_count > self._limits.log_retention_slots
                     or retained_bytes > self._limits.log_retention_bytes // 8
                 )
-                if slot <= all_executed[replica] or (slot <= compactable and is_over_limit):
+                if slot <= compactable and (slot <= all_executed[replica] or is_over_limit):
                     del log.entries[slot]
 
     def _truncate(self, slot: Slot) -> None:

@@ -209,6 +209,20 @@ def test_snapshot_carries_only_commits_that_are_not_compactable() -> None:
     assert list_snapshot_commits(cluster[1]) == []
 
 
+@pytest.mark.parametrize(("delay_ms", "is_compacted"), [(0, False), (400, True)])
+def test_compaction_relies_only_on_reports_from_before_the_snapshot(delay_ms: int, is_compacted: bool) -> None:
+    """Later reports may be covered by commits that are only in the log, where corruption can erase them."""
+    cluster = make_settled_cluster(3)
+    cluster.propose(1, cluster.make_command(1))
+    cluster.deliver_all()
+    cluster.run(delay_ms)
+    engine = cluster[1]
+    engine.snapshot_state()
+    cluster.run(400)
+    engine.on_snapshot(engine.adu)
+    assert engine.instances.logs[0].is_compacted(1) == is_compacted
+
+
 def test_replica_passes_on_the_commits_of_an_installed_snapshot() -> None:
     donor, receiver = make_settled_cluster(1)[1], make_engine()
     receiver.on_installed(donor.adu, donor.snapshot_state())

@@ -598,6 +598,18 @@ def _compacts_before_catching_up(patch: Any) -> None:
 
 
 @epaxos(
+    "epaxos-lagging-replica-compacts",
+    "A lagging replica retains even the instances that all replicas have executed, because a peer may lose a commit.",
+    2,
+    scenario="epaxos-lost-commit",
+    caught_by={"liveness"},
+)
+def _lagging_replica_compacts(patch: Any) -> None:
+    get_compactable = vars(Gossip)["compactable"].fget
+    patch(Gossip, "compactable", property(lambda self: tuple(map(max, self.all_executed, get_compactable(self)))))
+
+
+@epaxos(
     "epaxos-snapshot-without-commits",
     "A snapshot carries the executed instances that are not yet compactable.",
     2,

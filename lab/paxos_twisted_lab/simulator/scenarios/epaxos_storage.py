@@ -16,7 +16,7 @@ from paxos_twisted.consensus.epaxos.messages import (
     Prepare,
 )
 from paxos_twisted.consensus.epaxos.replica import EPaxos
-from paxos_twisted.consensus.records import InstanceRecord
+from paxos_twisted.consensus.records import CommitBatchRecord, InstanceRecord
 from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
@@ -436,6 +436,27 @@ def lost_proposal(harness: Harness) -> None:
     schedule.cluster.kill(ONE)
     schedule.heal()
     schedule.execute(TWO, is_conflicting=True)
+    schedule.cluster.finish()
+
+
+@scenario(45, "epaxos-lost-commit", "liveness with a bare majority", NO_RETENTION, engine=EPAXOS)
+def lost_commit(harness: Harness) -> None:
+    """Corrupt a commit that a lagging peer has in its snapshot, and kill the third replica."""
+    schedule = _Schedule(harness, 3)
+    schedule.lose(REPAIRS)
+    schedule.lose((PreAccept, Commit), src=(ONE,), dst=(TWO,))
+    for leader, compacting in ((ONE, ONE), (THREE, TWO)):
+        schedule.execute(leader)
+        schedule.cluster.run(GOSSIP_MS)
+        schedule.snapshot(compacting)
+    schedule.cluster.kill(THREE)
+    schedule.cluster.kill(ONE)
+    disk = schedule.cluster.disk(ONE)
+    disk.corrupt(harness.rng, max(seq for seq, record in disk.read_log() if isinstance(record, CommitBatchRecord)))
+    schedule.cluster.restart(ONE)
+    schedule.heal()
+    schedule.wait(lambda: schedule.cluster.adu(ONE) == schedule.cluster.adu(TWO) == 1, "the replicas catch up")
+    schedule.execute(ONE)
     schedule.cluster.finish()
 
 
