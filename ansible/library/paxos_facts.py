@@ -205,6 +205,8 @@ def survives_logout(manager: str, user: Any) -> bool:
 def inspect_units(layout: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Return the state of each of the cluster's units that exists, by service."""
     units = {key: unit for key, unit in layout["units"].items() if os.path.exists(f"{layout['unit_dir']}/{unit}")}
+    if units and layout["manager"] == "daemon" and os.lstat(layout["base_dir"]).st_uid != os.geteuid():
+        return {}  # Never run another user's daemonctl.
     output = run(*layout["control"], "show", f"--property={UNIT_PROPERTIES}", *units.values()) if units else ""
     blocks = output.split("\n\n") + [""] * len(units)
     return {service: describe_unit(blocks[index], exists=True) for index, service in enumerate(units)}
@@ -253,12 +255,12 @@ def find_existing_ancestor(path: str) -> str:
     return os.path.realpath(path)
 
 
-def find_foreign_directories(layout: dict[str, Any]) -> list[str]:
-    """Return the cluster's directories that another user has created in a public place, such as /var/tmp."""
+def find_foreign_directories(layout: dict[str, Any], *keys: str) -> list[str]:
+    """Return the parts of these paths that another user has created in a public place, such as /var/tmp."""
     trusted = {0, os.geteuid()}
     with contextlib.suppress(KeyError):
         trusted.add(pwd.getpwnam(layout["node_account"]).pw_uid)
-    directories = [Path(layout[key]) for key in ("install_dir", "node_dir", "state_dir", "monitoring_dir")]
+    directories = [Path(layout[key]) for key in keys]
     paths = {path for directory in directories for path in (directory, *directory.parents) if os.path.lexists(path)}
     return sorted(
         str(path) for path in paths if path.parent.stat().st_mode & stat.S_IWOTH and path.lstat().st_uid not in trusted
@@ -341,6 +343,9 @@ def inspect_host(
     layout, other_layout = (system_layout, user_layout) if is_root else (user_layout, system_layout)
     if is_root and node_account:
         layout["node_account"] = node_account
+    # Every playbook runs programs from these directories, including those without preflight checks.
+    if planted := find_foreign_directories(layout, "install_dir", "node_dir"):
+        raise PermissionError(f"{planted[0]} belongs to another user; choose another directory")
 
     owners = find_package_owners(legacy_name)
     directories = [layout["node_dir"], layout["client_dir"], f"{layout['monitoring_dir']}/prometheus"]
@@ -375,7 +380,7 @@ def inspect_host(
         "unit_config": "".join(
             re.findall(r"--config (\S+)", read(f"{layout['unit_dir']}/{layout['units']['paxosnode']}"))
         ),
-        "foreign_dirs": find_foreign_directories(layout),
+        "foreign_dirs": find_foreign_directories(layout, "state_dir", "monitoring_dir"),
         "has_daemon_log": os.path.exists(f"{layout['run_dir']}/paxosnode.log"),
         "config": read(f"{layout['node_dir']}/cluster.yml"),
         "client_config": read(f"{layout['client_dir']}/cluster.yml"),

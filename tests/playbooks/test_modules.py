@@ -3,6 +3,7 @@
 import ast
 import json
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -86,6 +87,25 @@ def test_directory_that_another_user_has_planted_is_rejected(tmp_path: Path) -> 
     assert victim.stat().st_mode & 0o777 == 0o755
     facts = run_module("paxos_facts", name="lab", data_root=str(planted.parent), user_root="~/unused")["facts"]
     assert facts["foreign_dirs"] == [str(planted)]
+
+
+@pytest.mark.requires(root=True)
+def test_program_that_another_user_has_planted_is_not_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    planted = tmp_path / "public" / "paxos"
+    base = planted / "lab" / platform.node().partition(".")[0]
+    (base / "units").mkdir(parents=True)
+    (base / "units" / "paxosnode.service").touch()
+    (base / "daemonctl").write_text(f"open('{tmp_path}/ran', 'w')")
+    planted.parent.chmod(0o1777)
+    os.chown(planted, 54321, 54321)
+    facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
+    monkeypatch.setattr(os, "geteuid", lambda: facts.pwd.getpwnam("nobody").pw_uid)
+    with monkeypatch.context() as patch:  # The directory may appear just after the check.
+        patch.setattr(facts, "find_foreign_directories", lambda *_: [])
+        facts.inspect_host("lab", "", "", "", "", str(planted))
+    assert not (tmp_path / "ran").exists()
+    with pytest.raises(PermissionError, match=f"{planted} belongs to another user"):
+        facts.inspect_host("lab", "", "", "", "", str(planted))
 
 
 def test_prometheus_without_targets_still_has_an_owner(tmp_path: Path) -> None:
