@@ -192,6 +192,21 @@ def test_daemonctl_spares_a_process_that_reuses_the_id(layout: dict[str, Any], t
     assert is_running
 
 
+def test_daemon_starts_after_a_power_loss_zeroes_its_process_file(layout: dict[str, Any], tmp_path: Path) -> None:
+    (tmp_path / "run").mkdir()
+    (tmp_path / "run" / "job.process").write_bytes(bytes(50))
+    assert start_daemon(layout, ["sleep", "600"]).get("changed")
+
+
+@pytest.mark.parametrize("verb", ["start", "restart"])
+def test_daemonctl_starts_only_named_units(layout: dict[str, Any], tmp_path: Path, verb: str) -> None:
+    (tmp_path / "units").mkdir()
+    (tmp_path / "units" / "paxos-load.service").write_text("ExecStart=sleep 600")
+    result = subprocess.run([*layout["control"], verb], capture_output=True, text=True, check=False)
+    assert not (tmp_path / "run" / "paxos-load.process").exists()
+    assert f"{verb} requires a unit" in result.stderr
+
+
 def test_daemon_that_fails_to_start_is_reported_with_its_output(layout: dict[str, Any], tmp_path: Path) -> None:
     result = start_daemon(layout, ["sh", "-c", "echo no disk; false"], settings={"PIDFile": tmp_path / "pid"})
     assert "job failed to start:\nno disk" in result["msg"]
