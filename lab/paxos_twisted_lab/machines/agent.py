@@ -171,18 +171,22 @@ def serve(host: Host) -> None:
             server.settimeout(remaining_s)
             with suppress(OSError), server.accept()[0] as connection, connection.makefile("rwb") as stream:
                 connection.settimeout(KEEPALIVE_INTERVAL_S)
-                if authenticate(stream, host.config.token):
+                if authenticate(stream, host.config.token, host.config.node_id):
                     enable_keepalive(connection)
                     serve_controller(host, stream)
                     deadline = time.monotonic() + IDLE_TIMEOUT_S
 
 
-def sign(token: str, challenge: bytes) -> bytes:
-    """Return the line that answers a challenge. The token itself never crosses the unencrypted connection."""
-    return hmac.new(token.encode(), challenge, "sha256").hexdigest().encode() + b"\n"
+def sign(token: str, node_id: int, challenge: bytes) -> bytes:
+    """Return the line that answers a challenge. The token itself never crosses the unencrypted connection.
+
+    The answer is valid for only one node. Otherwise, a user who takes one agent's port could have the controller
+    answer another agent's challenge.
+    """
+    return hmac.new(token.encode(), b"%d %s" % (node_id, challenge), "sha256").hexdigest().encode() + b"\n"
 
 
-def authenticate(stream: Stream, token: str) -> bool:
+def authenticate(stream: Stream, token: str, node_id: int) -> bool:
     """Return whether the peer answers a fresh challenge correctly.
 
     Raises:
@@ -191,7 +195,7 @@ def authenticate(stream: Stream, token: str) -> bool:
     challenge = secrets.token_hex().encode() + b"\n"
     stream.write(challenge)
     stream.flush()
-    expected = sign(token, challenge)
+    expected = sign(token, node_id, challenge)
     return hmac.compare_digest(stream.readline(len(expected)), expected)
 
 

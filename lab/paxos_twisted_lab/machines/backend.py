@@ -86,7 +86,7 @@ class RemoteBackend(LiveBackend):
         super().__init__(load(work_dir / "cluster.yml"), directory, NODE_TIMEOUT_S)
         self.agent_config = msgspec.json.decode((work_dir / "machines.json").read_bytes(), type=AgentConfig)
         self._agents = {
-            node: _AgentClient(address, self.agent_config) for node, address in self.agent_config.agents.items()
+            node: _AgentClient(node, address, self.agent_config) for node, address in self.agent_config.agents.items()
         }
         self._unresponsive: dict[NodeId, str] = {}
         """The active fault kind of each node that cannot respond."""
@@ -266,7 +266,7 @@ def prepare_hosts(inventory: Path, work_dir: Path) -> None:
 class _AgentClient:
     """A blocking connection to a host's `paxos_twisted_lab.machines.agent`."""
 
-    def __init__(self, address: str, agent_config: AgentConfig) -> None:
+    def __init__(self, node: NodeId, address: str, agent_config: AgentConfig) -> None:
         self._address = address
         try:
             self._socket = connect(parse_address(address), AGENT_TIMEOUT_S)
@@ -274,7 +274,7 @@ class _AgentClient:
             raise ClusterError(f"cannot connect to the agent at {address}: {error}") from error
         self._stream = self._socket.makefile("rwb")
         with suppress(OSError):  # Reading the reply reports the failure.
-            self._stream.write(sign(agent_config.token, self._stream.readline()))
+            self._stream.write(sign(agent_config.token, node, self._stream.readline()))
         self.host_info = self._read_reply()
 
     def call(self, request: Mapping[str, Any]) -> dict[str, Any]:

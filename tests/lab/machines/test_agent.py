@@ -16,17 +16,21 @@ def answer_challenge(answer: Callable[[bytes], bytes]) -> tuple[bool, bytes]:
     """Return whether the agent accepts the answer, and the answer."""
     ours, theirs = socket.socketpair()
     with ours, theirs, ours.makefile("rwb") as stream, theirs.makefile("rb") as lines, ThreadPoolExecutor() as threads:
-        is_accepted = threads.submit(agent.authenticate, stream, "secret")
+        is_accepted = threads.submit(agent.authenticate, stream, "secret", 1)
         theirs.sendall(line := answer(lines.readline()))
         return is_accepted.result(), line
 
 
 def test_answer_needs_the_token_and_cannot_be_replayed() -> None:
-    is_accepted, line = answer_challenge(lambda challenge: agent.sign("secret", challenge))
+    is_accepted, line = answer_challenge(lambda challenge: agent.sign("secret", 1, challenge))
     assert is_accepted
     assert b"secret" not in line
     assert not answer_challenge(lambda _: line)[0]
-    assert not answer_challenge(lambda challenge: agent.sign("guess", challenge))[0]
+    assert not answer_challenge(lambda challenge: agent.sign("guess", 1, challenge))[0]
+
+
+def test_answer_for_another_node_is_rejected() -> None:
+    assert not answer_challenge(lambda challenge: agent.sign("secret", 2, challenge))[0]
 
 
 @pytest.mark.parametrize(("requests", "is_healed"), [(b"", True), (b'{"action": "done"}\n', False)])
