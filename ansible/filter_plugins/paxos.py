@@ -95,10 +95,12 @@ def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
 
 
 def _find_base_port(hosts: list[Mapping[str, Any]]) -> int | str | None:
-    """Return the base port of a deployed cluster, or None if these hosts have no configuration."""
-    config = next((facts[key] for key in ("config", "client_config") for facts in hosts if facts[key]), "")
-    recorded = re.search(r"(?m)^# Base port: (\d+)$", config)
-    return int(recorded[1]) if recorded else "standard" if config else None
+    """Return the base port that most of the deployed configurations record, or None if these hosts have none."""
+    configs = [facts["config"] for facts in hosts if facts["config"]]
+    configs = configs or [facts["client_config"] for facts in hosts if facts["client_config"]]
+    records = (re.search(r"(?m)^# Base port: (\d+)$", config) for config in configs)
+    ports: list[int | str] = [int(record[1]) if record else "standard" for record in records]
+    return max(ports, key=ports.count, default=None)
 
 
 def _derive_base_port(cluster: str, hosts: list[Mapping[str, Any]]) -> int:

@@ -89,6 +89,13 @@ def test_deployed_cluster_keeps_its_ports(key: str) -> None:
     assert find_ports({key: "cluster: lab"})["port"] == 7101
 
 
+@pytest.mark.parametrize("edited", ["cluster: lab", "# Base port: 5000\ncluster: lab"])
+def test_one_edited_configuration_does_not_move_the_ports(edited: str) -> None:
+    configs = {"a": edited} | dict.fromkeys("bc", "# Base port: 12340\ncluster: lab")
+    hosts = {name: {"cluster_machine": make_facts(config=text, client_config="")} for name, text in configs.items()}
+    assert paxos.cluster_hosts(hosts, list(hosts))["a"]["port"] == 12341
+
+
 def test_only_standalone_monitoring_services_get_derived_ports() -> None:
     ports = find_ports(
         {"use_packages": {"prometheus": True}}, cluster_base_port=5000, grafana_install_method="existing"
