@@ -502,6 +502,8 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
         return "" if is_valid else f"{name} is {value!r}; it must be auto, standard or a number from 1024 to 65527"
     if name == "cluster_name" and not CLUSTER_NAME.fullmatch(str(value)):
         return f"{name} is {value!r}; it must be a letter or digit, and up to 62 more of these or '.', '_' and '-'"
+    if name == "backup_dir" and not str(value).startswith(("/", "{{")):
+        return f"{name} is {value!r}; it must be an absolute path, without ~"
     if name in PORTS_AND_IDS:  # validated by _id_problems and _address_problems
         return ""
     if option["type"] == "int" and not (isinstance(value, int) or str(value).isdecimal()):

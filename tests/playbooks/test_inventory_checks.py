@@ -187,6 +187,7 @@ def test_valid_inventory_passes() -> None:
             id="invalid boolean",
         ),
         pytest.param({"monitor": make_host("10.0.0.9", cluster_name="../x")}, "it must be a letter", id="path as name"),
+        pytest.param({"monitor": make_host("10.0.0.9", backup_dir="~/backups")}, "an absolute path", id="backup_dir"),
         pytest.param({"monitor": make_host("10.0.0.9", cluster_base_port=80)}, "auto, standard or", id="base port"),
     ],
 )
