@@ -48,3 +48,9 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: stop_load
+
+    - name: Update the controller's client configuration and summarize the deployment
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: summary
+      when: not ansible_check_mode

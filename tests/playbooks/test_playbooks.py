@@ -203,6 +203,12 @@ def list_plays(name: str) -> list[dict[str, Any]]:
     ]
 
 
+@pytest.mark.parametrize("name", ["deploy.yml", "scale.yml", "replace.yml", "restore.yml"])
+def test_new_membership_reaches_the_controller(name: str) -> None:
+    """The summary writes the controller's client configuration."""
+    assert list_plays(name)[-1]["tasks"][-1]["ansible.builtin.include_role"]["tasks_from"] == "summary"
+
+
 @pytest.mark.parametrize("name", PLAYBOOKS)
 def test_tags_cannot_select_a_play_without_the_ownership_check(name: str) -> None:
     is_checked = False
