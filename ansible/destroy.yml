@@ -100,7 +100,7 @@
         name: "{{ item }}"
         state: absent
       loop: ["{{ cluster_layout.node_account }}", "{{ cluster_layout.monitoring_account }}"]
-      when: destroy_facts.is_root
+      when: destroy_facts.is_root and item != paxosnode_user | default('') # an account that the inventory names may have other uses
 
     - name: Reload systemd
       ansible.builtin.command:
