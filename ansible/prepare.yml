@@ -65,13 +65,13 @@
   gather_facts: false
   become: true
   any_errors_fatal: true
-  tags: [nodes, clients, monitoring]
+  tags: [always] # with several tags, skipping any one of them would skip this play
   tasks:
     - name: Install daemonctl
       ansible.builtin.include_role:
         name: cluster
         tasks_from: daemonctl
-      when: cluster_layout.manager == 'daemon'
+      when: cluster_layout.manager == 'daemon' and ansible_run_tags | list != ['verify']
 
 - name: Install the software
   hosts: paxosnodes:clients

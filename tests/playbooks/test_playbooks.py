@@ -239,6 +239,12 @@ def test_no_node_is_stopped_before_the_last_check(name: str, check: str) -> None
     assert check in tasks.partition("Stop the node")[0]
 
 
+@pytest.mark.ansible
+def test_daemonctl_is_installed_without_monitoring() -> None:
+    tasks = run(find_program("ansible-playbook"), "deploy.yml", "--list-tasks", "--skip-tags", "monitoring", code=0)
+    assert "Install daemonctl" in tasks
+
+
 def test_backup_retention_ignores_unrelated_files(tmp_path: Path) -> None:
     others = {"1.backup", "shop.backup", "shop.backup.unfinished"}
     for name in (*others, "2001-01-01T000000Z.backup", "2001-01-02T000000Z.backup.unfinished"):
