@@ -1,10 +1,12 @@
 """Peer connections and client requests during an epoch transition."""
 
+import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.common.limits import REDIAL_MAX_S, REDIAL_MIN_S
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
+from paxos_twisted.protocol.client import NoLeader
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.handshake import HandshakeRejected
 from paxos_twisted.server.clients.admission import PAUSE_TIMEOUT_S
@@ -131,6 +133,7 @@ def test_force_recovered_member_conflicts_while_reachable() -> None:
 @pytest.mark.parametrize("resumes_before_timeout", [True, False])
 def test_clients_are_accepted_and_paused_during_transition(resumes_before_timeout: bool) -> None:
     server = ServerHarness()
+    server.clients.admit_pending()
     ready_signals: list[bool] = []
     server.clients.admission.pause(lambda: bool(ready_signals))
     server.clients.availability.is_draining, server.requests.leader = True, NO_NODE
@@ -145,3 +148,15 @@ def test_clients_are_accepted_and_paused_during_transition(resumes_before_timeou
     server.turn.schedule_flush()
     server.clock.advance(0 if resumes_before_timeout else PAUSE_TIMEOUT_S)
     assert len(server.requests.submitted) == 1
+
+
+def test_paused_node_that_never_had_a_leader_says_so() -> None:
+    """Its data may belong to a newer cluster. A client that trusted that incarnation would refuse all other nodes."""
+    server = ServerHarness()
+    server.requests.leader = NO_NODE
+    server.clients.admit_pending()
+    server.clients.admission.pause(lambda: False)
+    client = server.accept_client()
+    server.end_turn()
+    _, hint = client.written_frames()
+    assert msgspec.msgpack.decode(hint, type=NoLeader).seq == 0

@@ -113,6 +113,7 @@ class ClientPort:
         self.on_leader_elected: Callable[[], None] = lambda: None
         """Hook with which another client API resubmits its requests. It must not raise."""
         self._leader = NO_NODE
+        self._has_seen_leader = False
         self._state = state
         self._limits = limits
         self._members = MembershipUpdate((), self._revoked_nodes())
@@ -162,8 +163,9 @@ class ClientPort:
         if self._members.addresses or self._members.revoked:
             connection.send(self.codec.encode(self._members))
         client = ClientId(hello.client)
-        # While paused, the redirect is deferred to the first request.
-        if self.request_sink.leader != node and not is_paused:
+        # While paused, the redirect is deferred to the first request. Clients take the absence of a hint as evidence
+        # that the incarnation is that of a working cluster, so this requires that the node has had a leader.
+        if self.request_sink.leader != node and not (is_paused and self._has_seen_leader):
             hint = self.availability.make_redirect(self.request_sink.leader, client, 0)
             if type(hint) is Redirect:
                 self.pending.metrics.client_redirects["connect"] += 1
@@ -192,7 +194,7 @@ class ClientPort:
     def _announce_new_leader(self) -> None:
         """Notify all clients of a leader change, because a hung leader cannot redirect them itself."""
         if (leader := self.request_sink.leader) != self._leader:
-            self._leader = leader
+            self._leader, self._has_seen_leader = leader, True
             if leader in self.availability.addresses:
                 for stream in list(self.streams):
                     stream.announce_leader(leader)
