@@ -133,10 +133,22 @@
 - name: Remove the certificates
   hosts: all
   gather_facts: false
+  vars:
+    destroy_found: "{{ ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts', 'cluster']) | select | length > 0 }}"
   tasks:
+    - name: Keep the certificates of a cluster that was not found
+      ansible.builtin.debug:
+        msg: |-
+          No host had cluster {{ cluster_name | default('lab') }}, so the certificates in cluster_cert_dir were kept.
+          If it is still running, set cluster_name and cluster_user_root as they were at deployment.
+      when: not destroy_found
+      run_once: true
+
     - name: Remove the certificates from the controller
       ansible.builtin.include_role:
         name: cluster
         tasks_from: remove_certificates
-      when: groups['paxosnodes'] is subset(ansible_play_hosts) # nodes that were skipped or failed still need them
+      when:
+        - destroy_found
+        - groups['paxosnodes'] is subset(ansible_play_hosts) # nodes that were skipped or failed still need them
       run_once: true

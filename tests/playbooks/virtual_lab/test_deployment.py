@@ -9,10 +9,12 @@ from virtual import network
 from virtual.plan import Lab
 
 from tests.playbooks.virtual_lab.helpers import (
+    SECRETS,
     SUBNET,
     Run,
     destroy_and_check,
     empty_panels,
+    node_pids,
     parse_recap,
     playbook,
     run_failover_test,
@@ -81,5 +83,12 @@ def test_destroy_spares_another_cluster_with_the_same_name(run: Run, tmp_path: P
 
 
 @pytest.mark.usefixtures("deployed_lab")
+def test_destroy_keeps_the_certificates_if_it_finds_no_cluster(run: Run) -> None:
+    before = node_pids(run)
+    assert "No host had cluster other" in run(*playbook("destroy", "-e", "confirm=other cluster_name=other"))
+    assert (SECRETS / "ca.key").exists()
+    assert node_pids(run) == before
+
+
 def test_destroy_removes_only_managed_files(run: Run) -> None:
     destroy_and_check(run, "node1")
