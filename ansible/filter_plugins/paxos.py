@@ -183,6 +183,8 @@ def machine_problems(
             texts.append("does not know the cluster's ports; include a node in --limit")
         if host in groups.get("paxosnodes", []) + groups.get("clients", []):
             texts += _python_problems(facts, has_python_archive)
+            if not (facts["config"] or facts["client_config"]):  # Later, the cluster's own benchmark may be listening.
+                texts += port_problems(facts, [hosts[host].get(kind) for kind in ("bench_port", "agent_port")])
         if host in groups.get("paxosnodes", []):
             texts += _node_problems(facts, allow_network_storage)
             texts += port_problems(facts, [hosts[host].get(kind) for kind in ("port", "http_port", "etcd_port")])

@@ -59,6 +59,9 @@ MONITORING_SERVICES = {
 DEFAULT_CLIENT_DIR = "/etc/paxos-twisted"
 """Where clients look for their configuration. It is a link to the directory of the host's first cluster."""
 
+SHARED_MODE = stat.S_IWOTH | stat.S_ISVTX
+"""Either bit marks a directory in which several users create files, such as /var/tmp or a group's /scratch."""
+
 ACCOUNT_LENGTH_MAX = 32
 UNIT_PROPERTIES = "LoadState,ActiveState,MainPID,UnitFileState,Result,StatusText"
 LOGIND = ("org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager")
@@ -263,7 +266,7 @@ def find_foreign_directories(layout: dict[str, Any], *keys: str) -> list[str]:
     directories = [Path(layout[key]) for key in keys]
     paths = {path for directory in directories for path in (directory, *directory.parents) if os.path.lexists(path)}
     return sorted(
-        str(path) for path in paths if path.parent.stat().st_mode & stat.S_IWOTH and path.lstat().st_uid not in trusted
+        str(path) for path in paths if path.parent.stat().st_mode & SHARED_MODE and path.lstat().st_uid not in trusted
     )
 
 

@@ -62,6 +62,9 @@ FILE_OPTIONS = {
     "validate": {},
 }
 
+SHARED_MODE = stat.S_IWOTH | stat.S_ISVTX
+"""Either bit marks a directory in which several users create files, such as /var/tmp or a group's /scratch."""
+
 IS_ROOT = os.geteuid() == 0
 MODE_MASK = 0o777 if IS_ROOT else 0o700
 
@@ -151,7 +154,7 @@ def make_directory(path: str) -> None:
         # Another host may create it at the same time in a shared home directory.
         with contextlib.suppress(FileExistsError):
             os.mkdir(path, 0o700)
-        if os.lstat(path).st_uid != os.geteuid() and os.stat(os.path.dirname(path)).st_mode & stat.S_IWOTH:
+        if os.lstat(path).st_uid != os.geteuid() and os.stat(os.path.dirname(path)).st_mode & SHARED_MODE:
             raise PermissionError(f"{path} belongs to another user")
         os.chmod(path, 0o755 & MODE_MASK)
         sync(os.path.dirname(path))
@@ -197,7 +200,7 @@ def check_ancestors(module: AnsibleModule, path: str) -> None:
         with contextlib.suppress(KeyError):
             trusted.add(pwd.getpwnam(file["owner"]).pw_uid)
     for part in filter(os.path.lexists, (Path(path), *Path(path).parents)):
-        if part.parent.stat().st_mode & stat.S_IWOTH and part.lstat().st_uid not in trusted:
+        if part.parent.stat().st_mode & SHARED_MODE and part.lstat().st_uid not in trusted:
             module.fail_json(msg=f"{part} belongs to another user")
 
 

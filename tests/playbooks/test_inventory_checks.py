@@ -231,6 +231,7 @@ FACTS: dict[str, Any] = {
     "programs": {"is_executable": True},
     "unit": {"pid": 10},
     "config": "",
+    "client_config": "",
     "other_mode_authorities": [],
     "unit_config": "",
     "foreign_dirs": [],
@@ -312,6 +313,15 @@ def test_ports_are_not_derived_without_inspecting_a_node() -> None:
     hosts = paxos.cluster_hosts({"monitor": {"cluster_machine": machine}}, ["monitor"])
     (problem,) = paxos.machine_problems({"monitor": machine}, hosts, GROUPS)
     assert "include a node in --limit" in problem
+
+
+@pytest.mark.parametrize(("host", "kind"), [("node1", "agent_port"), ("monitor", "bench_port")])
+def test_first_deployment_checks_the_ports_of_tests_and_benchmarks(host: str, kind: str) -> None:
+    hosts = {host: HOSTS[host] | {kind: 5000}}
+    listeners = [{"port": 5000, "pid": 7, "process": "bankclient", "is_ours": False}]
+    (problem,) = paxos.machine_problems({host: make_facts(listeners=listeners)}, hosts, GROUPS)
+    assert "port 5000 is in use" in problem
+    assert not paxos.machine_problems({host: make_facts(listeners=listeners, client_config=CLUSTER)}, hosts, GROUPS)
 
 
 def test_port_held_by_deployed_node_is_accepted() -> None:

@@ -75,11 +75,12 @@ def test_private_keys_appear_in_no_output(tmp_path: Path) -> None:
 
 
 @pytest.mark.requires(root=True)
-def test_directory_that_another_user_has_planted_is_rejected(tmp_path: Path) -> None:
+@pytest.mark.parametrize("mode", [0o1777, 0o1770], ids=oct)
+def test_directory_that_another_user_has_planted_is_rejected(tmp_path: Path, mode: int) -> None:
     victim, planted = tmp_path / "victim", tmp_path / "public" / "paxosnode-lab"
     victim.mkdir(0o755)
     planted.mkdir(parents=True)
-    planted.parent.chmod(0o1777)
+    planted.parent.chmod(mode)
     (planted / "data").symlink_to(victim)
     os.chown(planted, 54321, 54321)
     result = run_module("paxos_files", files=[{"path": f"{planted}/data", "state": "directory", "mode": "0700"}])
