@@ -159,16 +159,36 @@ class Nemesis:
         """Heal the earlier faults, and run briefly under load with one more, after which `minority` fails for good."""
         cluster, rng = self.cluster, self._rng
         cluster.heal_all()
+        leaves_gaps = bool(cluster.adapter.repair_kinds) and rng.random() < 0.4
+        if leaves_gaps:  # Conflicting commands would wait for the gaps.
+            profile = msgspec.structs.replace(profile, private_key_share=1.0)
         for node in cluster.ids:
             (client,) = cluster.add_clients(
                 1, msgspec.structs.replace(profile, requests=10, outstanding=1, proxy_to=())
             )
             client.prefer_node(node)
         cluster.run(rng.randrange(200))
-        if rng.random() < 0.75:
+        if leaves_gaps:
+            self._leave_gaps(minority)
+        elif rng.random() < 0.75:
             self._depend_on(minority)
         else:
             self._abandon_request()
+
+    def _leave_gaps(self, minority: Sequence[NodeId]) -> None:
+        """Let the nodes outside `minority` miss different commands, and compact before they can repair that."""
+        cluster, rng = self.cluster, self._rng
+        others = [node for node in cluster.ids if node not in minority]
+        cluster.add_rule(FaultRule(kinds=cluster.adapter.repair_kinds, partition=True))
+        proposal_kinds = cluster.adapter.proposal_kinds
+        for src, dst in product(rng.choice((minority, others)), others):
+            if src != dst:  # The receiver misses a command entirely, or only its last phase.
+                kinds = rng.choice((proposal_kinds, proposal_kinds[-1:]))
+                cluster.add_rule(FaultRule(src=src, dst=dst, kinds=kinds, partition=True))
+        cluster.run(rng.randrange(200, 600))
+        for node in others:
+            cluster.nodes[node].run_admin_request(lambda driver: driver.request_snapshot())
+        cluster.run(rng.randrange(200))
 
     def _depend_on(self, minority: Sequence[NodeId]) -> None:
         """Let `minority` withhold a type of message, while it may be in every quorum and the others compact."""

@@ -633,6 +633,7 @@ class EPaxosAdapter(EngineAdapter[EPaxos, Settings]):
         ("Heartbeat",),
     )
     proposal_kinds = ("PreAccept", "Accept", "Commit")
+    repair_kinds = ("Prepare", "FetchCommits")
     has_leader = False
 
     def make_invariants(
