@@ -240,3 +240,11 @@ def test_needless_offer_starts_no_download(cause: str) -> None:
     transfer.cluster.messages.clear()
     transfer.send(transfer.offer)
     assert not [message for *_, message in transfer.cluster.messages if isinstance(message, SnapshotRequest)]
+
+
+def test_repeated_offer_does_not_restart_a_download() -> None:
+    transfer = Transfer()
+    transfer.run_until("received")
+    transfer.send(transfer.offer)
+    transfer.sync()
+    assert transfer.is_committed

@@ -14,7 +14,7 @@ one of its writes is held until the enclosing engine's write is durable.
 from collections import deque
 from collections.abc import Sequence
 from random import Random
-from typing import Any, Protocol
+from typing import Any, Protocol, assert_never
 
 import msgspec
 
@@ -267,6 +267,8 @@ class PaxosViewService:
                 self._on_request(src, change)
             case ViewSnapshot(slot=slot, view=view):
                 self._install_snapshot(slot, view)
+            case _:
+                assert_never(message)
 
     def _on_request(self, src: NodeId, change: bytes) -> None:
         """Propose a requested view change, or relay it to the view log's leader. It is relayed at most once."""

@@ -31,7 +31,7 @@ from paxos_twisted.consensus.epaxos.messages import (
 )
 from paxos_twisted.consensus.epaxos.proposal import Proposal, ProposalStep
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.protocol.command import Command
+from paxos_twisted.protocol.command import Command, KeyedCommand
 from tests.consensus.epaxos.helpers import SETTINGS, EPaxosCluster
 
 NO_DEPS = (-1, -1, -1)
@@ -303,3 +303,32 @@ def test_proposal_exposes_the_replies_that_it_has_counted() -> None:
     cluster.propose(1, cluster.make_command(1))
     handle(cluster[1], PreAcceptReply(2, 0, 0, (-1,) * 5, 1))
     assert cluster[1].command_leader.proposals[0].pre_accepts == {2: ((-1,) * 5, 1)}
+
+
+@pytest.mark.parametrize(("disk", "fetches"), [(DiskState.GOOD, 1), (DiskState.FULL, 0)])
+def test_catch_up_continues_only_while_the_disk_has_space(disk: DiskState, fetches: int) -> None:
+    engine = start_cluster(catch_up_bytes=1)[1]
+    handle(engine, Heartbeat(2, 0, (-1, 1, -1), NO_DEPS, NO_DEPS, (-1, 1, -1), 0))
+    engine.overdue.catch_up.next_request([(1, 0), (1, 1)], engine.now_ms, frozenset({2}))
+    engine.on_message(2, Commit(2, 1, 0, NO_DEPS, 1, COMMAND))
+    write_no = engine.take_output().write_no
+    engine.on_disk(disk)
+    engine.on_persisted(write_no)
+    assert sum(isinstance(message, FetchCommits) for message in handle(engine)) == fetches
+
+
+@pytest.mark.parametrize(("key", "deps"), [("first", (-1, 0, -1)), ("second", NO_DEPS)])
+def test_commands_with_the_same_idempotency_key_interfere(key: str, deps: tuple[int, ...]) -> None:
+    first, second = (
+        msgspec.msgpack.encode(KeyedCommand(client, 0, 1, 1, BankOp(DEPOSIT, client, 1, 0), name))
+        for client, name in ((7, "first"), (8, key))
+    )
+    replies = handle(start_cluster()[1], PreAccept(2, 1, 0, NO_DEPS, 1, first), PreAccept(3, 2, 0, NO_DEPS, 1, second))
+    assert replies[-1].deps == deps
+
+
+def test_failure_timeout_returns_to_its_setting() -> None:
+    engine = start_cluster()[1]
+    engine.failure_detector.delay_ms *= 2
+    engine.reset_failure_timeout()
+    assert engine.failure_detector.delay_ms == SETTINGS.delay_ms
