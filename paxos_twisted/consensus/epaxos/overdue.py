@@ -33,7 +33,7 @@ BACKOFF_DOUBLINGS_MAX = 3
 """Maximum number of times that the fetch timeout doubles."""
 
 RECOVERIES_PER_SCAN_MAX = 64
-"""Maximum number of recoveries that one scan starts."""
+"""Maximum number of recoveries that one scan starts. It does not end the scan, since an abstainer only fetches."""
 
 
 class RepairPlan(NamedTuple):
@@ -120,13 +120,13 @@ class OverdueTracker:
                 if slot in log.executed_above or (instance is not None and instance.status >= COMMITTED):
                     continue
                 scanned += 1
-                if scanned > EPAXOS_OVERDUE_SCAN_MAX or len(plan.to_recover) >= RECOVERIES_PER_SCAN_MAX:
+                if scanned > EPAXOS_OVERDUE_SCAN_MAX:
                     break
                 if instance is None:
                     instance = self.instances.get_or_create(replica, slot, now_ms)
                 if self._is_missed(instance, now_ms, connected):
                     plan.missed.append(instance.id)
-                elif not is_in_progress(instance.id):
+                elif len(plan.to_recover) < RECOVERIES_PER_SCAN_MAX and not is_in_progress(instance.id):
                     self._plan_repair(instance, now_ms, connected, plan)
         return plan
 

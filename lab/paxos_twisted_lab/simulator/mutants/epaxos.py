@@ -7,7 +7,16 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.consensus.epaxos import execution, gossip, interference, journal, proposal, proposal_queue, replica
+from paxos_twisted.consensus.epaxos import (
+    execution,
+    gossip,
+    interference,
+    journal,
+    overdue,
+    proposal,
+    proposal_queue,
+    replica,
+)
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.command_leader import CommandLeader
 from paxos_twisted.consensus.epaxos.corruption_recovery import RecoveringState
@@ -524,6 +533,23 @@ def _forgotten_slot_awaited(patch: Any) -> None:
         return on_reply(self, msgspec.structs.replace(reply, highest=self.highest.get(reply.sender, reply.highest)))
 
     patch(RecoveringState, "on_reply", mutated)
+
+
+@epaxos(
+    "epaxos-recovery-limit-ends-scan",
+    "A replica fetches missed commits, however many instances are waiting for recovery.",
+    2,
+    scenario="epaxos-abstains-with-proposals",
+    caught_by={"liveness"},
+)
+def _recovery_limit_ends_scan(patch: Any) -> None:
+    scan = OverdueTracker.scan
+
+    def mutated(self: OverdueTracker, *args: Any) -> Any:
+        plan = scan(self, *args)
+        return plan._replace(missed=[]) if len(plan.to_recover) >= overdue.RECOVERIES_PER_SCAN_MAX else plan
+
+    patch(OverdueTracker, "scan", mutated)
 
 
 @epaxos(

@@ -460,6 +460,23 @@ def lost_commit(harness: Harness) -> None:
     schedule.cluster.finish()
 
 
+@scenario(45, "epaxos-abstains-with-proposals", "an abstention ends", engine=EPAXOS)
+def abstains_with_proposals(harness: Harness) -> None:
+    """Corrupt a vote of a lagging replica that has more unfinished proposals than one scan may recover."""
+    with override_constants({"RECOVERIES_PER_SCAN_MAX": 1}):
+        schedule = _Schedule(harness, 3)
+        schedule.isolate(ONE)
+        for _ in range(2):
+            schedule.submit(ONE)
+            schedule.disconnect_client()
+        schedule.execute(TWO)
+        schedule.cluster.run(GOSSIP_MS)
+        schedule.restart_with_corrupt_vote(ONE)
+        schedule.heal()
+        schedule.wait(lambda: schedule.engine(ONE).is_serving, "node 1 resumes")
+        schedule.cluster.finish()
+
+
 @scenario(45, "epaxos-two-abstain", "liveness with a bare majority", engine=EPAXOS)
 def two_abstain(harness: Harness) -> None:
     """Corrupt a vote on two of five replicas, and kill two others once they have resumed."""
