@@ -123,10 +123,13 @@ def test_collected_diagnostics_are_private_and_redacted(tmp_path: Path) -> None:
         "GF_SECURITY_ADMIN_PASSWORD='two hunter2'\n"
         "prometheus: remote write to https://ann:hunter2@example.com/write failed\n"
     )
-    script = (ROOT / "ansible/files/collect.sh").read_text().replace("/run/", f"{tmp_path}/")
+    script = (ROOT / "ansible/files/collect.sh").read_text()
     journalctl = f"journalctl() {{ cat {tmp_path}/journal; }}\n"
-    subprocess.run(["sh", "-c", journalctl + script, "collect.sh", "-1h", tmp_path, "9090"], umask=0o022, check=True)
-    archive = tmp_path / "paxos-collect.tar.gz"
+    archive = tmp_path / "collect.tar.gz"
+    host = dict.fromkeys(("UNIT_FILE", "INSTALL_DIR", "NODE_DIR", "CLIENT_DIR", "DATA_DIR"), str(tmp_path))
+    host |= {"CONTROL": "true", "JOURNAL": "journalctl", "UNITS": "paxosnode", "PROMETHEUS_PORT": ""}
+    command = ["sh", "-c", journalctl + script, "collect.sh", "-1h", str(archive)]
+    subprocess.run(command, env=os.environ | host, umask=0o022, check=True)
     files = read_tar(archive)
     assert [name for name, content in files.items() if b"hunter2" in content] == []
     assert b"PAXOS_TOKEN=REDACTED ; COMMAND=/usr/local/bin/bankclient" in files["./warnings.txt"]
