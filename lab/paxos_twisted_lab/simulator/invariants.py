@@ -333,6 +333,8 @@ class Invariants:
         A node with corrupt records is exempt. It must abstain instead, which the checks of its messages verify.
         """
         is_superseded = self.load_snapshot(node, disk)
+        if self.is_muted(node):
+            return
         if disk.lost_headers or disk.lost_snapshot_slot is not None:
             self._damaged.add(node)
         if node in self._damaged:

@@ -107,9 +107,8 @@ class MembershipTracker:
 
     def on_disk_read(self, node: NodeId, disk: RecoveryResult) -> None:
         """Pass the contents of a member's disk to the checker of the epoch that they belong to."""
-        checker = self.epochs[disk.metadata.epoch]
-        if (node, disk.storage_id) in disk.metadata.initial_members and not checker.is_muted(node):
-            checker.on_disk_read(node, disk)
+        if (node, disk.storage_id) in disk.metadata.initial_members:
+            self.epochs[disk.metadata.epoch].on_disk_read(node, disk)
 
     @property
     def completed(self) -> list[Reconfiguration]:

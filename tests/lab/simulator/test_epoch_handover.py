@@ -70,8 +70,9 @@ def test_logged_read_is_awaited_only_where_its_client_is_connected() -> None:
 
 
 @pytest.mark.parametrize("engine", sorted(ADAPTERS))
-def test_copied_directory_enters_an_epoch_before_its_peers_confirm_it(engine: str) -> None:
-    """The checker must credit the node with the epoch's initial state, although it is not a member yet."""
+@pytest.mark.parametrize("missed_replies", [0, 10])
+def test_copied_directory_enters_an_epoch_before_its_peers_confirm_it(engine: str, missed_replies: int) -> None:
+    """The checker must credit the node with the state that it has fetched, although it is not a member yet."""
     cluster = start_cluster(engine)
     cluster.add_clients(1, STEADY)
     wait_for_replies(cluster, 3)
@@ -86,6 +87,7 @@ def test_copied_directory_enters_an_epoch_before_its_peers_confirm_it(engine: st
     cluster.cut_power(node)
     cluster.ban(node)
     disk.restore(copy)
+    wait_for_replies(cluster, missed_replies)
     cluster.restart(node)
     cluster.run_until(lambda: disk.read_metadata().epoch == 1, 10_000, "the copy enters the epoch")
     assert not disk.read_metadata().is_member
