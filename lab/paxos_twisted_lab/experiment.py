@@ -367,7 +367,11 @@ class Experiment:
                 raise CheckFailedError
 
     async def wait_quiescent(self) -> Statuses:
-        """Return the healthy nodes' statuses once they are stable, show a violation, or the timeout expires."""
+        """Return the healthy nodes' statuses once they are stable, show a violation, or the timeout expires.
+
+        Raises:
+            ClusterError: A node has stopped because its state is wrong.
+        """
         start_ns = self.backend.now_ns()
         before: Statuses = {}
         while True:
@@ -376,6 +380,10 @@ class Experiment:
                 for node, status in (await self.backend.fetch_statuses()).items()
                 if node not in self._faulted_nodes()
             }
+            stopped = [node for node, status in current.items() if not isinstance(status, NodeStatus)]
+            for event in await self.backend.fetch_events() if stopped else ():
+                if event.event == "diverged" and event.peer in stopped and event.time_ns >= self._start_ns:
+                    raise ClusterError(f"the state of node {event.peer} differs from that of node {event.node}")
             if (
                 is_quiescent(before, current)
                 or self._seconds_since(start_ns) > QUIESCENCE_TIMEOUT_S * self.backend.load_factor()

@@ -440,6 +440,7 @@ class Driver:
             slot = self.state.applied if report.slot == NO_SLOT else report.slot
             self.host.on_event(StateDiverged(report.sender, slot))
             if self.divergence.is_outvoted:
+                self._progress.send_report(self.writes.durable_record_no)  # Only the peers remain to raise the alert.
                 self.join_guard.leave(f"{DIVERGED_REASON} at slot {slot} (see PaxosStateDiverged in docs/runbooks.md)")
         self.join_guard.on_progress(report.sender, report.last_record_no)
         self._progress.on_progress(report)

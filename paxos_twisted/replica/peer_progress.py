@@ -64,18 +64,22 @@ class PeerProgress:
         if now_ms - self._last_sent_ms >= PROGRESS_INTERVAL_MS or has_free_space is not self.has_free_space:
             self.has_free_space = has_free_space
             self._last_sent_ms = now_ms
-            hasher = self._hasher
-            wall_time_ms = 0 if self._cluster_clock is None else self._cluster_clock.local_time_ms
-            progress = ProgressReport(
-                self._node,
-                last_record,
-                hasher.slot,
-                hasher.digest,
-                hasher.executed_set_hash,
-                has_free_space,
-                wall_time_ms,
-            )
-            self._network.send(self._peers, progress)
+            self.send_report(last_record)
+
+    def send_report(self, last_record: int) -> None:
+        """Send a report to all peers now, given the sequence number of the last durable record."""
+        hasher = self._hasher
+        wall_time_ms = 0 if self._cluster_clock is None else self._cluster_clock.local_time_ms
+        progress = ProgressReport(
+            self._node,
+            last_record,
+            hasher.slot,
+            hasher.digest,
+            hasher.executed_set_hash,
+            self.has_free_space,
+            wall_time_ms,
+        )
+        self._network.send(self._peers, progress)
 
     def on_progress(self, progress: ProgressReport) -> None:
         """Record a peer's free space and clock reading."""

@@ -131,3 +131,22 @@ def test_host_load_is_measured_until_the_clients_recover(
     monkeypatch.setattr(Experiment, "record_load", record_load)
     run_simulated(tmp_path, partial(run_crash_test, spec=SCENARIOS[name]._replace(after_replies=20, hold_s=0.2)))
     assert is_healed == [includes_restart]
+
+
+def test_node_that_has_stopped_with_the_wrong_state_is_a_violation(tmp_path: Path) -> None:
+    backend, node = SimulatedBackend(1, tmp_path), 2
+
+    async def script(experiment: Experiment) -> None:
+        load = await experiment.start(requests=5)
+        await experiment.wait_until(lambda: load.is_done)
+        wrong = backend.cluster.nodes[node]
+        wrong.state.application.accounts[10**9] = 1
+        wrong.driver._progress._last_sent_ms += 10_000  # It is outvoted before its next report is due.
+        backend.cluster.stops.allowed.add(node)
+        await experiment.sleep(4)
+        assert not wrong.is_running
+        await experiment.verify()
+
+    (report,) = backend.run(lambda: run_script(Experiment(backend, "wrong", "A wrong state", 1), script)).scenarios
+    (check,) = [check for check in report.checks if check.verdict is Verdict.VIOLATION]
+    assert f"the state of node {node} differs" in check.text
