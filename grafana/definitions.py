@@ -53,7 +53,7 @@ FAILOVER: Final = DashboardSpec(
             panel_row(5, (24, p.KNOWN_LEADER)),
             panel_row(7, (24, p.BENCH_WAITING)),
             panel_row(7, (24, p.REQUESTS_BY_NODE)),
-            panel_row(6, (24, p.LINKS)),
+            panel_row(11, (24, p.LINKS)),
             label_width=190,
         ),
         section("Failover test results", panel_row(19, (24, p.SCENARIOS)), panel_row(12, (24, p.SCENARIO_PHASES))),
