@@ -161,9 +161,11 @@ class BenchClient:
 
     def _on_failure(self, request: Request) -> None:
         self.gap.on_failure(request.finished_ns)
+        if self._bench.stopped_ns:  # Requests interrupted by `Bench.stop` are not failures.
+            return
         if request.outcome == FAILED:
             self.failed += 1
-        elif not self._bench.stopped_ns:  # Requests interrupted by `Bench.stop` are not failures.
+        else:
             self.unknown += 1
         # Replace the session if it has expired.
         for index, session in enumerate(self.sessions):

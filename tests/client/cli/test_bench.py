@@ -345,3 +345,17 @@ def test_large_latencies_fit_80_columns(latency_ms: int) -> None:
     assert "…" not in output.getvalue()
     assert "80, including 6 declined (e.g. insufficient funds)" in output.getvalue()
     scenario.harness.end()
+
+
+def test_requests_that_are_pending_at_an_interrupt_are_not_failures() -> None:
+    """One of them is in flight, and the other has not been sent."""
+    scenario = BenchScenario(BenchPlan(requests=20, rate=10), delay_s=60).run(0.05)
+    for node in scenario.harness.nodes:
+        if node.is_connected:
+            node.reset()
+    scenario.harness.clock.advance(0.1)
+    (client,) = scenario.bench.clients
+    assert client.in_flight == 2
+    scenario.bench.stop()
+    scenario.harness.pool.close()
+    assert (client.in_flight, client.failed, client.unknown) == (0, 0, 0)
