@@ -11,7 +11,9 @@ from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.divergence import DivergenceDetector
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.join_guard import JoinGuard, PeerJoinState
+from paxos_twisted.replica.peer_progress import PeerProgress
 from paxos_twisted.replica.write_barrier import WriteBarrier
+from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted_lab.simulator.mutation import mutant
 
 
@@ -233,3 +235,37 @@ def _outvoted_node_serves(patch: Any) -> None:
 )
 def _any_mismatch_fences(patch: Any) -> None:
     patch(DivergenceDetector, "is_outvoted", property(lambda self: True))
+
+
+@mutant(
+    "outvoted-node-silent",
+    "An outvoted node sends its digest to its peers before it stops.",
+    scenario="wrong-state-reported",
+    consequence="No running node knows of the mismatch, so none raises the alert.",
+    caught_by={"scenario"},
+)
+def _outvoted_node_silent(patch: Any) -> None:
+    send_report = PeerProgress.send_report
+
+    def mutated(self: PeerProgress, last_record: int) -> None:
+        if not self._hasher.is_outvoted:
+            send_report(self, last_record)
+
+    patch(PeerProgress, "send_report", mutated)
+
+
+@mutant(
+    "foreign-incarnation-trusted",
+    "A node that has never had a leader says so to new clients, even while it is paused.",
+    scenario="foreign-disk-readmitted",
+    consequence="A client adopts another cluster's incarnation, and then refuses all nodes as outdated.",
+    caught_by={"liveness"},
+)
+def _foreign_incarnation_trusted(patch: Any) -> None:
+    init = ClientPort.__init__
+
+    def mutated(self: ClientPort, *args: Any, **kwargs: Any) -> None:
+        init(self, *args, **kwargs)
+        self._has_seen_leader = True
+
+    patch(ClientPort, "__init__", mutated)

@@ -1,10 +1,12 @@
 """Scenarios that check that a node with lost durable state cannot vote, whichever peers are up (75 to 80)."""
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.state_transfer import ProgressReport
 from paxos_twisted.replica.peer_progress import PROGRESS_INTERVAL_MS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.scenario import LOAD, Harness, scenario
+from paxos_twisted_lab.simulator.scenarios.steps import DEPOSIT_100, drop, execute, wait
 
 
 def _check_no_progress(harness: Harness, cluster: SimCluster, text: str) -> None:
@@ -166,6 +168,22 @@ def foreign_disk_gets_late_messages(harness: Harness) -> None:
     cluster.finish()
 
 
+@scenario(79, "foreign-disk-readmitted", "clients that connect meanwhile are served")
+def foreign_disk_readmitted(harness: Harness) -> None:
+    """Readmit a node that has another cluster's disk, and let clients connect while it is paused for the transition."""
+    cluster = harness.start_cluster(3)
+    node = harness.rng.choice(cluster.ids)
+    host = cluster.nodes[node]
+    cluster.kill(node)
+    cluster.ban(node)
+    cluster.disk(node).replace_with_foreign()
+    cluster.restart(node)
+    cluster.operator.set_members(cluster.ids)
+    wait(cluster, lambda: host.port is not None and host.port.admission.is_paused, "the transition begins")
+    execute(cluster, DEPOSIT_100, node)
+    cluster.finish()
+
+
 @scenario(79, "copied-learner", "the copy is rejected, agreement")
 def copied_learner(harness: Harness) -> None:
     """Restore a copy of a member's directory from before it joined, while the only peer that has met it is down."""
@@ -254,3 +272,28 @@ def wrong_state(harness: Harness) -> None:
     cluster.add_clients(1, LOAD)
     harness.wait_for_replies(cluster, 5)
     harness.check(wrong.driver is not None and not wrong.driver.status.is_participating, "the node stays fenced")
+
+
+@scenario(75, "wrong-state-reported", "the peers learn of the mismatch")
+def wrong_state_reported(harness: Harness) -> None:
+    """Let a node be outvoted before any of its periodic reports has carried its wrong digest to a peer."""
+    cluster = harness.start_cluster(3)
+    execute(cluster, DEPOSIT_100)
+    cluster.run(200)
+    wrong = cluster.nodes[harness.rng.choice(cluster.ids)]
+    assert wrong.state is not None
+    assert wrong.driver is not None
+    detector, notified = wrong.driver.divergence, set()
+
+    def is_early_report(src: NodeId, dst: NodeId, message: object) -> bool:
+        if src != wrong.node or not isinstance(message, ProgressReport):
+            return False
+        if detector.is_outvoted:
+            notified.add(dst)
+        return not detector.is_outvoted
+
+    drop(cluster, is_early_report)
+    next(iter(wrong.state.application.tables()))[10**9] = 1
+    cluster.stops.allowed.add(wrong.node)
+    wait(cluster, lambda: not wrong.is_running, "the node with the wrong state stops")
+    harness.check(len(notified) == 2, "the node reports its digest to both peers before it stops")
