@@ -13,6 +13,7 @@ import os
 import platform
 import re
 import secrets
+import select
 import shutil
 import signal
 import socket
@@ -38,7 +39,9 @@ DATA_MB_MAX: Final = 4096
 IDLE_TIMEOUT_S: Final = 300.0
 """The agent exits after this long without an authenticated connection."""
 KEEPALIVE_INTERVAL_S: Final = 5
-"""Authentication timeout and TCP keepalive interval. Three missed probes close the connection."""
+"""TCP keepalive interval. Three missed probes close the connection."""
+UNAUTHENTICATED_MAX: Final = 256
+"""Maximum number of connections that have yet to answer their challenge. The oldest is closed first."""
 EXIT_TIMEOUT_S: Final = 20.0
 """Maximum time to wait for a stopped or killed node to exit."""
 
@@ -166,15 +169,10 @@ def serve(host: Host) -> None:
     address = parse_address(host.config.address)
     family = socket.getaddrinfo(address.host, address.port)[0][0]
     with socket.create_server((address.host, address.port), family=family) as server:
-        deadline = time.monotonic() + IDLE_TIMEOUT_S
-        while (remaining_s := deadline - time.monotonic()) > 0:
-            server.settimeout(remaining_s)
-            with suppress(OSError), server.accept()[0] as connection, connection.makefile("rwb") as stream:
-                connection.settimeout(KEEPALIVE_INTERVAL_S)
-                if authenticate(stream, host.config.token, host.config.node_id):
-                    enable_keepalive(connection)
-                    serve_controller(host, stream)
-                    deadline = time.monotonic() + IDLE_TIMEOUT_S
+        while connection := accept_controller(server, host.config.token, host.config.node_id):
+            with suppress(OSError), connection, connection.makefile("rwb") as stream:
+                enable_keepalive(connection)
+                serve_controller(host, stream)
 
 
 def sign(token: str, node_id: int, challenge: bytes) -> bytes:
@@ -186,22 +184,41 @@ def sign(token: str, node_id: int, challenge: bytes) -> bytes:
     return hmac.new(token.encode(), b"%d %s" % (node_id, challenge), "sha256").hexdigest().encode() + b"\n"
 
 
-def authenticate(stream: Stream, token: str, node_id: int) -> bool:
-    """Return whether the peer answers a fresh challenge correctly.
+def accept_controller(server: socket.socket, token: str, node_id: int) -> socket.socket | None:
+    """Return the first connection that answers a fresh challenge correctly, or None after `IDLE_TIMEOUT_S`.
 
-    Raises:
-        OSError: The connection failed or timed out.
+    Connections are challenged concurrently, so that a silent one does not delay the controller.
     """
-    challenge = secrets.token_hex().encode() + b"\n"
-    stream.write(challenge)
-    stream.flush()
-    expected = sign(token, node_id, challenge)
-    return hmac.compare_digest(stream.readline(len(expected)), expected)
+    deadline = time.monotonic() + IDLE_TIMEOUT_S
+    pending: dict[socket.socket, tuple[bytes, bytearray]] = {}  # The expected answer, and what has arrived of it.
+    try:
+        while (remaining_s := deadline - time.monotonic()) > 0:
+            for connection in select.select([*pending, server], [], [], remaining_s)[0]:
+                if connection is server:
+                    with suppress(OSError):
+                        accepted, challenge = server.accept()[0], secrets.token_hex().encode() + b"\n"
+                        pending[accepted] = sign(token, node_id, challenge), bytearray()
+                        accepted.sendall(challenge)
+                    continue
+                (expected, answer), data = pending[connection], b""
+                with suppress(OSError):
+                    answer += (data := connection.recv(len(expected) - len(answer)))
+                if not data or len(answer) == len(expected):
+                    del pending[connection]
+                    if hmac.compare_digest(answer, expected):
+                        return connection
+                    connection.close()
+            for oldest in list(pending)[:-UNAUTHENTICATED_MAX]:
+                del pending[oldest]
+                oldest.close()
+        return None
+    finally:
+        for connection in pending:
+            connection.close()
 
 
 def enable_keepalive(connection: socket.socket) -> None:
-    """Replace the read timeout with TCP keepalives, to detect a dead controller."""
-    connection.settimeout(None)
+    """Turn on TCP keepalives, to detect a dead controller."""
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     tune_keepalive(connection, interval_s=KEEPALIVE_INTERVAL_S, probes=3)
 

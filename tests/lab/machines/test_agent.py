@@ -13,12 +13,18 @@ from paxos_twisted_lab.machines import agent
 
 
 def answer_challenge(answer: Callable[[bytes], bytes]) -> tuple[bool, bytes]:
-    """Return whether the agent accepts the answer, and the answer."""
-    ours, theirs = socket.socketpair()
-    with ours, theirs, ours.makefile("rwb") as stream, theirs.makefile("rb") as lines, ThreadPoolExecutor() as threads:
-        is_accepted = threads.submit(agent.authenticate, stream, "secret", 1)
-        theirs.sendall(line := answer(lines.readline()))
-        return is_accepted.result(), line
+    """Return whether the agent accepts the answer, and the answer. An earlier connection is silent meanwhile."""
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as threads:
+        accepted = threads.submit(agent.accept_controller, server, "secret", 1)
+        accepted.add_done_callback(lambda future: future.result().sendall(b"welcome"))
+        address = server.getsockname()
+        with socket.create_connection(address) as silent, socket.create_connection(address) as tested:
+            tested.sendall(line := answer(tested.recv(100)))
+            if not (is_accepted := bool(tested.recv(100))):
+                silent.sendall(agent.sign("secret", 1, silent.recv(100)))
+            threads.shutdown()
+        accepted.result().close()
+    return is_accepted, line
 
 
 def test_answer_needs_the_token_and_cannot_be_replayed() -> None:
