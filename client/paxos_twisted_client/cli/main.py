@@ -110,8 +110,11 @@ class ClientGroup(click.Group):
         value_options, index = list_value_options(self, ctx), 0
         while index < len(args) and args[index].startswith("-"):
             index += 2 if args[index] in value_options else 1
-        if args[index : index + 1] == ["bench"] and "bench" not in self.commands:
-            args = [*args[:index], "--bench", *args[index + 1 :]]
+        if "bench" not in self.commands:
+            if args[index : index + 1] == ["bench"]:
+                args = [*args[:index], "--bench", *args[index + 1 :]]
+            elif args[index:] == ["help", "bench"]:
+                args = args[:-1]
         return super().parse_args(ctx, args)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -41,7 +41,7 @@ def test_subcommand_help_shows_arguments(kind: str) -> None:
     assert " ".join(argument.upper() for argument in COMMAND_ARGUMENTS[kind]) in result.stdout
 
 
-@pytest.mark.parametrize("command", [(), ("deposit",)])
+@pytest.mark.parametrize("command", [(), ("deposit",), ("bench",)])
 def test_help_command_equals_help_option(command: tuple[str, ...]) -> None:
     result = run("help", *command)
     assert (result.exit_code, result.stdout) == (0, run(*command, "--help").stdout)
