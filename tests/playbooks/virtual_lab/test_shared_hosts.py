@@ -252,6 +252,23 @@ def test_bank_demonstration_works_as_documented(run: Run, bob: Group) -> None:
     assert "redirected to node 3" in output
 
 
+def test_quorum_is_recovered_and_nodes_are_replaced_without_root(run: Run, bob: Group) -> None:
+    def run_on(host: str, script: str) -> None:
+        script = f"cd ~/.local/state/paxos-twisted/lab/{host} && ./daemonctl stop paxosnode && {script}"
+        run_as_root(run, host, f"runuser -l bob -c {shlex.quote(script)}")
+
+    run("bankclient", "deposit", "6006", "66", PAXOS_CONFIG=str(bob.config))
+    run("paxosctl", "verify", PAXOS_CONFIG=str(bob.config))
+    for host in ("node1", "node2"):
+        run_on(host, "rm -r state/data")
+    recover = "releases/current/bin/paxosctl --config node/cluster.yml force-new-cluster 3 --yes"
+    run_on("node3", f"{recover} && ./daemonctl start paxosnode")
+    bob.play("scale", "-e", json.dumps({"paxosnode_init_hosts": NODES[:2], "cluster_test_load_enabled": False}))
+    assert "none failed" in bob.play("replace", "-e", "replace_node=node3")
+    assert "3 members" in run("paxosctl", "member", "list", PAXOS_CONFIG=str(bob.config))
+    assert "balance 66" in run("bankclient", "balance", "6006", PAXOS_CONFIG=str(bob.config))
+
+
 def test_daemons_are_maintained_and_removed(run: Run, bob: Group, versions: Versions, tmp_path: Path) -> None:
     bob.run_failover_test("leader-killed,leader-paused,all-killed")
     assert "none failed" in bob.play("upgrade", *versions["next"])
