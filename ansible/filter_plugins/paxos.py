@@ -171,6 +171,7 @@ def machine_problems(
         allow_network_storage: Whether a node's log may be on a network file system.
     """
     problems = []
+    shared_dirs: dict[str, str] = {}
     for host, result in results.items():
         if result.get("unreachable"):
             problems.append(f"{host} cannot be reached: {_summarize_error(str(result.get('msg', '')))}")
@@ -179,6 +180,9 @@ def machine_problems(
             problems.append(f"{host}: {_summarize_error(str(result.get('msg', result)))}")
             continue
         texts = _host_problems(facts)
+        is_shared = not facts["is_root"] and NETWORK_FILE_SYSTEMS.fullmatch(facts["config_file_system"])
+        if is_shared and (other := shared_dirs.setdefault(facts["layout"]["node_dir"], host)) != host:
+            texts.append(f"has the same short host name and home directory as {other}; use only one of these hosts")
         if hosts[host].get("has_new_ports") and results.keys().isdisjoint(groups.get("paxosnodes", [])):
             texts.append("does not know the cluster's ports; include a node in --limit")
         if host in groups.get("paxosnodes", []) + groups.get("clients", []):

@@ -383,6 +383,7 @@ def inspect_host(
         "unit_config": "".join(
             re.findall(r"--config (\S+)", read(f"{layout['unit_dir']}/{layout['units']['paxosnode']}"))
         ),
+        "config_file_system": find_mount(find_existing_ancestor(layout["node_dir"]), read("/proc/self/mounts"))[1],
         "foreign_dirs": find_foreign_directories(layout, "state_dir", "monitoring_dir"),
         "has_daemon_log": os.path.exists(f"{layout['run_dir']}/paxosnode.log"),
         "config": read(f"{layout['node_dir']}/cluster.yml"),

@@ -234,6 +234,7 @@ FACTS: dict[str, Any] = {
     "client_config": "",
     "other_mode_authorities": [],
     "unit_config": "",
+    "config_file_system": "ext4",
     "foreign_dirs": [],
     "data": DATA,
     "listeners": [],
@@ -299,6 +300,13 @@ def test_cluster_is_not_deployed_both_with_and_without_root(is_root: bool, advic
     (problem,) = paxos.ownership_problems({"node1": machine}, "lab", ["ours"])
     assert advice in problem
     assert paxos.ownership_problems({"node1": machine}, "lab", ["another"]) == []
+
+
+@pytest.mark.parametrize(("file_system", "count"), [("nfs4", 1), ("ext4", 0)])
+def test_hosts_with_equal_names_cannot_share_a_home_directory(file_system: str, count: int) -> None:
+    machines = dict.fromkeys(("node1", "node2"), make_facts(is_root=False, config_file_system=file_system))
+    problems = paxos.machine_problems(machines, HOSTS, GROUPS)
+    assert ["same short host name" in problem for problem in problems] == [True] * count
 
 
 def test_moved_user_root_is_rejected() -> None:

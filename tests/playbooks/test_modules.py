@@ -5,6 +5,7 @@ import json
 import os
 import platform
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -197,6 +198,20 @@ def test_daemon_starts_after_a_power_loss_zeroes_its_process_file(layout: dict[s
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / "job.process").write_bytes(bytes(50))
     assert start_daemon(layout, ["sleep", "600"]).get("changed")
+
+
+def test_daemon_is_found_although_daemonctl_died_during_the_start(layout: dict[str, Any], tmp_path: Path) -> None:
+    pid_file = tmp_path / "pid"
+    start_daemon(layout, ["sh", "-c", f"(sleep 600; :) & echo $! > {pid_file}"], settings={"PIDFile": pid_file})
+    group = os.getpgid(pid := int(pid_file.read_text()))
+    (tmp_path / "run" / "job.process").unlink()
+    try:
+        assert f"MainPID={pid}\n" in subprocess.check_output([*layout["control"], "show"], text=True)
+        pid_file.write_text(str(os.getpid()))
+        assert "MainPID=0\n" in subprocess.check_output([*layout["control"], "show"], text=True)
+    finally:
+        pid_file.unlink()
+        os.killpg(group, signal.SIGKILL)
 
 
 @pytest.mark.parametrize("verb", ["start", "restart"])
