@@ -43,7 +43,8 @@
           - --bench
           - --clients=4
           - --requests=1000000
-          - --rate=100
+          # The lab profile decides one command at a time, so 100 per second can overload it on a busy host.
+          - --rate={{ 10 if cluster_profile == 'lab' or cluster_alpha | default(0, true) | int == 1 else 100 }}
           - --no-progress
           - --metrics-file={{ cluster_layout.run_dir }}/{{ cluster_auction }}.prom
       changed_when: false
