@@ -152,7 +152,7 @@ def test_soak_experiment_runs_on_hosts(run: Run, tmp_path: Path) -> None:
     args = ("soak", "--rounds", "2", "--fault", "kill-leader", "--fault", "partition-leader-inbound")
     output = run("paxoscluster", *args, "--inventory", "inventories/virtual", "--output", "json", f"--dir={tmp_path}")
     assert_archive_has_no_secrets(tmp_path)
-    assert json.loads(output)["environment"]["nodes"] == "3, each on its own host"
+    assert json.loads(output)["environment"]["nodes"] == "3, on hosts that share one machine"
 
 
 def test_destroy_includes_removed_nodes(run: Run) -> None:
