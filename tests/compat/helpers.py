@@ -4,6 +4,8 @@ import json
 import ssl
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,6 +24,18 @@ def require_pinned(name: str) -> Path:
     if not (PINNED_DIR / name).exists():
         pytest.skip(f"requires {name}; install Go and run `make .venv/peers/{name}`")
     return PINNED_DIR / name
+
+
+@contextmanager
+def run_etcd_application(directory: Path, extra_config: str = "") -> Iterator[LocalCluster]:
+    """Run three nodes during the block, and then check that none of them has failed."""
+    with LocalCluster.create(directory, application="etcd", extra_config=extra_config) as cluster:
+        cluster.start()
+        cluster.wait_ready()
+        yield cluster
+        assert not cluster.take_failures()
+        for node in cluster.members:
+            assert "Traceback" not in cluster.log_path(node).read_text(), cluster.log_path(node)
 
 
 def list_endpoints(cluster: LocalCluster, scheme: str = "https://") -> str:

@@ -4,27 +4,16 @@ import json
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
-from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.compat.faults import SLOTS_PER_PHASE, kill, partition, pause, resize, wait_for_writes
 from tests.compat.helpers import TIMEOUT_S, build_client_flags, require_pinned
 
 pytestmark = pytest.mark.stage("compat")
-
-SLOTS_PER_PHASE: Final = 100
-
-
-def wait_for_writes(cluster: LocalCluster) -> None:
-    def read_applied() -> int:
-        return max((s.applied for s in cluster.statuses().values() if isinstance(s, NodeStatus)), default=0)
-
-    target = read_applied() + SLOTS_PER_PHASE
-    cluster.wait_until(lambda: read_applied() >= target, 30, "the clients made no progress")
 
 
 @contextmanager
@@ -42,36 +31,6 @@ def check_history(cluster: LocalCluster, *flags: str) -> Iterator[dict[str, Any]
     assert process.returncode == 0
     report.update(json.loads(output))
     print(report)
-
-
-def kill(cluster: LocalCluster, node: NodeId) -> None:
-    cluster.kill(node)
-    wait_for_writes(cluster)
-    cluster.start(node)
-
-
-def pause(cluster: LocalCluster, node: NodeId) -> None:
-    cluster.pause(node)
-    wait_for_writes(cluster)
-    cluster.resume(node)
-
-
-def partition(cluster: LocalCluster, node: NodeId) -> None:
-    cluster.apis[node].post("fault", {"seed": 0, "rules": [f"{node}<->* partition"]})
-    wait_for_writes(cluster)
-    cluster.apis[node].post("fault", {"seed": 0, "rules": []})
-
-
-def resize(cluster: LocalCluster, node: NodeId) -> None:
-    """Shrink the cluster to one node, and add the others again with empty disks."""
-    removed = [member for member in cluster.members if member != node]
-    maintenance.remove_members(cluster, removed)
-    wait_for_writes(cluster)
-    cluster.stop(*removed)
-    for member in removed:
-        maintenance.wipe_data(cluster, member)
-    cluster.start(*removed)
-    maintenance.add_members(cluster)
 
 
 @pytest.mark.parametrize("fault", [kill, pause, partition, resize])
