@@ -27,6 +27,7 @@ READY := $(VENV)/.ready
 DEV := $(VENV)/.dev
 ETCD := $(VENV)/peers/etcd
 ETCDLOAD := $(VENV)/peers/etcdload
+UPSTREAM_SUITES := $(VENV)/peers/robustness $(VENV)/peers/kubernetes-storage
 CPUS := $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
@@ -121,8 +122,12 @@ $(LAB_TESTS): $(DEV) $(VENV)/.ansible
 	@$(RUN_STAGE)
 
 # CI=true makes a missing program an error instead of a skip.
-test-compat: $(DEV) $(VENV)/.compat $(VENV)/.compat-programs $(ETCD) $(ETCDLOAD) ## test the etcd API with etcd, Porcupine, Patroni and Kubernetes (needs Go and micromamba)
+test-compat: $(DEV) $(VENV)/.compat $(VENV)/.compat-programs $(ETCD) $(ETCDLOAD) $(UPSTREAM_SUITES) ## test the etcd API with etcd, Porcupine, Patroni and Kubernetes (needs Go and micromamba)
 	@CI=true PATH="$(abspath $(BIN)):$(abspath $(VENV))/compat/bin:$$PATH" $(RUN_STAGE) -rA
+
+$(UPSTREAM_SUITES): $(wildcard tests/compat/upstream/*.* tests/compat/upstream/*/*.go) | $(READY)
+	@echo "Building $(@F) (the first build takes a few minutes) ..."
+	@tests/compat/upstream/build.sh "$(abspath $@)"
 
 $(VENV)/.compat-programs: | $(READY)
 	@echo "Installing PostgreSQL and Kubernetes (first run only; 1 GB) ..."
