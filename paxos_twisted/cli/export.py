@@ -110,6 +110,7 @@ def import_rows(file: Path, config: Config) -> RestoredState:
     if isinstance(application, RowValidator):
         for table, key, reason in application.find_invalid_rows():
             fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}")
+    application.on_import()
     application.rebuild_indexes()
     idempotency.finish_import()
     state = ReplicatedState(application, shared.session_ttl_slots, is_ordered=ENGINES[shared.engine].is_totally_ordered)

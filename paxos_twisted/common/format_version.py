@@ -22,8 +22,8 @@ from paxos_twisted import __version__
 OLDEST_FORMAT: Final = 6
 """Oldest format that this release can read."""
 
-LATEST_FORMAT: Final = 6
-"""Format of newly created clusters."""
+LATEST_FORMAT: Final = 7
+"""Format of newly created clusters. Format 7 changed only the etcd application."""
 
 
 def describe_incompatibility(format_version: int) -> str:

@@ -9,7 +9,7 @@ import msgspec
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.users import ALL_PERMISSIONS
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS, UserTable
 
 
 class Message(msgspec.Struct, array_like=True, tag=True, frozen=True, forbid_unknown_fields=True):
@@ -172,6 +172,13 @@ class Application(ABC):
         """
         return
 
+    recovery_format: ClassVar[int] = 0
+    """The format to which a restore or forced recovery upgrades older data, because `on_recovery` needs it."""
+
+    def on_import(self) -> None:
+        """Adjust rows that were imported from JSON Lines. An export has no users, so their IDs will be reused."""
+        return
+
     def op_name(self, op: Any) -> str:
         """Return the name of `op` for metrics and histories, such as "deposit".
 
@@ -234,6 +241,14 @@ class Application(ABC):
             `ALL_PERMISSIONS`.
         """
         return (ALL_PERMISSIONS,)
+
+    def attach_users(self, users: UserTable) -> None:
+        """Receive the user table, with which `apply` can check permissions that depend on the state.
+
+        Args:
+            users: The replicated users. The application must not modify them.
+        """
+        return
 
     def result_permissions(self, op: Any) -> Sequence[str]:
         """Return the permissions needed to see the full result of `op`.

@@ -191,6 +191,7 @@ class ReplicatedState:
         is_retained_as_is = type(application).retain_result is Application.retain_result
         self._retain_result = None if is_retained_as_is else application.retain_result
         self._permissions = PermissionFilter(application, self.users)
+        application.attach_users(self.users)
         for table in application.tables():
             table.undo_log = self._undo_log
             table.shard_rows = self.limits.shard_rows

@@ -13,7 +13,10 @@ from paxos_twisted.apps.registry import APPLICATIONS
 ROOT = Path(__file__).parents[2] / "paxos_twisted"
 MODULES = [
     *sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("apps/*/state_machine.py")),
-    *(f"apps/{name}.py" for name in ("names", "etcd/executor", "etcd/leases", "etcd/store", "etcd/validation")),
+    *(
+        f"apps/{name}.py"
+        for name in ("names", "etcd/executor", "etcd/leases", "etcd/store", "etcd/tombstones", "etcd/validation")
+    ),
     *(f"statemachine/{name}.py" for name in ("replicated_state", "sessions", "table")),
 ]
 

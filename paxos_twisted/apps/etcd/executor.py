@@ -1,13 +1,13 @@
 """Execution of one request within a deterministic work budget."""
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from heapq import merge
 from itertools import islice
 from operator import attrgetter, eq, gt, lt, ne
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd.errors import RequestError
@@ -15,13 +15,17 @@ from paxos_twisted.apps.etcd.leases import LeaseManager
 from paxos_twisted.apps.etcd.limits import (
     DELETED_KEYS_MAX,
     KEPT_VALUE_BYTES_MAX,
+    PURGE_BYTES_MAX,
+    PURGE_KEYS_MAX,
     RESULT_BYTES_MAX,
     RESULT_KEY_OVERHEAD_BYTES,
+    RESULT_KEYS_MAX,
     SCANNED_KEYS_MAX,
 )
 from paxos_twisted.apps.etcd.operations import (
     Compare,
     CompareTarget,
+    DeferredResult,
     DeleteRange,
     DeleteRangeResult,
     KeyValue,
@@ -42,7 +46,7 @@ from paxos_twisted.apps.etcd.operations import (
 from paxos_twisted.apps.etcd.store import Store
 
 # These are indexed by `SortTarget`, `CompareTarget` and `CompareResult`.
-_SORT_FIELDS: Final = tuple(map(attrgetter, ("key", "version", "create_revision", "mod_revision", "value")))
+SORT_FIELDS: Final = tuple(map(attrgetter, ("key", "version", "create_revision", "mod_revision", "value")))
 _COMPARE_FIELDS: Final = dict(
     enumerate(map(attrgetter, ("version", "create_revision", "mod_revision", "value", "lease")))
 )
@@ -62,6 +66,10 @@ def measure_result(kv: KeyValue) -> int:
     return RESULT_KEY_OVERHEAD_BYTES + len(kv.key) + len(kv.value)
 
 
+def _count_returned(op: Range, count: int) -> int:
+    return 0 if op.count_only else min(count, op.limit) if op.limit > 0 else count
+
+
 class _Plan(msgspec.Struct, gc=False):
     """The chosen branch of a transaction."""
 
@@ -71,71 +79,84 @@ class _Plan(msgspec.Struct, gc=False):
 
 
 class RequestExecutor:
-    """The executor of one validated request. After a `RequestError`, the caller must abort the store's writes."""
+    """The executor of one validated request. After a `RequestError`, the caller must abort the store's writes.
+
+    If `is_paced` is set, a large delete leaves tombstones, and large results of transactions and deletes are deferred.
+    """
 
     __slots__ = (
         "_deleted",
+        "_deleted_bytes",
+        "_is_paced",
         "_kept_bytes",
         "_leases",
         "_result_bytes",
+        "_result_keys",
         "_scanned",
         "_store",
+        "_tombstones",
         "_user_id",
         "written_bytes",
     )
 
-    def __init__(self, store: Store, leases: LeaseManager, user_id: int) -> None:
+    def __init__(self, store: Store, leases: LeaseManager, user_id: int, is_paced: bool) -> None:
         self._store = store
+        self._is_paced = is_paced
         self._leases = leases
         self._user_id = user_id
         self._scanned = self._deleted = self._result_bytes = self._kept_bytes = 0
+        self._deleted_bytes = self._result_keys = self._tombstones = 0
         self.written_bytes = 0
         """The key and value bytes that the puts have added. A key is in its row twice, and in the history."""
 
     @property
     def cost(self) -> int:
         """The work done so far, including encoding the result, in the units of `Application.cost`."""
-        return self._scanned // 16 + self._deleted + (self._result_bytes + self._kept_bytes) // 512
+        size = self._result_bytes + self._kept_bytes + self._deleted_bytes // 4
+        return self._scanned // 16 + self._deleted + self._tombstones + size // 512
 
     def range(self, op: Range) -> RangeResult:
-        """Read a range. If `op` has a limit, a page that would be too large is shortened and marked with `more`."""
+        """Read a range. A page that would be too large is shortened, which clients of the etcd port never see."""
         revision = self._store.revision
         if op.revision > 0:
             self._check_revision(op.revision)
         count, rows = self._scan(op.key, op.range_end, op.revision)
         if op.count_only:
             return RangeResult(revision, count=count)
-        is_filtered = op.min_mod_revision or op.max_mod_revision or op.min_create_revision or op.max_create_revision
-        is_sorted = op.sort_target or op.sort_order == SortOrder.DESCEND
-        # Given a sort target without a sort order, etcd sorts only the first `limit + 1` keys.
-        needs_all = op.limit <= 0 or is_filtered or (is_sorted and op.sort_order)
-        needed = count if needs_all else min(count, op.limit + 1)
+        needed = count if op.needs_all_keys else min(count, op.limit + 1)
         self._charge_scan(needed)
         kvs = list(islice(rows, needed))
-        if is_filtered:
-            kvs = [
-                kv
-                for kv in kvs
-                if op.min_mod_revision <= kv.mod_revision <= (op.max_mod_revision or revision)
-                and op.min_create_revision <= kv.create_revision <= (op.max_create_revision or revision)
-            ]
-        if is_sorted:
-            get_field = _SORT_FIELDS[op.sort_target]
+        if op.is_filtered:
+            kvs = list(filter(op.matches, kvs))
+        if op.is_sorted:
+            get_field = SORT_FIELDS[op.sort_target]
             if op.sort_target in (SortTarget.KEY, SortTarget.VALUE):
                 self._charge_scan(sum(map(len, map(get_field, kvs))) // _COMPARED_BYTES_PER_KEY)
             kvs.sort(key=get_field, reverse=op.sort_order == SortOrder.DESCEND)
         page = self._make_page(op, kvs)
         return RangeResult(revision, page, len(page) < len(kvs), count)
 
-    def put(self, op: Put) -> PutResult:
+    def _read_or_defer(self, op: Range) -> RangeResult | DeferredResult:
+        """Read a range if all of it fits in the remaining budgets."""
+        count, _ = self._scan_stored(op.key, op.range_end)
+        if self._result_keys + _count_returned(op, count) <= RESULT_KEYS_MAX:
+            with suppress(RequestError):  # Planning has checked the revision, so only a budget can be the cause.
+                result = self.range(op)
+                self._result_keys += len(result.kvs)
+                if not (result.more and len(result.kvs) < op.limit):
+                    return result
+        store = self._store
+        position = store.find_position(op.revision + 1) if op.revision > 0 else store.end_position
+        return DeferredResult(store.revision, position, op)
+
+    def put(self, op: Put) -> PutResult | DeferredResult:
         """Write a key."""
         store = self._store
         previous = self._check_put(op)
         current = previous or _ABSENT
-        if op.lease and op.lease != current.lease and len(store.get_attached_keys(op.lease)) >= DELETED_KEYS_MAX:
+        if op.lease and op.lease != current.lease and store.count_stored_keys(op.lease) >= DELETED_KEYS_MAX:
             raise RequestError(errors.LEASE_FULL)
-        if op.prev_kv:
-            self._charge_result(measure_result(current))
+        is_deferred = op.prev_kv and not self._include_previous((current,))
         value = op.value
         if op.ignore_value:
             value = current.value
@@ -144,20 +165,46 @@ class RequestExecutor:
                 raise RequestError(errors.KEPT_VALUES_TOO_LARGE)
         self.written_bytes += 3 * len(op.key) + len(value)
         store.put(op.key, value, current.lease if op.ignore_lease else op.lease)
+        if is_deferred:
+            return DeferredResult(store.revision, store.end_position - 1, Put(op.key))
         return PutResult(store.revision, previous if op.prev_kv else None)
 
-    def delete_range(self, op: DeleteRange) -> DeleteRangeResult:
+    def delete_range(self, op: DeleteRange) -> DeleteRangeResult | DeferredResult:
         """Delete a range."""
-        count, rows = self._store.scan(op.key, op.range_end)
-        if self._deleted + count > DELETED_KEYS_MAX:
+        store, position = self._store, self._store.end_position
+        count, rows = self._scan_stored(op.key, op.range_end)
+        kvs = self._select_for_removal(count, rows)
+        is_deferred = op.prev_kv and (kvs is None or not self._include_previous(kvs))
+        if kvs is None:
+            store.delete_lazily(op.key, op.range_end)
+        else:
+            for kv in kvs:
+                store.delete(kv.key)
+        if is_deferred:
+            return DeferredResult(store.revision, position, op)
+        return DeleteRangeResult(store.revision, count, kvs if kvs and op.prev_kv else ())
+
+    def _select_for_removal(self, count: int, rows: Iterator[KeyValue]) -> tuple[KeyValue, ...] | None:
+        """Return the keys of a delete, or None if removing them now would take too long."""
+        if not self._is_paced and self._deleted + count > DELETED_KEYS_MAX:
             raise RequestError(errors.TOO_MANY_DELETED)
-        self._deleted += count
+        may_defer = self._is_paced and count > 1
+        if may_defer and self._deleted + count > PURGE_KEYS_MAX:
+            return None
         kvs = tuple(rows)
-        if op.prev_kv:
-            self._charge_result(sum(map(measure_result, kvs)))
-        for kv in kvs:
-            self._store.delete(kv.key)
-        return DeleteRangeResult(self._store.revision, count, kvs if op.prev_kv else ())
+        size = self._deleted_bytes + sum(map(measure_result, kvs))
+        if may_defer and size > PURGE_BYTES_MAX:
+            return None
+        self._deleted, self._deleted_bytes = self._deleted + count, size
+        return kvs
+
+    def _include_previous(self, kvs: Sequence[KeyValue]) -> bool:
+        """Charge for returning the versions that a write replaces, or return False if they must be deferred."""
+        size = sum(map(measure_result, kvs))
+        if self._is_paced and self._result_bytes + size > RESULT_BYTES_MAX:
+            return False
+        self._charge_result(size)
+        return True
 
     def txn(self, op: Txn) -> TxnResult:
         """Choose and check all branches against the current state, then execute them."""
@@ -183,10 +230,19 @@ class RequestExecutor:
             self._deleted += 1
         del self._leases.table[lease_id]
 
+    def _scan_stored(self, key: bytes, range_end: bytes, revision: int = 0) -> tuple[int, Iterator[KeyValue]]:
+        """Call `Store.scan`, and charge for the tombstones that it must skip."""
+        tombstones = self._store.tombstones.index
+        if tombstones.by_key:
+            self._tombstones += len(tombstones.find_overlapping(key, range_end))
+            if _HISTORICAL_KEY_WEIGHT * self._tombstones > SCANNED_KEYS_MAX:
+                raise RequestError(errors.TOO_MANY_SCANNED)
+        return self._store.scan(key, range_end, revision)
+
     def _scan(self, key: bytes, range_end: bytes, revision: int) -> tuple[int, Iterator[KeyValue]]:
         """Return the number of keys in a range at a revision, and a lazy iterator over them."""
         store = self._store
-        count, rows = store.scan(key, range_end)
+        count, rows = self._scan_stored(key, range_end, revision)
         if not 0 < revision < store.revision:
             return count, rows
         changed_count, histories = store.scan_history(key, range_end)
@@ -195,22 +251,20 @@ class RequestExecutor:
         log_scan_cost = _HISTORICAL_KEY_WEIGHT * len(positions)
         self._charge_scan(min(changed_count, log_scan_cost))
         if log_scan_cost < changed_count:  # This is typical for the later pages of a listing.
-            recent_keys = {store.get_change(position).key for position in positions}
+            recent_keys = {change.key for change in map(store.history.get, positions) if change is not None}
             changed = sorted(recent for recent in recent_keys if is_in_range(recent, key, range_end))
         else:
             changed = [changes[-1].key for changes in histories if changes[-1].revision > revision]
         self._charge_scan(_HISTORICAL_KEY_WEIGHT * len(changed))
         replaced = [kv for changed_key in changed if (kv := store.get(changed_key, revision)) is not None]
-        count += len(replaced) - sum(store.get(changed_key) is not None for changed_key in changed)
+        count += len(replaced) - sum(changed_key in store.keys.index.by_key for changed_key in changed)
         unchanged = (kv for kv in rows if kv.mod_revision <= revision)
-        return count, iter(merge(unchanged, replaced, key=_SORT_FIELDS[SortTarget.KEY]))
+        return count, iter(merge(unchanged, replaced, key=SORT_FIELDS[SortTarget.KEY]))
 
     def _make_page(self, op: Range, kvs: list[KeyValue]) -> tuple[KeyValue, ...]:
         page: list[KeyValue] = []
         for stored in kvs[: op.limit] if op.limit > 0 else kvs:
-            kv = stored
-            if op.keys_only:  # Unless it sorts by value, etcd reads only its index, which has no leases.
-                kv = replace(kv, value=b"", lease=kv.lease if op.sort_target == SortTarget.VALUE else 0)
+            kv = op.strip_value(stored) if op.keys_only else stored
             size = measure_result(kv)
             if op.limit > 0 and page and self._result_bytes + size > RESULT_BYTES_MAX:
                 break
@@ -235,7 +289,7 @@ class RequestExecutor:
             if type(step) is Put:
                 responses.append(self.put(step))
             elif type(step) is Range:
-                responses.append(self.range(step))
+                responses.append(self._read_or_defer(step) if self._is_paced else self.range(step))
             elif type(step) is DeleteRange:
                 responses.append(self.delete_range(step))
             else:
@@ -244,7 +298,7 @@ class RequestExecutor:
         return tuple(responses)
 
     def _compare(self, compare: Compare) -> bool:
-        count, rows = self._store.scan(compare.key, compare.range_end)
+        count, rows = self._scan_stored(compare.key, compare.range_end)
         self._charge_scan(count * (1 + len(compare.value) // _COMPARED_BYTES_PER_KEY))
         is_value = compare.target == CompareTarget.VALUE
         if is_value and not count:
@@ -259,7 +313,7 @@ class RequestExecutor:
 
     def _check_put(self, op: Put) -> KeyValue | None:
         """Check a put against the state, and return the key's current version."""
-        if op.lease and self._leases.get_owned(op.lease, self._user_id) is None:
+        if op.lease and self._leases.get_renewable(op.lease, self._user_id) is None:
             raise RequestError(errors.LEASE_NOT_FOUND)
         current = self._store.get(op.key)
         if current is None and (op.ignore_value or op.ignore_lease):

@@ -3,6 +3,9 @@
 Deadlines are not replicated. Each node starts a timer on its monotonic clock when it applies a grant or renewal, which
 is after the client sent it, so no node's timer ends early. Every renewal takes a number that is never reused. `Expire`
 names the renewal whose timer ended, and has no effect if a later one precedes it in the log.
+
+A restore can bring back a lease whose lock has had other holders since. Leases from before a recovery are therefore
+*orphaned*: their holders are told that they have expired, while their keys remain for one more TTL.
 """
 
 from collections import Counter
@@ -26,8 +29,11 @@ from paxos_twisted.apps.etcd.limits import (
 from paxos_twisted.apps.etcd.operations import Expire
 from paxos_twisted.statemachine.table import Table
 
-TIMERS_PER_POLL_MAX: Final = 1000
+TIMERS_PER_POLL_MAX: Final = 250
 """Maximum number of timers that one poll expires or postpones."""
+
+LAST_ORPHANED: Final = 1
+"""The key in the renewals table of the last renewal number before the latest recovery."""
 
 
 class Lease(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -83,6 +89,17 @@ class LeaseManager:
             raise RequestError(errors.PERMISSION_DENIED)
         return lease
 
+    def get_renewable(self, lease_id: int, user_id: int) -> Lease | None:
+        """Like `get_owned`, but return None for an orphaned lease."""
+        lease = self.table.get(lease_id)
+        if lease is None or lease.renewal <= self.renewals.get(LAST_ORPHANED, -1):
+            return None
+        return self.get_owned(lease_id, user_id)
+
+    def orphan_all(self) -> None:
+        """Prevent the renewal of all existing leases."""
+        self.renewals[LAST_ORPHANED] = self.renewals.get(0, 0)
+
     def grant(self, lease_id: int, ttl: int, user_id: int) -> int:
         """Create a lease and return its TTL, or raise `RequestError`."""
         if not lease_id:
@@ -96,8 +113,8 @@ class LeaseManager:
         return self._write(lease_id, max(ttl, LEASE_TTL_MIN_S), user_id)
 
     def renew(self, lease_id: int, user_id: int) -> int:
-        """Restart a lease's timer and return its TTL, or 0 if the lease does not exist."""
-        lease = self.get_owned(lease_id, user_id)
+        """Restart a lease's timer and return its TTL, or 0 if the lease does not exist or is orphaned."""
+        lease = self.get_renewable(lease_id, user_id)
         return 0 if lease is None else self._write(lease_id, lease.ttl, lease.owner)
 
     def restart_timers(self) -> None:

@@ -2,6 +2,9 @@
 
 from typing import Final
 
+PACED_FORMAT: Final = 7
+"""The cluster format that introduced tombstones, deferred results, terms and the current rules for leases."""
+
 KEY_BYTES_MAX: Final = 32 * 1024
 """Maximum size of a stored key."""
 
@@ -12,16 +15,23 @@ TXN_PARTS_MAX: Final = 1024
 """Maximum total number of comparisons and steps in a transaction."""
 
 SCANNED_KEYS_MAX: Final = 200_000
-"""Maximum number of keys that one request may examine."""
+"""Maximum number of keys that the state machine examines for one request."""
 
 DELETED_KEYS_MAX: Final = 10_000
-"""Maximum number of keys that one request may delete, and therefore of keys attached to one lease."""
+"""Maximum number of keys attached to one lease. Before `PACED_FORMAT`, it also limits deletes."""
+
+PURGE_KEYS_MAX: Final = 256
+PURGE_BYTES_MAX: Final = 1024 * 1024
+"""Number and size of the deleted keys that one command removes. A larger delete leaves a tombstone."""
+
+RESULT_KEYS_MAX: Final = 256
+"""Number of keys in the result of a transaction or delete above which further reads are deferred."""
 
 KEPT_VALUE_BYTES_MAX: Final = 2 * 1024 * 1024
 """Maximum size of the values that one request rewrites with `ignore_value`. Snapshots store each version in full."""
 
 RESULT_BYTES_MAX: Final = 4 * 1024 * 1024 - 64 * 1024
-"""Maximum size of the keys and values in a result, which keeps it within gRPC's default message limit."""
+"""Maximum size of the keys and values in a result, which keeps it within a frame of the native protocol."""
 
 RESULT_KEY_OVERHEAD_BYTES: Final = 56
 """Upper bound on the encoded size of a key's metadata, which counts toward `RESULT_BYTES_MAX`."""
@@ -37,6 +47,12 @@ HISTORY_CHANGES_MAX: Final = 100_000
 
 HISTORY_BYTES_MAX: Final = 64 * 1024 * 1024
 """Accounted size of the history above which the oldest changes are compacted automatically."""
+
+HISTORY_AGE_MIN_S: Final = 10
+"""Age below which changes are not compacted automatically, so that clients can resume after a burst of writes."""
+
+HISTORY_BURST_BYTES_MAX: Final = 2 * HISTORY_BYTES_MAX
+"""Accounted size of the history above which the oldest changes are compacted regardless of their age."""
 
 SWEEP_CHANGES_MAX: Final = 2000
 """Maximum number of changes that one `Sweep` frees."""

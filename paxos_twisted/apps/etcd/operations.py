@@ -9,6 +9,7 @@ order, and refers to each of them exactly once with a `Nested` step. Results are
 
 from collections.abc import Sequence
 from enum import IntEnum
+from math import inf
 from typing import Annotated, Final
 
 import msgspec
@@ -91,6 +92,31 @@ class Range(_Struct, tag=0, frozen=True):
     max_mod_revision: Int64 = 0
     min_create_revision: Int64 = 0
     max_create_revision: Int64 = 0
+
+    @property
+    def is_filtered(self) -> bool:
+        """Whether keys are selected by their revisions."""
+        return any((self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision))
+
+    @property
+    def is_sorted(self) -> bool:
+        """Whether the result has another order than ascending keys."""
+        return bool(self.sort_target) or self.sort_order == SortOrder.DESCEND
+
+    @property
+    def needs_all_keys(self) -> bool:
+        """Whether more than the first `limit + 1` keys matter. Without a sort order, etcd sorts only those."""
+        return self.limit <= 0 or self.is_filtered or (self.is_sorted and bool(self.sort_order))
+
+    def matches(self, kv: KeyValue) -> bool:
+        """Return whether a key passes the filters."""
+        return self.min_mod_revision <= kv.mod_revision <= (self.max_mod_revision or inf) and (
+            self.min_create_revision <= kv.create_revision <= (self.max_create_revision or inf)
+        )
+
+    def strip_value(self, kv: KeyValue) -> KeyValue:
+        """Apply `keys_only`. Unless it sorts by value, etcd reads only its index, which has no leases."""
+        return msgspec.structs.replace(kv, value=b"", lease=kv.lease if self.sort_target == SortTarget.VALUE else 0)
 
 
 class Put(_Struct, tag=1, frozen=True):
@@ -215,7 +241,7 @@ class Sweep(_Struct, tag=12, frozen=True):
     """The leader's command to free a bounded part of the compacted history."""
 
     position: Int64
-    """The oldest position at the time of the proposal, which distinguishes a new sweep from a retry."""
+    """A number that distinguishes a new sweep from a retry. If it is negative, the sweep purges tombstones instead."""
 
 
 LeaseOp = LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases | Expire
@@ -246,7 +272,15 @@ class DeleteRangeResult(_Struct, tag=2, frozen=True):
     prev_kvs: tuple[KeyValue, ...] = ()
 
 
-StepResult = RangeResult | PutResult | DeleteRangeResult | Nested
+class DeferredResult(_Struct, tag=9, frozen=True):
+    """A substitute for a large result. The etcd port reads the keys of `step` as of a position in the history."""
+
+    revision: int
+    position: int
+    step: Range | Put | DeleteRange
+
+
+StepResult = RangeResult | PutResult | DeleteRangeResult | DeferredResult | Nested
 
 
 class NestedTxnResult(_Struct, frozen=True):
@@ -307,6 +341,7 @@ EtcdResult = (
     RangeResult
     | PutResult
     | DeleteRangeResult
+    | DeferredResult
     | TxnResult
     | Done
     | LeaseResult

@@ -36,7 +36,7 @@ def format_permission(action: str, key: bytes, range_end: bytes = b"") -> str:
 
 
 def list_permissions(op: EtcdOp | Compare | Nested) -> tuple[str, ...]:
-    """Return the permissions that `op` requires. Leases need none, because they are protected by ownership."""
+    """Return the permissions that `op` requires. Those for the keys of a lease are checked during execution."""
     match op:
         case Range() | Compare():
             return (format_permission("read", op.key, op.range_end),)

@@ -1,11 +1,14 @@
 """The etcd state machine.
 
-Quotas count current keys and leases, so a delete frees space immediately. The history has its own bound, which
+Quotas count current keys and leases, so a delete frees space without compaction. The history has its own bound, which
 automatic compaction enforces.
 """
 
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd.errors import RequestError
@@ -15,12 +18,17 @@ from paxos_twisted.apps.etcd.leases import LeaseManager
 from paxos_twisted.apps.etcd.limits import (
     CACHED_RESULT_BYTES_MAX,
     ENTRY_OVERHEAD_BYTES,
+    HISTORY_AGE_MIN_S,
+    PACED_FORMAT,
+    PURGE_KEYS_MAX,
+    RESULT_BYTES_MAX,
     SWEEP_CHANGES_MAX,
     TXN_PARTS_MAX,
 )
 from paxos_twisted.apps.etcd.operations import (
     Compact,
     Compare,
+    DeferredResult,
     DeleteRange,
     DeleteRangeResult,
     Done,
@@ -48,17 +56,26 @@ from paxos_twisted.apps.etcd.operations import (
     Txn,
     TxnResult,
 )
-from paxos_twisted.apps.etcd.permissions import list_permissions
+from paxos_twisted.apps.etcd.permissions import format_permission, list_permissions
 from paxos_twisted.apps.etcd.store import Store
 from paxos_twisted.apps.etcd.validation import count_parts, is_oversized, validate_step, validate_txn
 from paxos_twisted.apps.row_validation import InvalidRow
 from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX
 from paxos_twisted.statemachine.application import Application, MetricSpec
 from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.users import extract_user_id
+from paxos_twisted.statemachine.users import UserTable, extract_user_id
 
-REVISIONS_PER_MS: Final = 1000
-"""A rate that no cluster reaches. Unix time at this rate stays below 2**53, and so exact in JavaScript, until 2255."""
+REVISION_LIMIT: Final = 10**14
+"""The revision from which lua-cjson, and therefore APISIX, rounds numbers."""
+
+TIME_ORIGIN_MS: Final = 1_735_689_600_000
+"""The start of 2025, from which recovered revisions and terms count time."""
+
+REVISIONS_PER_MS: Final = 50
+"""A rate that no cluster sustains. At this rate, revisions stay below `REVISION_LIMIT` until 2088."""
+
+PURGES_PER_POLL: Final = 8
+"""Number of purging sweeps that the leader proposes every 100 ms. They take about a third of that time."""
 
 _LARGE_VALUE_BYTES: Final = 16 * 1024
 """Size above which copying a value for every command of a turn would delay the reactor."""
@@ -91,6 +108,7 @@ class Etcd(Application):
     has_deadlines = True
     requires_leader = True
     has_exact_quota = True
+    recovery_format = PACED_FORMAT
     metrics = (
         MetricSpec("etcd_revision", "Current revision."),
         MetricSpec("etcd_compact_revision", "Oldest revision that can be read or watched."),
@@ -105,9 +123,16 @@ class Etcd(Application):
     def __init__(self) -> None:
         self.store = Store()
         self.leases = LeaseManager(lambda: self.local_clock())  # noqa: PLW0108 - the node replaces the clock
+        self._users = UserTable()
+        self._recent_positions: deque[tuple[float, int]] = deque()  # Samples of (local time, end of the history).
+        self._aged_position = 0
 
     def tables(self) -> Iterable[Table[Any, Any]]:
-        return self.store.keys, self.store.history, self.store.counters, self.leases.table, self.leases.renewals
+        store = self.store
+        return store.keys, store.history, store.counters, self.leases.table, self.leases.renewals, store.tombstones
+
+    def attach_users(self, users: UserTable) -> None:
+        self._users = users
 
     def rebuild_indexes(self) -> None:
         self.store.load_counters()
@@ -118,17 +143,20 @@ class Etcd(Application):
 
     def apply(self, op: EtcdOp, client: int) -> EtcdResult:
         store, user_id = self.store, extract_user_id(client)
-        executor, position = RequestExecutor(store, self.leases, user_id), store.end_position
+        is_paced, position, purge_cost = self.format >= PACED_FORMAT, store.end_position, store.purge_cost
+        executor = RequestExecutor(store, self.leases, user_id, is_paced)
         try:
             result = self._execute(op, executor, user_id)
         except RequestError as error:
             store.abort()
             result = error.failure
-        self.extra_cost += executor.cost
+        self.extra_cost += executor.cost + store.purge_cost - purge_cost
         if store.end_position != position:
-            if store.is_history_full():
+            if store.is_history_overflowing() if is_paced else store.is_history_full():
                 # Keep pace with the writes in number and size, even if the oldest are tiny. `Sweep` does the rest.
                 count = store.end_position - position + 1
+                if is_paced:
+                    count = min(count, SWEEP_CHANGES_MAX)
                 swept = store.sweep(count + executor.written_bytes // ENTRY_OVERHEAD_BYTES)
                 self.extra_cost += max(0, swept - count)
             store.commit()
@@ -156,6 +184,8 @@ class Etcd(Application):
                 if revision > store.revision:
                     raise RequestError(errors.FUTURE_REVISION)
                 store.compact_revision = revision
+            case Sweep(position) if position < 0 and self.format >= PACED_FORMAT:
+                store.purge(PURGE_KEYS_MAX)
             case Sweep():
                 self.extra_cost += store.sweep(SWEEP_CHANGES_MAX)
             case _:
@@ -167,28 +197,62 @@ class Etcd(Application):
         leases, revision = self.leases, self.store.revision
         match op:
             case LeaseKeepAlive():
+                if user_id and leases.get_renewable(op.id, user_id):
+                    self._check_attached_keys("write", op.id, user_id)
                 return LeaseResult(revision, op.id, leases.renew(op.id, user_id))
             case LeaseGrant():
                 return LeaseResult(revision, op.id, leases.grant(op.id, op.ttl, user_id))
             case LeaseTimeToLive():
-                if op.id not in leases.table:
+                if leases.get_renewable(op.id, 0) is None:
                     return TimeToLiveResult(revision, op.id, -1)
+                if op.keys:
+                    self._check_attached_keys("read", op.id, user_id)
                 keys = executor.list_attached_keys(op.id) if op.keys else ()
                 return TimeToLiveResult(revision, op.id, leases.get_remaining_s(op.id), leases.table[op.id].ttl, keys)
             case LeaseLeases():
                 self.extra_cost += len(leases.table) // 8
                 return LeasesResult(revision, tuple(leases.table))
             case LeaseRevoke():
+                self._check_attached_keys("write", op.id, user_id)
                 executor.revoke(op.id)
             case Expire():
                 if op.id in leases.table and leases.table[op.id].renewal == op.renewal:
                     executor.revoke(op.id)
         return Done(self.store.revision)
 
+    def _check_attached_keys(self, action: str, lease_id: int, user_id: int) -> None:
+        """Raise `RequestError` unless a user may "read" or "write" every key of a lease."""
+        if not user_id or self.format < PACED_FORMAT or self.leases.get_owned(lease_id, user_id) is None:
+            return
+        keys, has_permission = self.store.get_attached_keys(lease_id), self._users.has_permission
+        self.extra_cost += self.store.count_stored_keys(lease_id) // 32
+        if keys and not has_permission(user_id, (format_permission(action, min(keys), max(keys) + b"\0"),)):
+            self.extra_cost += len(keys)
+            if not has_permission(user_id, (format_permission(action, key) for key in keys)):
+                raise RequestError(errors.PERMISSION_DENIED)
+
     def due_operations(self, now_ms: int) -> Sequence[Expire | Sweep]:
-        """Return the expired leases and the next sweep. The wall clock is ignored, because it can jump."""
-        sweeps = [Sweep(self.store.start_position)] if self.store.can_sweep() else []
+        """Return the expired leases and the next sweeps. The wall clock is ignored, because it can jump."""
+        store = self.store
+        sweeps = [Sweep(store.start_position)] if self._poll_history_age() and store.can_sweep() else []
+        for oldest in store.tombstones.index.by_position[:1]:
+            sweeps += [Sweep(-1 - oldest.position - index) for index in range(PURGES_PER_POLL)]
         return [*self.leases.find_expired(), *sweeps]
+
+    def _poll_history_age(self) -> bool:
+        """Return whether the changes that a sweep could free are old enough, or their age does not matter."""
+        store, now, samples = self.store, self.local_clock(), self._recent_positions
+        if not samples or now >= samples[-1][0] + 1:
+            samples.append((now, store.end_position))
+        while now >= samples[0][0] + HISTORY_AGE_MIN_S:
+            _, self._aged_position = samples.popleft()
+        last = min(store.start_position + SWEEP_CHANGES_MAX, store.end_position) - 1
+        return (
+            last < self._aged_position
+            or not store.is_history_full()
+            or store.is_history_overflowing()
+            or store.get_change(last).revision < store.compact_revision
+        )
 
     def on_outage(self) -> None:
         self.leases.restart_timers()
@@ -198,14 +262,23 @@ class Etcd(Application):
 
         A fixed increment would repeat revisions if one backup were restored twice, so the revision follows the time.
         """
-        store, time_revision = self.store, time_ms * REVISIONS_PER_MS
+        store, time_revision = self.store, (time_ms - TIME_ORIGIN_MS) * REVISIONS_PER_MS
+        if self.format < PACED_FORMAT or store.revision >= REVISION_LIMIT:
+            time_revision = time_ms * 1000  # Version 0.3.0 counted microseconds.
+        if self.format >= PACED_FORMAT:
+            self.leases.orphan_all()
         # If the clock is behind that of an earlier recovery, skip more revisions than a cluster issues in a year.
         store.revision = time_revision if time_revision > store.revision else store.revision + time_ms + 1
         store.compact_revision = store.revision
         store.commit()
 
+    def on_import(self) -> None:
+        """Give all leases to the operator, so that no new user inherits one."""
+        for lease_id, lease in self.leases.table.items():
+            self.leases.table[lease_id] = replace(lease, owner=0)
+
     def retain_result(self, result: EtcdResult) -> EtcdResult:
-        return result if _estimate_size(result) <= CACHED_RESULT_BYTES_MAX else errors.RESULT_DISCARDED
+        return result if estimate_size(result) <= CACHED_RESULT_BYTES_MAX else errors.RESULT_DISCARDED
 
     def required_permissions(self, op: EtcdOp) -> Sequence[str]:
         return () if is_oversized(op) else list_permissions(op)
@@ -234,6 +307,8 @@ class Etcd(Application):
         This runs before the preceding commands of a batch are applied, so the put of a large value must end its batch.
         """
         if type(op) is Put:
+            if self.store.tombstones.index.by_key:
+                return True
             return len(op.value) > _LARGE_VALUE_BYTES or ((op.prev_kv or op.ignore_value) and self._is_large(op.key))
         if type(op) is Compare:
             return bool(op.range_end)
@@ -241,6 +316,8 @@ class Etcd(Application):
             return bool(op.range_end or op.revision) or self._is_large(op.key)
         if type(op) is DeleteRange:
             return bool(op.range_end) or (op.prev_kv and self._is_large(op.key))
+        if type(op) is LeaseKeepAlive:
+            return self.store.count_stored_keys(op.id) > CHEAP_REQUEST_COST_MAX
         return type(op) in (LeaseRevoke, Expire, Sweep) or _is_scan(op)
 
     def _is_large(self, key: bytes) -> bool:
@@ -270,7 +347,7 @@ class Etcd(Application):
         return (
             store.revision,
             max(store.compact_revision, 0),
-            len(store.keys),
+            len(store.keys) - sum(tombstone.count for tombstone in store.tombstones.index.by_key),
             len(self.leases.table),
             len(store.history),
             store.history.index.size,
@@ -291,16 +368,22 @@ def _list_puts(op: EtcdOp) -> list[Put]:
     return [part for part in parts if type(part) is Put]
 
 
-def _estimate_size(result: EtcdResult | NestedTxnResult | Nested) -> int:
-    """Approximate the encoded size of a write result, without copying its values."""
+def estimate_size(result: EtcdResult | NestedTxnResult | Nested) -> int:
+    """Approximate the encoded size of a result, without copying its values."""
     size = 16
     if type(result) is PutResult:
         return size if result.prev_kv is None else size + measure_result(result.prev_kv)
     match result:
         case TxnResult():
-            size += sum(map(_estimate_size, result.responses + result.nested))
+            size += sum(map(estimate_size, result.responses + result.nested))
         case NestedTxnResult():
-            size += sum(map(_estimate_size, result.responses))
+            size += sum(map(estimate_size, result.responses))
         case RangeResult(kvs=kvs) | DeleteRangeResult(prev_kvs=kvs):
             size += sum(map(measure_result, kvs))
+        case DeferredResult():
+            size += RESULT_BYTES_MAX
+        case TimeToLiveResult():
+            size += size * len(result.keys) + sum(map(len, result.keys))
+        case LeasesResult():
+            size += size * len(result.ids)
     return size

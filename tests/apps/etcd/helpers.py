@@ -4,8 +4,10 @@ from typing import Any
 
 from paxos_twisted.apps.etcd.operations import Put, Range
 from paxos_twisted.apps.etcd.state_machine import Etcd
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.protocol.command import Command, UserChange
+from paxos_twisted.server.etcd.history import Event, HistoryReader
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import make_session_id
 
@@ -15,11 +17,15 @@ ALL_KEYS = Range(b"\0", b"\0")
 class Replica:
     """One replica, optionally started from a snapshot."""
 
-    def __init__(self, initial: InitialState | None = None, quota_mib: float | None = None) -> None:
+    def __init__(
+        self, initial: InitialState | None = None, quota_mib: float | None = None, format_version: int = LATEST_FORMAT
+    ) -> None:
         self.now = 0.0
         self.etcd = Etcd()
         self.etcd.local_clock = lambda: self.now
+        self.etcd.format = format_version if initial is None else initial.format
         self.store = self.etcd.store
+        self.history = HistoryReader(self.store, lambda: 10**9)
         self.state = ReplicatedState(self.etcd, 10**6, state_quota_mib=quota_mib)
         if initial is not None:
             self.state.install(initial.snapshot.slot, initial.chunks, initial.snapshot.digest)
@@ -45,6 +51,9 @@ class Replica:
         while ops := self.etcd.due_operations(0):
             for op in ops:
                 self.execute(op)
+
+    def get_event(self, position: int) -> Event:
+        return self.history.get_event(self.history.get_change(position))
 
     def dump(self) -> list[Any]:
         return [list(table.items()) for table in self.etcd.tables()]

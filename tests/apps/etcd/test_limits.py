@@ -34,8 +34,8 @@ CLIENT = ClientId(7)
 MEGABYTE = bytes(10**6)
 
 
-def test_budget_covers_all_steps_of_a_transaction() -> None:
-    replica = Replica()
+def test_old_format_budget_covers_all_steps_of_a_transaction() -> None:
+    replica = Replica(format_version=6)
     replica.fill(2000)
     first, last = Range(b"k", b"l", 1), Range(b"k", b"l", 1, sort_order=SortOrder.DESCEND)
     assert replica.execute(Txn((), (first,) * 128)).responses[-1].count == 2000
@@ -43,9 +43,9 @@ def test_budget_covers_all_steps_of_a_transaction() -> None:
     assert not replica.execute(Range(b"a")).kvs
 
 
-def test_deletes_are_bounded_and_a_lease_can_always_be_revoked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_format_deletes_are_bounded_and_a_lease_can_always_be_revoked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_twisted.apps.etcd.executor.DELETED_KEYS_MAX", 5)
-    replica = Replica()
+    replica = Replica(format_version=6)
     replica.execute(LeaseGrant(1, 5))
     replica.fill(6)
     replica.fill(5, lease=1)
@@ -56,8 +56,8 @@ def test_deletes_are_bounded_and_a_lease_can_always_be_revoked(monkeypatch: pyte
     assert replica.execute(ALL_KEYS).count == 1
 
 
-def test_large_result_is_rejected_or_paginated() -> None:
-    replica = Replica()
+def test_old_format_large_result_is_rejected_or_paginated() -> None:
+    replica = Replica(format_version=6)
     replica.fill(5, MEGABYTE)
     assert replica.execute(ALL_KEYS) == replica.execute(DeleteRange(b"k", b"l", True)) == errors.RESULT_TOO_LARGE
     page = replica.execute(Range(b"k", b"l", limit=500))
@@ -77,8 +77,8 @@ def test_large_write_result_is_returned_but_not_retained() -> None:
     assert sum(map(len, make_initial_state(replica.state).chunks)) < 10_000
 
 
-def test_history_is_bounded_by_size() -> None:
-    replica = Replica()
+def test_old_format_history_is_bounded_by_size() -> None:
+    replica = Replica(format_version=6)
     for _ in range(100):
         replica.execute(Put(b"a", MEGABYTE))
     assert len(replica.store.history) == limits.HISTORY_BYTES_MAX // len(MEGABYTE)
@@ -157,7 +157,8 @@ def test_failed_transaction_does_not_transfer_quota_usage(user_id: int) -> None:
     replica.add_users("ann", "bob")
     replica.execute(Put(b"a", MEGABYTE), 1)
     usage = replica.state.quotas.used_bytes.copy()
-    assert replica.execute(Txn((), (Put(b"a", MEGABYTE), *(ALL_KEYS,) * 5)), user_id) == errors.RESULT_TOO_LARGE
+    steps = DeleteRange(b"a", b"\0"), Put(b"a", ignore_value=True)
+    assert replica.execute(Txn((), steps), user_id) == errors.KEY_NOT_FOUND
     assert replica.state.quotas.used_bytes == usage
 
 
@@ -173,7 +174,8 @@ def test_one_user_cannot_fill_the_state_with_small_entries(uses_leases: bool) ->
 
 @pytest.mark.parametrize("put", [Put(b"a", bytes(50_000)), Put(b"a", ignore_value=True)])
 def test_history_stays_bounded_when_large_changes_follow_small_ones(put: Put, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.apps.etcd.store.HISTORY_BYTES_MAX", 200_000)
+    monkeypatch.setattr("paxos_twisted.apps.etcd.store.HISTORY_BYTES_MAX", 100_000)
+    monkeypatch.setattr("paxos_twisted.apps.etcd.store.HISTORY_BURST_BYTES_MAX", 200_000)
     replica = Replica()
     replica.execute(Put(b"a", bytes(50_000)))
     replica.fill(400)
@@ -188,3 +190,28 @@ def test_values_kept_by_one_transaction_are_bounded() -> None:
     puts = tuple(Put(b"k%06d" % number, ignore_value=True) for number in range(3))
     assert replica.execute(Txn((), puts)) == errors.KEPT_VALUES_TOO_LARGE
     assert replica.execute(Txn((), puts[:2])).revision == 5
+
+
+def test_recent_history_survives_a_burst() -> None:
+    replica = Replica()
+    for _ in range(100):
+        replica.execute(Put(b"a", MEGABYTE))
+    replica.run_due()
+    assert len(replica.store.history) == 100
+    replica.now += limits.HISTORY_AGE_MIN_S
+    replica.run_due()
+    assert len(replica.store.history) == limits.HISTORY_BYTES_MAX // len(MEGABYTE)
+
+
+@pytest.mark.parametrize(("count", "value"), [(3000, b""), (20, MEGABYTE)], ids=["many", "large"])
+def test_large_delete_is_purged_in_steps_and_frees_the_quota(count: int, value: bytes) -> None:
+    replica = Replica()
+    replica.add_users("ann")
+    for number in range(count):
+        replica.execute(Put(b"k%d" % number, value), 1)
+    assert replica.execute(DeleteRange(b"k", b"l"), 1).deleted == count
+    assert replica.execute(ALL_KEYS).count == 0
+    replica.execute(replica.etcd.due_operations(0)[0])
+    assert 0.8 * count < len(replica.store.keys) < count
+    replica.run_due()
+    assert replica.etcd.size() == replica.state.quotas.used_bytes[1] == 0

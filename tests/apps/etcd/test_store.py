@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd.generator import EtcdOpGenerator
+from paxos_twisted.apps.etcd.leases import Lease
 from paxos_twisted.apps.etcd.operations import (
     EMPTY_STEP,
     Compact,
@@ -24,6 +25,7 @@ from paxos_twisted.apps.etcd.operations import (
     ReadTxn,
     SortOrder,
     SortTarget,
+    Sweep,
     Txn,
 )
 from paxos_twisted.apps.etcd.permissions import format_permission
@@ -52,6 +54,7 @@ def test_history_reproduces_every_uncompacted_revision(seed: int, monkeypatch: p
     states: dict[int, dict[bytes, KeyValue]] = {1: {}}
     for step in range(250):
         replica.execute(EtcdOpGenerator().generate(rng.random, WorkloadProfile(transfer_share=0.4), 0))
+        replica.execute(Sweep(0))
         if step % 50 == 0:
             replica = Replica(make_initial_state(replica.state))
         store = replica.store
@@ -64,8 +67,8 @@ def test_history_reproduces_every_uncompacted_revision(seed: int, monkeypatch: p
             page = replica.execute(Range(b"key/1", b"key/6", limit=3, revision=revision))
             assert (list(page.kvs), page.count, page.more) == (expected[:3], len(expected), len(expected) > 3)
             positions = range(store.find_position(revision), store.find_position(revision + 1))
-            assert list(map(store.get_event, positions)) == [
-                (new.get(key, KeyValue(key, 0, revision)), old.get(key) if revision > store.compact_revision else None)
+            assert list(map(replica.get_event, positions)) == [
+                (new.get(key, KeyValue(key, 0, revision)), old.get(key))
                 for key in sorted(old | new)
                 if old.get(key) != new.get(key)
             ]
@@ -117,8 +120,8 @@ def test_quirks_of_etcd_are_reproduced() -> None:
     for order, first in (SortOrder.NONE, b"b"), (SortOrder.ASCEND, b"c"):
         assert replica.execute(Range(b"a", b"z", 1, 0, order, SortTarget.MOD)).kvs[0].key == first
     replica.execute(Txn((), (DeleteRange(b"c", b"\0"), Put(b"c"))))
-    assert replica.store.get_event(3) == (KeyValue(b"c", 0, 5), KeyValue(b"c", 2, 2, 1, b"x", 1))
-    assert replica.store.get_event(4) == (KeyValue(b"c", 5, 5, 1), None)
+    assert replica.get_event(3) == (KeyValue(b"c", 0, 5), KeyValue(b"c", 2, 2, 1, b"x", 1))
+    assert replica.get_event(4) == (KeyValue(b"c", 5, 5, 1), None)
 
 
 KEYS = st.lists(st.sampled_from(b"\0*ab\xff"), max_size=3).map(bytes)
@@ -139,21 +142,36 @@ def test_revisions_advance_each_time_that_a_backup_is_restored() -> None:
         backup, kvs = make_recovery_state(replica.state), replica.execute(ALL_KEYS).kvs
         for _ in range(2):
             replica.fill(100)
-            issued, replica, time_ms = replica.store.revision, Replica(backup), time_ms + 1
+            issued, replica, time_ms = replica.store.revision, Replica(backup), time_ms + 3
             replica.state.enter_incarnation(f"{time_ms}-0")
             replica.run_due()
             assert replica.execute(ALL_KEYS).kvs == kvs
-            assert issued + 1 < replica.store.compact_revision < replica.execute(Put(b"a")).revision < 2**53
+            assert issued + 1 < replica.store.compact_revision < replica.execute(Put(b"a")).revision < 10**14
     issued = replica.store.revision
     replica.etcd.on_recovery(time_ms - 10**9)
     assert replica.store.revision > issued + 10**9
 
 
-@pytest.mark.parametrize("omitted", ["", "history", "counters", "leases", "renewals"])
+def test_recovery_of_old_data_keeps_revisions_low_unless_they_are_already_high() -> None:
+    old, time_ms = Replica(format_version=6), 1_800_000_000_000
+    old.fill(1)
+    replayed, restored = Replica(make_initial_state(old.state)), Replica(make_recovery_state(old.state))
+    replayed.etcd.on_recovery(time_ms)
+    assert replayed.store.revision == time_ms * 1000
+    restored.state.enter_incarnation(f"{time_ms}-0")
+    assert 10**12 < restored.store.revision < 10**14
+    restored = Replica(make_recovery_state(replayed.state))
+    restored.state.enter_incarnation(f"{time_ms + 1}-0")
+    assert restored.store.revision == (time_ms + 1) * 1000
+
+
+@pytest.mark.parametrize("omitted", ["", "history", "counters", "leases", "renewals", "tombstones"])
 def test_export_is_imported_only_if_consistent(tmp_path: Path, omitted: str) -> None:
     replica = Replica()
-    replica.execute(LeaseGrant(1, 5))
-    replica.fill(3, b"\xff", 1)
+    replica.add_users("ann")
+    replica.execute(LeaseGrant(1, 5), 1)
+    replica.fill(300, b"\xff", 1)
+    replica.execute(DeleteRange(b"k000005", b"l"))
     replica.fill(2)
     snapshot, chunks, *_ = make_initial_state(replica.state)
     header = BackupHeader(LATEST_FORMAT, "", "local", "multipaxos", "etcd", snapshot.slot, 0, session_ttl_slots=3000)
@@ -166,6 +184,7 @@ def test_export_is_imported_only_if_consistent(tmp_path: Path, omitted: str) -> 
             import_rows(file, load(config))
     else:
         imported = ArchiveReplayer(import_rows(file, load(config))).state
+        replica.etcd.leases.table[1] = Lease(5, owner=0, renewal=1)  # Another user may get Ann's ID.
         assert Replica(make_initial_state(imported)).dump() == replica.dump()
 
 
