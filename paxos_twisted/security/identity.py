@@ -524,6 +524,10 @@ def load_credentials(file: Path) -> Credentials:
     _check_unchanged(file, file_stats)
     pem = PemBundle(ca_pem, contents[file], contents[key])
     server_context.verify_mode = ssl.CERT_OPTIONAL
+    # Only the etcd port uses this context. Early 3.5 releases of etcd's Go client do not offer TLS 1.3.
+    server_context.minimum_version = ssl.TLSVersion.TLSv1_2
+    server_context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
+    server_context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     server_context.num_tickets = 0  # A resumed session could outlive a change of certificates.
     return Credentials(
         file, principal, certificate.expires_s, pem, client_context, anchors, revoked, server_context=server_context

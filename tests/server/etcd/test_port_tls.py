@@ -102,3 +102,12 @@ def test_renewed_certificate_is_served_without_a_restart(node: InProcessNode) ->
     identity._next_check_s = 0
     with shake_hands(node, make_context(node)) as sock:
         assert ssl.DER_cert_to_PEM_cert(sock.getpeercert(binary_form=True)) in renewed
+
+
+def test_tls_1_2_is_accepted_only_with_authenticated_encryption(node: InProcessNode) -> None:
+    context = make_context(node, node.config.cert_dir / "operator.crt")
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    assert get_status(node, context) == 200
+    context.set_ciphers("ECDHE-ECDSA-AES128-SHA256")
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        get_status(node, context)
