@@ -46,7 +46,7 @@ class EtcdPortMetrics(MetricGroup):
         "grpc_server_handling_seconds", "Time from the start of a call to its end.", COMMIT_BOUNDS, **_LABELS
     )
     received_bytes: int = counter("etcd_network_client_grpc_received_bytes_total", "Size of the requests received.")
-    sent_bytes: int = counter("etcd_network_client_grpc_sent_bytes_total", "Protobuf size of the responses sent.")
+    sent_bytes: int = counter("etcd_network_client_grpc_sent_bytes_total", "Size of the responses sent.")
     connections: int = gauge("etcd_network_client_connections", "Open connections of etcd clients.")
 
     def __init__(self) -> None:

@@ -40,6 +40,7 @@ from paxos_twisted.server.assemble import ComponentFactory, NodeComponents
 from paxos_twisted.server.epoch_host import EpochHost, EpochResources
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.server.peer_fetcher import PeerFetcher, list_peers, make_peer_client
+from paxos_twisted.server.readiness import not_ready_reason
 from paxos_twisted.server.storage_service import StorageService, run_in_thread
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.recovery import RecoveryResult
@@ -196,6 +197,7 @@ class ReplicaService(Service):
 
     def _activate(self, components: NodeComponents) -> None:
         previous, self.components = self.components, components
+        components.clients.availability.not_ready_reason = lambda: not_ready_reason(self._lifecycle, self.components)
         if previous is not None:
             old, new = ({*epoch.driver.status.metadata.initial_members} for epoch in (previous, components))
             self._events.await_members(node for node, _ in new - old)

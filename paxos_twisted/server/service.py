@@ -243,7 +243,7 @@ class NodeService(MultiService):
     async def _stop(self) -> None:
         self.lifecycle.advance(NodeState.DRAINING)
         for listener in self._listeners:
-            listener.stopService()
+            await maybeDeferred(listener.stopService)
         await self.replica.drain()
         self.peers.stopService()
         await self.listener.connections.finish_all()

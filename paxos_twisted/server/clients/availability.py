@@ -27,6 +27,8 @@ class Availability:
     """Description of a conflicting cluster that takes precedence, or an empty string."""
     is_removed: Callable[[], bool] = lambda: False
     """Predicate for whether the node has left the cluster, and so no longer learns of revocations."""
+    not_ready_reason: Callable[[], str | None] = lambda: None
+    """Returns why the node is not ready, or None if it is. See `paxos_twisted.server.readiness`."""
 
     @property
     def draining_reason(self) -> str:

@@ -137,6 +137,8 @@ class ClientPort:
             user_id = self.authenticator.authenticate(connection.principal, hello.token)
         except AuthenticationError as error:
             rejection = HandshakeRejected("certificate", str(error))
+            if self.availability.not_ready_reason():  # It may lack recent users, so the client should retry.
+                rejection = HandshakeRejected("full", f"{error}, according to a node that is not ready")
         if rejection is not None:
             self.connections.record_rejection("client", rejection.reason, f"{connection.address}: {rejection.text}")
             connection.finish(self.codec.encode(rejection))

@@ -5,13 +5,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED
-from paxos_twisted.apps.etcd.operations import Failure, LeaseTimeToLive
-from paxos_twisted.apps.etcd.state_machine import Etcd
-from paxos_twisted.common.types import NO_NODE
+from paxos_twisted.apps.etcd.errors import COMPACTED, FUTURE_REVISION, PERMISSION_DENIED
+from paxos_twisted.apps.etcd.operations import DeferredResult, EtcdOp, Failure, Range
+from paxos_twisted.apps.etcd.permissions import list_permissions
+from paxos_twisted.apps.etcd.state_machine import Etcd, estimate_size
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.etcd import failures
@@ -19,17 +20,19 @@ from paxos_twisted.server.etcd.authentication import CallAuthenticator
 from paxos_twisted.server.etcd.calls import Call, Caller, Code, RpcError, StreamHandler
 from paxos_twisted.server.etcd.cluster_info import describe_status, list_alarms, list_members
 from paxos_twisted.server.etcd.conversion import PARSERS, ResponseFactory
+from paxos_twisted.server.etcd.elections import ObserveStream, parse_election_request, send_election_result
+from paxos_twisted.server.etcd.freshness import FreshnessMonitor
+from paxos_twisted.server.etcd.health import HealthStream, check_health
+from paxos_twisted.server.etcd.history import HistoryReader
 from paxos_twisted.server.etcd.keep_alive import KeepAliveStream
 from paxos_twisted.server.etcd.locks import LOCK_MEMORY_BYTES_MAX, LockRequest
+from paxos_twisted.server.etcd.paced_results import PacedResult
 from paxos_twisted.server.etcd.schema import Message, pb
-from paxos_twisted.server.etcd.submission import LINEARIZABLE, SharedBudget, Submitter
-from paxos_twisted.server.etcd.watches import WatchHub
-
-NO_LEADER_TIMEOUT_S: Final = 3.0
-"""Time without a leader after which calls with `hasleader` metadata fail."""
+from paxos_twisted.server.etcd.submission import SERIALIZABLE, Route, SharedBudget, Submitter
+from paxos_twisted.server.etcd.watches import WatchHub, WatchStream
 
 RECHECK_INTERVAL_S: Final = 1.0
-"""Interval at which tokens are checked for expiry."""
+"""Interval at which tokens are checked for expiry, and the retention of the history is updated."""
 
 PROGRESS_INTERVAL_S: Final = 5.0
 """Interval of the notifications for idle watchers with `progress_notify`. kubeadm configures etcd with this value."""
@@ -60,9 +63,11 @@ class EtcdApi:
         self._lock_budget = SharedBudget(LOCK_MEMORY_BYTES_MAX)
         self._long_call_budget = SharedBudget(LONG_CALLS_MAX)
         self._long_calls: dict[Call, _Authorization] = {}
-        self._now = self._leader_seen_at = self._rechecked_at = self._progress_sent_at = 0.0  # Seconds since the start.
+        self._now = self._rechecked_at = self._progress_sent_at = 0.0  # Seconds since the start.
         self._last_tick_at = components.clients.connections.clock.seconds()
-        self._outage: Failure | None = None
+        self._freshness = FreshnessMonitor(components, self._submitter, self._responses)
+        self._health_streams: set[HealthStream] = set()
+        self._last_status: tuple[bool, Failure | None] = False, None
         self._attach_state()
         self.on_epoch_started(components)
 
@@ -72,13 +77,16 @@ class EtcdApi:
         self._store = clients.application.store
         self._users = clients.users
         self._authenticator = CallAuthenticator(clients)
-        self._watches = WatchHub(self._store, self._users, self._responses, clients.connections.clock)
+        settings = self._components.driver.state.settings
+        self._history = HistoryReader(self._store, lambda: settings.state_quota_bytes)
+        self._watches = WatchHub(self._history, self._users, self._responses, clients.connections.clock)
 
     # Node events
 
     def on_epoch_started(self, components: NodeComponents) -> None:
         """Follow the new driver. Streams continue, unless the node has replaced its state."""
         previous, self._components = self._components, components
+        self._freshness.components = components
         self._submitter.on_epoch_started(components.clients, components.driver.state)
         if components.clients is not previous.clients:
             for call in list(self._long_calls):
@@ -99,79 +107,119 @@ class EtcdApi:
         self._watches.push()  # An installed snapshot does not run the applied hooks.
         if self._watches.dispatcher.is_needed:
             clients.request_sink.expedite_decisions()
-        previous, self._outage = self._outage, self._detect_outage()
-        if self._outage is not previous or now - self._rechecked_at >= RECHECK_INTERVAL_S:
+        self._history.on_tick()
+        freshness = self._freshness
+        freshness.update(now)
+        previous, self._last_status = self._last_status, (freshness.is_ready, freshness.outage)
+        if previous != self._last_status or now - self._rechecked_at >= RECHECK_INTERVAL_S:
             self._rechecked_at = now
             self._recheck()
-        if now - self._progress_sent_at >= PROGRESS_INTERVAL_S:
+            self._watches.update_retention()
+            for stream in list(self._health_streams):
+                stream.on_writable()
+        if freshness.is_ready and now - self._progress_sent_at >= PROGRESS_INTERVAL_S:
             self._progress_sent_at = now
             self._watches.notify_progress()
 
-    def _detect_outage(self) -> Failure | None:
-        """Return `STOPPED` if this node serves no calls, or `NO_LEADER` if it serves none that require a leader."""
-        availability = self._components.clients.availability
-        if self._components.driver.leader != NO_NODE:
-            self._leader_seen_at = self._now
-        if availability.cluster_conflict or (self._leader_seen_at != self._now and availability.is_removed()):
-            return failures.STOPPED
-        if self._now - self._leader_seen_at < NO_LEADER_TIMEOUT_S:
-            return None
-        return failures.NO_LEADER if self._components.driver.join_guard.is_participating else failures.STOPPED
+    def _admit(self, call: Call) -> None:
+        if not self._freshness.is_ready:
+            self._freshness.update(self._now)  # A node that reports ready must not reject calls until its next tick.
+            self._check_available(call)
 
     def _check_available(self, call: Call) -> None:
-        if self._outage is not None and self._components.driver.leader != NO_NODE:
-            self._outage = self._detect_outage()  # A node that reports ready must not reject calls until its next tick.
-        if self._outage is failures.NO_LEADER and call.metadata.get(b"hasleader") != b"true":
+        outage = self._freshness.outage
+        if outage is failures.NO_LEADER and call.metadata.get(b"hasleader") != b"true":
             return
-        if self._outage is not None and call.method.name != "Status":
-            raise failures.make_error(self._outage)
+        if outage is not None and call.method.name not in ("Status", "HealthCheck", "HealthWatch"):
+            raise failures.make_error(outage)
+
+    def _check_local_state(self, call: Call) -> None:
+        """Make a call that is answered from this node's state wait if the node is catching up."""
+        if not (self._freshness.may_answer_locally or call.is_synchronized):
+            raise failures.make_tentative(failures.BEHIND)
+
+    def _check_permissions(self, user_id: int, required: Iterable[str]) -> None:
+        if not self._users.has_permission(user_id, required):
+            raise failures.make_tentative(PERMISSION_DENIED)
 
     # Calls
 
     def authenticate(self, call: Call) -> None:
         """Check a call's credentials before its request is read."""
-        self._check_available(call)  # A node that is not a member may lack the user.
+        self._admit(call)  # A node that is not a member may lack the user.
         self._authenticator.identify(call)
+
+    def synchronize(self, callback: Callable[[Failure | None], None]) -> None:
+        """Call `callback` once this node's state is current, or cannot become so."""
+        self._freshness.synchronize(callback)
 
     def handle_unary(self, call: Call, request: Message) -> None:
         """Start a unary call."""
-        if self._outage is not None:
-            self._check_available(call)
+        self._admit(call)
         name = call.method.name
-        if name == "Authenticate":
-            self._reply(call, token=self._authenticator.log_in(call.caller, request.name, request.password))
-            return
-        user_id = self._authenticator.identify(call)
+        user_id = 0 if call.method.is_public else self._authenticator.identify(call)
         if (parse := PARSERS.get(name)) is not None:
-            op, route = parse(request)
-            self._submitter.submit(user_id, call.caller, op, route, self._on_result, call)
-        elif name == "Lock":
-            Deferred.fromCoroutine(self._lock(call, user_id, request))  # The coroutine handles all exceptions.
-        elif name == "Status":
-            self._reply(call, **describe_status(self._components))
-        elif name == "Alarm":
-            if request.action != pb.AlarmAction.GET:
+            self._execute(call, user_id, *parse(request))
+            return
+        match name:
+            case "Authenticate":
+                self._reply(call, token=self._authenticator.log_in(call, request.name, request.password))
+            case "HealthCheck":
+                call.reply(check_health(request, self._freshness.is_ready))
+            case "Lock" | "Campaign":
+                lock = LockRequest(call, user_id, request, self._submitter, self._watches.dispatcher)
+                self._check_permissions(user_id, lock.list_permissions())
+                Deferred.fromCoroutine(self._lock(call, user_id, lock))  # The coroutine handles all exceptions.
+            case "Leader" | "Proclaim" | "Resign":
+                on_result = partial(send_election_result, self._history, self._responses)
+                self._submitter.submit(user_id, call.caller, *parse_election_request(name, request), on_result, call)
+            case "Status":
+                self._reply(call, **describe_status(self._components, self._responses.header.raft_term))
+            case "Alarm" if request.action == pb.AlarmAction.GET:
+                alarms = list_alarms(self._components)
+                self._reply(call, alarms=[alarm for alarm in alarms if request.alarm in (0, alarm.alarm)])
+            case "Alarm" if request.action != pb.AlarmAction.DEACTIVATE:
                 raise RpcError(Code.UNIMPLEMENTED, "alarms are read-only; NOSPACE ends when enough data is deleted")
-            alarms = list_alarms(self._components)
-            self._reply(call, alarms=[alarm for alarm in alarms if request.alarm in (pb.AlarmType.NONE, alarm.alarm)])
-        elif request.linearizable:  # `MemberList` waits for a read that requires no permission.
-            self._submitter.submit(user_id, call.caller, LeaseTimeToLive(0), LINEARIZABLE, self._list_members, call)
-        else:
-            self._list_members(call, None)
+            case "Alarm" | "Defragment":  # Alarms end and space is freed automatically.
+                self._reply(call)
+            case "AuthStatus":
+                self._reply(call, enabled=call.caller.principal is not None, authRevision=1)
+            case "MemberList":
+                if request.linearizable and not call.is_synchronized:
+                    raise failures.make_tentative(failures.BEHIND)
+                self._reply(call, members=list_members(self._components))
+
+    def _execute(self, call: Call, user_id: int, op: EtcdOp, route: Route) -> None:
+        if route == SERIALIZABLE:
+            self._check_local_state(call)
+            self._check_permissions(user_id, list_permissions(op) if user_id else ())
+        on_result: Callable[[Call, Any], None] = self._on_result
+        if type(op) is Range and op.range_end:
+            # The state machine only validates the request, checks permissions and fixes the revision.
+            op, on_result = replace(op, revision=0, count_only=True), partial(self._read_range, op)
+        self._submitter.submit(user_id, call.caller, op, route, on_result, call)
 
     def open_stream(self, call: Call) -> StreamHandler:
-        """Start a `Watch` or `LeaseKeepAlive` call."""
-        self._check_available(call)
+        """Start a streaming call."""
+        self._admit(call)
+        name = call.method.name
+        if name == "HealthWatch":
+            self._health_streams.add(health := HealthStream(call, lambda: self._freshness.is_ready))
+            call.on_close = partial(self._health_streams.remove, health)
+            return health
         user_id = self._authenticator.identify(call)
         if not self._long_call_budget.allows(user_id or call.caller, 1):
             raise failures.make_error(failures.TOO_MANY_REQUESTS)
-        if call.method.name == "LeaseKeepAlive":
+        if name == "LeaseKeepAlive":
             self._track(call, user_id, list_required=lambda: (), on_close=lambda: None)
             return KeepAliveStream(call, user_id, self._submitter, self._responses)
         if self._components.driver.is_replaying or not self._components.driver.state.incarnation:
             # A restored node advances its revision when it joins. An earlier watcher would not notice the lost writes.
             raise failures.make_error(failures.STOPPED)  # After `NO_LEADER`, the Go client would not retry.
-        stream = self._watches.open_stream(call, user_id)
+        self._check_local_state(call)
+        if name == "Observe" and not call.is_synchronized:  # Its first response is a linearizable read.
+            raise failures.make_tentative(failures.BEHIND)
+        stream = self._watches.open_stream(call, user_id, ObserveStream if name == "Observe" else WatchStream)
         self._track(call, user_id, stream.list_permissions, partial(self._watches.close_stream, stream))
         return stream
 
@@ -186,24 +234,29 @@ class EtcdApi:
     def _on_result(self, call: Call, result: Any) -> None:
         if type(result) is Failure:
             failures.fail_call(call, result)
-        elif not call.is_closed:
+        elif call.is_closed:
+            return
+        elif call.has_room(estimate_size(result)):
             call.reply(self._responses.convert(call.method.response, result))
+        else:
+            PacedResult(self._history).send(call, result, self._responses)
+
+    def _read_range(self, op: Range, call: Call, result: Any) -> None:
+        if type(result) is not Failure:
+            revision = op.revision if op.revision > 0 else result.revision
+            if revision > result.revision:
+                result = FUTURE_REVISION
+            elif 0 < op.revision < self._store.compact_revision:
+                result = COMPACTED
+            else:
+                result = DeferredResult(result.revision, self._history.find_position(revision + 1), op)
+        self._on_result(call, result)
 
     def _reply(self, call: Call, **fields: Any) -> None:
         call.reply(self._responses.create(call.method.response, self._store.revision, **fields))
 
-    def _list_members(self, call: Call, read_result: object) -> None:
-        if isinstance(read_result, Failure):
-            failures.fail_call(call, read_result)
-        else:
-            self._reply(call, members=list_members(self._components))
-
-    async def _lock(self, call: Call, user_id: int, request: Message) -> None:
-        lock = LockRequest(call, user_id, request, self._submitter, self._watches.dispatcher)
+    async def _lock(self, call: Call, user_id: int, lock: LockRequest) -> None:
         owner = user_id or call.caller
-        if not self._users.has_permission(user_id, lock.list_permissions()):
-            failures.fail_call(call, PERMISSION_DENIED)
-            return
         if not self._lock_budget.allows(owner, lock.size):
             failures.fail_call(call, failures.TOO_MANY_REQUESTS)
             return

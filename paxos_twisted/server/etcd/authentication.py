@@ -11,7 +11,7 @@ from paxos_twisted.common.principal import AuthenticationError
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.etcd import failures
-from paxos_twisted.server.etcd.calls import Call, Caller, Code
+from paxos_twisted.server.etcd.calls import Call, Code
 
 
 class _Login(NamedTuple):
@@ -55,24 +55,24 @@ class CallAuthenticator:
             is_recheck = True
         text = token.removeprefix(b"Bearer ").decode(errors="replace")
         failure = failures.INVALID_TOKEN if text else failures.NO_CREDENTIALS
-        user_id = self._verify(caller, text, failure, is_recheck=is_recheck)
+        user_id = self._verify(call, text, failure, is_recheck=is_recheck)
         caller.context = _Login(token, user_id, self._generation)
         return user_id
 
-    def log_in(self, caller: Caller, name: str, password: str) -> str:
+    def log_in(self, call: Call, name: str, password: str) -> str:
         """Return the token for later calls. The password is a token, with or without its "NAME:" prefix.
 
         Raises:
             RpcError: TLS is disabled, the credentials are invalid, or the user is locked out.
         """
-        if caller.principal is None:
+        if call.caller.principal is None:
             raise failures.make_error(failures.AUTH_DISABLED)
         token = f"{name}:{password.removeprefix(f'{name}:')}"
-        self._verify(caller, token, failures.LOGIN_FAILED, is_recheck=False)
+        self._verify(call, token, failures.LOGIN_FAILED, is_recheck=False)
         return token
 
-    def _verify(self, caller: Caller, token: str, token_failure: Failure, *, is_recheck: bool) -> int:
-        user_id, failure = 0, None
+    def _verify(self, call: Call, token: str, token_failure: Failure, *, is_recheck: bool) -> int:
+        caller, user_id, failure = call.caller, 0, None
         try:
             if caller.principal is not ANONYMOUS:
                 user_id = self._authenticator.authenticate(caller.principal, "")
@@ -80,7 +80,10 @@ class CallAuthenticator:
                 failure = token_failure
                 user_id = self._authenticator.authenticate(ANONYMOUS, token, is_recheck=is_recheck)
         except AuthenticationError as error:
+            failure = failure or Failure(Code.UNAUTHENTICATED, f"etcdserver: {error}")
+            if failure is not failures.NO_CREDENTIALS and not call.is_synchronized:
+                raise failures.make_tentative(failure) from None
             self._connections.record_rejection("client", "certificate", f"{caller.address}: {error}")
-            raise failures.make_error(failure or Failure(Code.UNAUTHENTICATED, f"etcdserver: {error}")) from None
+            raise failures.make_error(failure) from None
         caller.set_authenticated(user_id)
         return user_id

@@ -4,10 +4,12 @@ The port decodes requests, enforces deadlines and limits, and records metrics. A
 the call with that status. Any other exception is logged and fails the call with `INTERNAL`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final, Protocol
 
+from paxos_twisted.apps.etcd.operations import Failure
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.etcd.schema import Message, Method
@@ -47,6 +49,25 @@ class RpcError(Exception):
         self.message = message
 
 
+class TentativeError(RpcError):
+    """An error that may be due to outdated state. The port calls `Handlers.synchronize` and then retries once."""
+
+
+@dataclass(slots=True)
+class LazyMessage:
+    """A message that is never in memory as a whole. It is generated twice, because its length precedes it."""
+
+    message_type: Any
+    generate_parts: Callable[[], Iterator["Part"]]
+    """Returns the same content each time. The elements of a repeated field must be in consecutive parts."""
+    size: int | None = None
+    """The length of the protobuf encoding, once the encoder has needed it."""
+
+
+Part = Callable[[], Message] | tuple[str, LazyMessage] | None
+"""A function that builds some of a message's fields, a field name with a submessage, or None for a pause."""
+
+
 class Caller(Protocol):
     """A client connection, which may carry many calls."""
 
@@ -76,10 +97,34 @@ class Call(Protocol):
     metadata: Mapping[bytes, bytes]
     """Request metadata with lowercase keys, such as b"token", b"authorization" and b"hasleader"."""
     is_closed: bool
-    is_blocked: bool
-    """Whether the client is not reading. A stream should stop sending until `StreamHandler.on_writable`."""
+    is_synchronized: bool
+    """Whether the handler is being retried after a `TentativeError`, so that the node's state is current."""
     on_close: Callable[[], None] | None
     """A callback that the handler may set. It runs once when the call ends for any reason, including `finish`."""
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether earlier output is pending. A stream must stop sending until `StreamHandler.on_writable`."""
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether `send_paced` is in progress."""
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the client has stopped reading the call's output."""
+
+    def has_room(self, size: int) -> bool:
+        """Return whether a response of about `size` bytes may be built now. If not, use `send_paced`."""
+
+    def send_paced(self, messages: Iterable[LazyMessage], held_bytes: int = 0, sort_bytes: int = 0) -> None:
+        """Send messages as fast as the client and the node's memory allow. This ends a unary call.
+
+        Args:
+            messages: The responses. Each is requested after the previous one has been sent.
+            held_bytes: The memory that they use until the call ends.
+            sort_bytes: The additional memory that generating them needs.
+        """
 
     def reply(self, response: Message) -> None:
         """Send the response of a unary call, and end the call successfully."""
@@ -125,11 +170,14 @@ class Handlers(Protocol):
     def authenticate(self, call: Call) -> None:
         """Check the credentials of a call on an unauthenticated connection, before its request is read.
 
-        On success, this calls `Caller.set_authenticated`. It is not called for `Authenticate`, or without TLS.
+        On success, this calls `Caller.set_authenticated`. It is not called for public methods, or without TLS.
 
         Raises:
             RpcError: The credentials are missing or invalid.
         """
+
+    def synchronize(self, callback: Callable[[Failure | None], None]) -> None:
+        """Call `callback(None)` once this node has applied all writes acknowledged so far, or pass it a failure."""
 
     def handle_unary(self, call: Call, request: Message) -> None:
         """Start a unary call, which ends now or later with `Call.reply` or `Call.finish`."""

@@ -5,7 +5,6 @@ from typing import Any
 from paxos_twisted.common.types import NO_NODE
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.etcd.calls import ETCD_VERSION
-from paxos_twisted.server.etcd.conversion import RAFT_TERM
 from paxos_twisted.server.etcd.failures import NO_LEADER
 from paxos_twisted.server.etcd.schema import Message, pb
 
@@ -32,7 +31,7 @@ def list_alarms(components: NodeComponents) -> list[Message]:
     )
 
 
-def describe_status(components: NodeComponents) -> dict[str, Any]:
+def describe_status(components: NodeComponents, term: int) -> dict[str, Any]:
     """Return the fields of a `StatusResponse`. Raft indexes count slots."""
     driver, state = components.driver, components.driver.state
     has_leader = driver.leader != NO_NODE
@@ -45,7 +44,7 @@ def describe_status(components: NodeComponents) -> dict[str, Any]:
         "dbSizeInUse": size,
         "dbSizeQuota": state.settings.state_quota_bytes,
         "leader": driver.leader if has_leader else 0,
-        "raftTerm": RAFT_TERM,
+        "raftTerm": term,
         "raftIndex": max(driver.engine.adu, state.applied) + 1,
         "raftAppliedIndex": state.applied + 1,
         "isLearner": not driver.join_guard.is_participating,

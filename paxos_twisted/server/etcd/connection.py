@@ -1,6 +1,6 @@
 """A TCP connection to the etcd port: input scheduling, backpressure and the node's connection limits."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, Final, Protocol
 
 from twisted.internet import protocol
@@ -13,6 +13,7 @@ from paxos_twisted.common.principal import Principal
 from paxos_twisted.security.identity import TlsError
 from paxos_twisted.server.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, ConnectionLru
 from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.etcd.calls import Call
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.framing import format_peer_address, set_dead_peer_timeout
 
@@ -39,8 +40,12 @@ class HttpSession(Protocol):
         """The memory used by open calls, incomplete input and unsent output."""
 
     @property
-    def has_calls(self) -> bool:
-        """Whether a call is open."""
+    def unsent_bytes(self) -> int:
+        """The size of the responses that have not been passed to the transport."""
+
+    @property
+    def calls(self) -> Collection[Call]:
+        """The calls that are open or have unsent output."""
 
     def process_input(self) -> bool:
         """Do one step of work on `EtcdConnection.read_input`, and return whether another step could make progress."""
@@ -88,6 +93,7 @@ class EtcdConnection(protocol.Protocol):
         self.pool: ConnectionLru | None = None
         self.user_id = 0
         self.is_authenticated = False
+        self.synchronizing_calls = 0
         self.is_open = False
         self.is_blocked = False
         """Whether the transport's buffer is full, in which case no input is parsed."""
@@ -108,6 +114,13 @@ class EtcdConnection(protocol.Protocol):
     def buffered_bytes(self) -> int:
         session_bytes = self.session.buffered_bytes if self.session else 0
         return len(self.backlog) + session_bytes + self.handler_bytes + getattr(self.transport, "unsent_bytes", 0)
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the output that is waiting for the client to read."""
+        if self.session is None or not self.is_open:
+            return 0
+        return self.session.unsent_bytes + getattr(self.transport, "unsent_bytes", 0)
 
     def set_authenticated(self, user_id: int) -> None:
         """Move the connection to the pool of its first user, and lift the limits for unauthenticated clients."""
@@ -151,7 +164,8 @@ class EtcdConnection(protocol.Protocol):
         if self.is_blocked or not self.is_open or self.session is None:
             return False
         if not self.is_authenticated and self._parsed_bytes >= UNAUTHENTICATED_BYTES_MAX:
-            self.reject("frame", f"more than {UNAUTHENTICATED_BYTES_MAX} bytes without an authenticated call")
+            if not self.synchronizing_calls:  # Their credentials may prove valid.
+                self.reject("frame", f"more than {UNAUTHENTICATED_BYTES_MAX} bytes without an authenticated call")
             return False
         try:
             return self.session.process_input()
@@ -179,6 +193,11 @@ class EtcdConnection(protocol.Protocol):
         if self.is_open:
             self._connections.record_rejection("client", reason, f"{self.address} (etcd API): {detail}")
             self.finish()
+
+    def evict(self, detail: str) -> None:
+        """Count and log that the connection uses memory that others need, and abort it."""
+        self._connections.record_rejection("client", "memory", f"evicted {self.address} (etcd API): {detail}")
+        self.abort()
 
     def finish(self) -> None:
         """Fail the open calls and close gracefully, like `FrameConnection.finish`."""

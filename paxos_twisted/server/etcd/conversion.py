@@ -12,9 +12,6 @@ from paxos_twisted.server.etcd.failures import make_error
 from paxos_twisted.server.etcd.schema import Message, pb
 from paxos_twisted.server.etcd.submission import LINEARIZABLE, LOGGED, SERIALIZABLE, Route
 
-RAFT_TERM: Final = 1
-"""The reported term. Rounds restart in each epoch, but Patroni distrusts a node whose term has decreased."""
-
 _NUMERIC_OPERANDS: Final = {
     ops.CompareTarget.VERSION: "version",
     ops.CompareTarget.CREATE: "create_revision",
@@ -157,7 +154,7 @@ def _fill_txn(
             entry.response_txn.header.SetInParent()
             _fill_txn(entry.response_txn, nested[step.index], nested)
         else:
-            message = getattr(entry, _STEP_FIELDS[type(step)])
+            message = getattr(entry, STEP_FIELDS[type(step)])
             message.header.revision = step.revision
             _FILLERS[type(message)](message, step)
 
@@ -177,7 +174,7 @@ def _fill_leases(response: Message, result: ops.LeasesResult) -> None:
         add().ID = lease_id
 
 
-_STEP_FIELDS: Final = {
+STEP_FIELDS: Final = {
     ops.RangeResult: "response_range",
     ops.PutResult: "response_put",
     ops.DeleteRangeResult: "response_delete_range",
@@ -200,8 +197,13 @@ class ResponseFactory:
 
     def __init__(self, cluster: str, node: int) -> None:
         cluster_id = int.from_bytes(sha256(cluster.encode()).digest()[:8], "big")
-        header = pb.ResponseHeader(cluster_id=cluster_id, member_id=node, raft_term=RAFT_TERM)
-        self._template = pb.PutResponse(header=header).SerializeToString()  # The header is field 1 of every response.
+        self.header = pb.ResponseHeader(cluster_id=cluster_id, member_id=node)
+        self.raise_term(1)
+
+    def raise_term(self, term: int) -> None:
+        """Report `term` from now on, unless a higher one has been reported."""
+        self.header.raft_term = max(self.header.raft_term, term)
+        self._template = pb.PutResponse(header=self.header).SerializeToString()  # It is field 1 of every response.
 
     def create(self, response_type: Any, revision: int, **fields: Any) -> Message:
         """Return a response with a header and the given fields."""

@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxos_twisted.apps.etcd.operations import Failure
-from paxos_twisted.server.etcd.calls import Call, Code, RpcError
+from paxos_twisted.server.etcd.calls import Call, Code, RpcError, TentativeError
 
 TOO_LARGE: Final = Failure(Code.INVALID_ARGUMENT, "etcdserver: request is too large")
 TOO_MANY_REQUESTS: Final = Failure(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
@@ -11,6 +11,8 @@ NO_SPACE: Final = Failure(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database s
 NO_LEADER: Final = Failure(Code.UNAVAILABLE, "etcdserver: no leader")
 TIMED_OUT: Final = Failure(Code.UNAVAILABLE, "etcdserver: request timed out")
 STOPPED: Final = Failure(Code.UNAVAILABLE, "etcdserver: server stopped")
+BEHIND: Final = Failure(Code.UNAVAILABLE, "etcdserver: this node is not ready; try another one")
+OVERTAKEN: Final = Failure(Code.UNAVAILABLE, "etcdserver: the response was compacted before the client had read it")
 NO_CREDENTIALS: Final = Failure(Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
 INVALID_TOKEN: Final = Failure(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
 LOGIN_FAILED: Final = Failure(Code.INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password")
@@ -18,12 +20,10 @@ AUTH_DISABLED: Final = Failure(Code.FAILED_PRECONDITION, "etcdserver: authentica
 LOCK_KEY_LOST: Final = Failure(Code.UNKNOWN, "mutex: session is expired")
 
 _ALTERNATIVES: Final = {
-    "rangestream": "use Range with a limit",
-    "election": "use the client's own election recipe, such as `etcdctl elect`",
+    "rangestream": "use Range",
     "auth": "use `paxosctl user`; authentication is enabled whenever TLS is",
     "member": "use `paxosctl member`",
     "snapshot": "use `paxosctl backup`",
-    "defragment": "compaction frees space without defragmentation",
     "hash": "use `paxosctl verify`",
     "leader": "use `paxosctl move-leader`",
     "downgrade": "see `paxosctl upgrade`",
@@ -47,6 +47,11 @@ def make_internal(detail: str) -> Failure:
 def make_error(failure: Failure) -> RpcError:
     """Build the exception with which a handler fails its call."""
     return RpcError(Code(failure.code), failure.message)
+
+
+def make_tentative(failure: Failure) -> TentativeError:
+    """Build the exception for a failure that may be due to outdated state."""
+    return TentativeError(Code(failure.code), failure.message)
 
 
 def fail_call(call: Call, failure: Failure) -> None:

@@ -1,21 +1,20 @@
-"""etcd's JSON gateway, `/version` and `/health`, over HTTP/1.
+"""etcd's JSON gateway, `/version` and the health checks, over HTTP/1.
 
 A streaming call takes a sequence of JSON objects as its body, and returns one `{"result": ...}` line per chunk. The
 parser is h11, because `twisted.web` delivers a request only after it has stored the whole body.
 """
 
 import json
-from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from http import HTTPStatus
-from itertools import islice
-from typing import Final
+from itertools import chain
+from typing import Any, Final
 
 import h11
 
-from paxos_twisted.server.etcd.calls import ETCD_VERSION, Code
+from paxos_twisted.server.etcd.calls import ETCD_VERSION, Call, Code, LazyMessage
 from paxos_twisted.server.etcd.connection import EtcdConnection
-from paxos_twisted.server.etcd.json_codec import decode_request, encode_response, find_value_end
+from paxos_twisted.server.etcd.json_codec import decode_request, encode_in_steps, encode_response, find_value_end
 from paxos_twisted.server.etcd.schema import METHODS, Message, Method
 from paxos_twisted.server.etcd.server_call import (
     ERROR_CHARACTERS_MAX,
@@ -29,15 +28,10 @@ from paxos_twisted.server.etcd.server_call import (
     ServerCall,
     make_size_error,
 )
+from paxos_twisted.server.framing import WRITE_CHUNK_BYTES
 
 BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX * 4 // 3
 """Maximum size of a unary request, which allows for base64."""
-
-ELEMENTS_PER_STEP: Final = 128
-"""Number of keys or events that are converted to JSON in one step."""
-
-ENCODING_OVERHEAD: Final = 4
-"""Approximate memory needed to convert a response to JSON, as a multiple of its protobuf size."""
 
 _METHODS: Final = {path: method for method in METHODS.values() for path in method.json_paths}
 _HTTP_STATUS: Final = {
@@ -70,8 +64,11 @@ class _ResponseWriter:
         self.omits_body = False
         self.is_last = False
         """Whether the connection closes after the next response."""
+        self.missing_bytes = 0
+        """The size of the rest of the body or chunk that `begin` has announced."""
         self._http = http
         self._connection = connection
+        self._suffix = b""
 
     @property
     def can_start(self) -> bool:
@@ -82,20 +79,37 @@ class _ResponseWriter:
         self.output += self._http.send(event) or b""
         self._connection.schedule_write()
 
-    def write(self, body: bytes, status: int = 200, *, is_complete: bool = True) -> None:
-        """Send a whole response, or one chunk of it. `status` is ignored after the first chunk."""
+    def write(self, body: bytes, status: int = 200, content_type: bytes = b"application/json") -> None:
+        """Send a whole response, or its last chunk. In that case, `status` is ignored."""
+        self._send_head(status, content_type, len(body))
+        if body and not self.omits_body:
+            self.send(h11.Data(body))
+        self.send(h11.EndOfMessage())
+
+    def begin(self, size: int, *, is_chunk: bool) -> None:
+        """Announce a body or a chunk, which `append` then provides. Some clients decode each chunk on its own."""
+        self._send_head(200, b"application/json", None if is_chunk else size)
+        placeholder: Any = range(size)  # h11 needs only its length.
+        framed = self._http.send_with_data_passthrough(h11.Data(placeholder)) or []
+        index = framed.index(placeholder)
+        self.output += b"".join(framed[:index])
+        self._suffix, self.missing_bytes = b"".join(framed[index + 1 :]), size
+
+    def append(self, data: bytes) -> None:
+        self.output += data
+        self.missing_bytes -= len(data)
+        if not self.missing_bytes:
+            self.output += self._suffix
+        self._connection.schedule_write()
+
+    def _send_head(self, status: int, content_type: bytes, size: int | None) -> None:
         if self.can_start:
-            headers = [(b"Content-Type", b"application/json")]
-            if is_complete:
-                headers.append((b"Content-Length", b"%d" % len(body)))
+            headers = [(b"Content-Type", content_type)]
+            if size is not None:
+                headers.append((b"Content-Length", b"%d" % size))
             if self.is_last:
                 headers.append((b"Connection", b"close"))
             self.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
-        if body and not self.omits_body:
-            self.send(h11.Data(body))
-        if is_complete:
-            self.send(h11.EndOfMessage())
-            self._connection.resume_input()
 
     def write_error(self, code: Code, message: str, status: int = 0, *, is_stream: bool = False) -> None:
         """End the response with an error that has the fields of both etcd 3.5 and 3.6."""
@@ -108,7 +122,7 @@ class _ResponseWriter:
 
 
 class _JsonCall(ServerCall):
-    """A call in one HTTP request. Its responses are converted to JSON in steps, possibly after it has closed."""
+    """A call in one HTTP request."""
 
     def __init__(
         self,
@@ -121,27 +135,11 @@ class _JsonCall(ServerCall):
         super().__init__(context, connection, method, metadata)
         self.wants_input = True
         self._writer = writer
-        self._responses: deque[bytes] = deque()
-        self._response_bytes = 0
-        self._encoder: Iterator[None] | None = None
-        self._text = bytearray()
-        self._status: tuple[Code, str] | None = None
-
-    @property
-    def buffered_bytes(self) -> int:
-        return super().buffered_bytes + ENCODING_OVERHEAD * self._response_bytes + len(self._text)
 
     def receive(self, data: bytes, is_last: bool) -> None:
         self.wants_input = not self.method.streaming
         self._context.metrics.received_bytes += len(data)
         super().receive(data, is_last)
-
-    def discard(self) -> None:
-        super().discard()
-        self._responses.clear()
-        self._text.clear()
-        self._encoder = self._status = None
-        self._response_bytes = 0
 
     def _parse_unary(self) -> Message | None:
         if (size := len(self._input)) > BODY_BYTES_MAX:
@@ -160,49 +158,37 @@ class _JsonCall(ServerCall):
 
     def _request_input(self) -> None:
         self.wants_input = True
-        self._connection.resume_input()
+        self.connection.resume_input()
 
-    def _write_message(self, data: bytes) -> None:
-        self._responses.append(data)
-        self._response_bytes += len(data)
-        self.is_blocked |= self._response_bytes >= STREAM_BUFFER_BYTES
-        self._context.scheduler.run_later(self.encode_output)
+    def _encode(self, response: Message) -> bytes:
+        text = encode_response(response)
+        return b'{"result":%s}\n' % text if self.method.streaming else text
+
+    def _encode_in_steps(self, response: LazyMessage) -> Iterator[bytes]:
+        pieces = encode_in_steps(response)
+        return chain((b'{"result":',), pieces, (b"}\n",)) if self.method.streaming else pieces
+
+    def _begin_message(self, size: int, data: bytes) -> None:
+        self._writer.begin(size, is_chunk=self.method.streaming)
+        self._continue_message(data)
+
+    def _continue_message(self, data: bytes) -> None:
+        self._writer.append(data)
+        if len(self._writer.output) >= STREAM_BUFFER_BYTES:
+            self._mark_congested()
 
     def _write_status(self, code: Code, message: str) -> None:
-        if code or self.method.streaming:  # A unary response completes itself.
-            self._status = code, message
-            self._context.scheduler.run_later(self.encode_output)
-
-    def encode_output(self) -> bool:
-        """Do one step of converting and writing responses, and return whether more work remains."""
-        if self._connection.is_blocked:
-            return False
-        if self._responses:
-            self._encode_first_response()
-        if self._responses:
-            return True
-        if self._status is not None:
-            (code, message), self._status = self._status, None
-            if code:
-                self._writer.write_error(code, message, is_stream=self.method.streaming)
-            else:
-                self._writer.write(b"")
-        elif self.is_blocked:
-            self.unblock()
-        return False
-
-    def _encode_first_response(self) -> None:
-        if self._encoder is None:
-            self._encoder = encode_response(self.method.response.FromString(self._responses[0]), self._text)
-        if len(list(islice(self._encoder, ELEMENTS_PER_STEP))) == ELEMENTS_PER_STEP:
-            return
-        self._encoder = None
-        self._response_bytes -= len(self._responses.popleft())
-        if self.method.streaming:
-            self._writer.write(b'{"result":%s}\n' % self._text, is_complete=False)
+        if self._writer.missing_bytes:  # HTTP/1 has no other way to withdraw a response.
+            self.connection.abort()
+        elif code:
+            self._writer.write_error(code, message, is_stream=self.method.streaming)
         else:
-            self._writer.write(bytes(self._text))
-        self._text.clear()
+            self._writer.write(b"")
+
+    def on_written(self) -> None:
+        """Continue if the call was waiting for its output to be sent."""
+        if self._congested_tick is not None and len(self._writer.output) <= STREAM_BUFFER_BYTES // 2:
+            self._context.scheduler.run_later(self.unblock)
 
 
 class GatewaySession:
@@ -230,11 +216,17 @@ class GatewaySession:
         return call_bytes + len(self._writer.output) + len(self._http.trailing_data[0])
 
     @property
-    def has_calls(self) -> bool:
-        return self._call is not None
+    def unsent_bytes(self) -> int:
+        return len(self._writer.output)
+
+    @property
+    def calls(self) -> Collection[Call]:
+        return () if self._call is None else (self._call,)
 
     def process_input(self) -> bool:
         http, call = self._http, self._call
+        if self._writer.output and http.our_state in (h11.DONE, h11.MUST_CLOSE):
+            return False
         if http.our_state is h11.MUST_CLOSE:
             self._connection.finish()
             return False
@@ -277,8 +269,8 @@ class GatewaySession:
             writer.write_error(Code.UNIMPLEMENTED, "Method Not Allowed", 405)
         elif path == "/version":
             writer.write(_encode_json({"etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION}))
-        elif path == "/health":
-            self._write_health()
+        elif path in ("/health", "/livez", "/readyz"):
+            self._write_health(path)
         elif b"origin" in metadata:  # Otherwise any web page could write to a plaintext cluster on the same host.
             writer.write_error(Code.PERMISSION_DENIED, "requests from web pages are not allowed")
         elif method := _METHODS.get(path):
@@ -286,15 +278,19 @@ class GatewaySession:
         elif path.startswith("/v3/"):
             writer.write_error(Code.UNIMPLEMENTED, self._context.handlers.describe_unimplemented(path))
         else:
-            writer.write_error(Code.NOT_FOUND, "Not Found; this port serves /v3/, /version and /health")
+            writer.write_error(
+                Code.NOT_FOUND, "Not Found; this port serves /v3/, /version, /health, /livez and /readyz"
+            )
 
-    def _write_health(self) -> None:
-        reason = self._not_ready_reason()
-        if reason is None:
-            self._writer.write(_encode_json({"health": "true", "reason": ""}))
+    def _write_health(self, path: str) -> None:
+        reason = None if path == "/livez" else self._not_ready_reason()
+        if reason and not (self._connection.is_authenticated or self._connection.principal is None):
+            reason = "not ready"
+        status = 503 if reason else 200
+        if path == "/health":
+            self._writer.write(_encode_json({"health": "false" if reason else "true", "reason": reason or ""}), status)
         else:
-            is_trusted = self._connection.is_authenticated or self._connection.principal is None
-            self._writer.write(_encode_json({"health": "false", "reason": reason if is_trusted else "not ready"}), 503)
+            self._writer.write(f"{reason or 'ok'}\n".encode(), status, b"text/plain; charset=utf-8")
 
     def _start_call(self, method: Method, metadata: Mapping[bytes, bytes], body_bytes: int) -> None:
         call = self._call = _JsonCall(self._context, self._connection, method, metadata, self._writer)
@@ -309,10 +305,18 @@ class GatewaySession:
                 self._writer.send(h11.InformationalResponse(status_code=100, reason="Continue", headers=[]))
 
     def write_pending(self) -> None:
-        self._connection.transport.write(bytes(self._writer.output))
-        self._writer.output.clear()
+        connection, output = self._connection, self._writer.output
+        if connection.is_blocked:
+            return
+        connection.transport.write(bytes(output[:WRITE_CHUNK_BYTES]))
+        del output[:WRITE_CHUNK_BYTES]
+        self._context.pacer.update(connection)
+        if output:
+            self._context.scheduler.run_later(connection.write_pending)
+        else:
+            connection.resume_input()
         if self._call is not None:
-            self._context.scheduler.run_later(self._call.encode_output)
+            self._call.on_written()
 
     def drain(self) -> None:
         self._writer.is_last = True
@@ -321,8 +325,7 @@ class GatewaySession:
         self.drain()
         if self._call is not None:
             self._call.finish(Code.UNAVAILABLE, STOPPED_MESSAGE)
-            self._call.encode_output()
-        self.write_pending()
+        self._connection.transport.write(bytes(self._writer.output))
 
     def discard(self) -> None:
         self._writer.output.clear()

@@ -7,16 +7,16 @@ See https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md.
 """
 
 import string
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote
 
 import ngh2
 
-from paxos_twisted.server.etcd.calls import Code, RpcError
+from paxos_twisted.server.etcd.calls import Call, Code, LazyMessage, RpcError
 from paxos_twisted.server.etcd.connection import EtcdConnection
-from paxos_twisted.server.etcd.protobuf_codec import decode_request
+from paxos_twisted.server.etcd.protobuf_codec import decode_request, encode_in_steps
 from paxos_twisted.server.etcd.schema import METHODS, Message, Method
 from paxos_twisted.server.etcd.server_call import (
     CALL_BYTES,
@@ -66,6 +66,8 @@ _METHODS: Final = {path.encode(): method for path, method in METHODS.items()}
 _CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 _HEADERS: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _OK_TRAILERS: Final = ((b"grpc-status", b"0"),)
+_GO_FAREWELL: Final = b"GOAWAY: invalid last_stream_id"
+"""The error for the GOAWAY frame with which grpc-go closes a connection. It names one of the client's own streams."""
 _UNESCAPED: Final = string.punctuation.replace("%", " ")
 
 
@@ -149,24 +151,33 @@ class _GrpcCall(ServerCall):
         size, self.unacknowledged_bytes = self.unacknowledged_bytes, 0
         if size:
             self._http.acknowledge_received_data(size, self._stream_id)
-            self._connection.schedule_write()
+            self.connection.schedule_write()
 
-    def _write_message(self, data: bytes) -> None:
+    def _encode(self, response: Message) -> bytes:
+        return response.SerializeToString()  # type: ignore[no-any-return]
+
+    def _encode_in_steps(self, response: LazyMessage) -> Iterator[bytes]:
+        return encode_in_steps(response)
+
+    def _begin_message(self, size: int, data: bytes) -> None:
+        self._continue_message(size.to_bytes(PREFIX_BYTES) + data)
+
+    def _continue_message(self, data: bytes) -> None:
         http, stream_id = self._http, self._stream_id
         try:
             if not self._has_sent_headers:
                 self._has_sent_headers = True
                 http.send_response(stream_id, _HEADERS)
-            http.send_data(stream_id, len(data).to_bytes(PREFIX_BYTES) + data)
+            http.send_data(stream_id, data)
         except ngh2.NGH2Error:
             return
-        if self.method.streaming:
+        if self.method.streaming or self._sender is not None:
             queued_bytes = http.queued_body_size(stream_id)
-            self._queued_messages = self._queued_messages + 1 if queued_bytes > PREFIX_BYTES + len(data) else 1
+            self._queued_messages = self._queued_messages + 1 if queued_bytes > len(data) else 1
             if queued_bytes >= STREAM_BUFFER_BYTES:
-                self.is_blocked = True
+                self._mark_congested()
                 self._blocked_calls[stream_id] = self
-        self._connection.schedule_write()
+        self.connection.schedule_write()
 
     def _write_status(self, code: Code, message: str) -> None:
         trailers = _make_trailers(code, message) if code else _OK_TRAILERS
@@ -177,7 +188,7 @@ class _GrpcCall(ServerCall):
                 self._http.send_response(self._stream_id, _HEADERS + trailers, end_stream=True)
         except ngh2.NGH2Error:
             return
-        self._connection.schedule_write()
+        self.connection.schedule_write()
 
 
 _CLOSED_HTTP: Final = ngh2.Connection(ngh2.Role.SERVER)
@@ -203,8 +214,12 @@ class Http2Session:
         return call_bytes + CALL_BYTES * len(self._rejected_streams) + self._http.queued_body_size()
 
     @property
-    def has_calls(self) -> bool:
-        return bool(self._calls)
+    def unsent_bytes(self) -> int:
+        return self._http.queued_body_size()
+
+    @property
+    def calls(self) -> Collection[Call]:
+        return self._calls.values()
 
     def process_input(self) -> bool:
         connection = self._connection
@@ -238,13 +253,14 @@ class Http2Session:
                     self._rejected_streams.discard(event.stream_id)
                     continue
                 call.release()
+                self._blocked_calls.pop(event.stream_id, None)
                 if call.unacknowledged_bytes:
                     with suppress(ngh2.ConnectionStateError):
                         http.acknowledge_received_data(call.unacknowledged_bytes, event.stream_id)
             elif type(event) is ngh2.TrailersReceived and (call := calls.get(event.stream_id)):
                 call.receive(b"", True)
             elif type(event) is ngh2.ConnectionClosed:
-                if event.error_code:
+                if event.error_code and event.debug_data != _GO_FAREWELL:
                     connection.reject("frame", f"HTTP/2 error {event.error_code}: {event.debug_data[:100]!r}")
                 connection.finish()
 
@@ -282,6 +298,7 @@ class Http2Session:
             connection.transport.write(data)
             if len(data) == WRITE_CHUNK_BYTES:
                 self._context.scheduler.run_later(connection.write_pending)
+        self._context.pacer.update(connection)
         self._handle_events()
         if self._blocked_calls:
             for stream_id in list(self._blocked_calls):

@@ -12,7 +12,7 @@ from typing import Any, Final
 from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 
-from paxos_twisted.server.etcd.calls import Code, RpcError
+from paxos_twisted.server.etcd.calls import Code, LazyMessage, RpcError
 from paxos_twisted.server.etcd.schema import Message
 
 VALUES_MAX: Final = 4096
@@ -71,33 +71,51 @@ def _check_fields(descriptor: Any, fields: object) -> None:
                 raise ValueError(f"{name} has an invalid value")  # A lone surrogate would raise SystemError.
 
 
-def encode_response(message: Message, output: bytearray) -> Iterator[None]:
-    """Append a message's JSON to `output`, yielding after each element of a list.
+def encode_response(message: Message) -> bytes:
+    """Return the JSON of a small message."""
+    return b"{%s}" % b",".join(
+        [
+            (b'"%s":[%s]' if field.is_repeated else b'"%s":%s') % (field.name.encode(), _encode_field(field, value))
+            for field, value in message.ListFields()
+        ]
+    )
 
-    `json_format` cannot be interrupted, and needs about a second for the largest responses.
-    """
-    output += b"{"
-    for position, (field, value) in enumerate(message.ListFields()):
-        output += (b',"%s":' if position else b'"%s":') % field.name.encode()
-        if field.is_repeated:
-            for index, item in enumerate(value):
-                output += b"," if index else b"["
-                if field.message_type is None:
-                    output += _encode_scalar(field, item)
-                else:
-                    yield from encode_response(item, output)
-                yield
-            output += b"]"
-        elif field.message_type is None:
-            output += _encode_scalar(field, value)
+
+def encode_in_steps(message: LazyMessage) -> Iterator[bytes]:
+    """Yield a message's JSON in pieces, which may be empty."""
+    previous: Any = None
+
+    def start_field(field: Any) -> bytes:
+        nonlocal previous
+        if field == previous:
+            return b","
+        separator = b"{" if previous is None else b"]," if previous.is_repeated else b","
+        previous = field
+        return b'%s"%s":%s' % (separator, field.name.encode(), b"[" * field.is_repeated)
+
+    for part in message.generate_parts():
+        if part is None:
+            yield b""
+        elif isinstance(part, tuple):
+            yield start_field(message.message_type.DESCRIPTOR.fields_by_name[part[0]])
+            yield from encode_in_steps(part[1])
         else:
-            yield from encode_response(value, output)
-    output += b"}"
+            yield b"".join([start_field(field) + _encode_field(field, value) for field, value in part().ListFields()])
+    yield b"{}" if previous is None else b"]}" if previous.is_repeated else b"}"
 
 
-def _encode_scalar(field: Any, value: Any) -> bytes:
+def _encode_field(field: Any, value: Any) -> bytes:
+    """Encode a field's value, or the elements of a repeated field without their brackets."""
+    if field.is_repeated:
+        return b",".join([_encode_value(field, item) for item in value])
+    return _encode_value(field, value)
+
+
+def _encode_value(field: Any, value: Any) -> bytes:
     if type(value) is bytes:
         return b'"%s"' % b64encode(value)
+    if field.message_type is not None:
+        return encode_response(value)
     if field.enum_type is not None:
         value = field.enum_type.values_by_number[value].name
     return b'"%d"' % value if type(value) is int else json.dumps(value).encode()

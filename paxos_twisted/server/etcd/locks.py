@@ -18,13 +18,13 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 
 from paxos_twisted.apps.etcd import operations as ops
-from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED, RequestError
+from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED, TOO_MANY_SCANNED, RequestError
 from paxos_twisted.apps.etcd.permissions import format_permission
 from paxos_twisted.common.limits import CLIENT_MEMORY_BYTES_MAX
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.calls import Call
 from paxos_twisted.server.etcd.conversion import ResponseFactory, generate_lease_id
-from paxos_twisted.server.etcd.schema import Message, pb
+from paxos_twisted.server.etcd.schema import Message
 from paxos_twisted.server.etcd.submission import LINEARIZABLE, LOGGED, Route, Submitter
 from paxos_twisted.server.etcd.watches import ChangeDispatcher
 
@@ -36,12 +36,13 @@ LOCK_MEMORY_BYTES_MAX: Final = CLIENT_MEMORY_BYTES_MAX // 4
 
 
 class LockRequest:
-    """One `Lock` call, which outlives a cancellation until its key has been deleted."""
+    """One `Lock` or `Campaign` call, which outlives a cancellation until its key has been deleted."""
 
     def __init__(
         self, call: Call, user_id: int, request: Message, submitter: Submitter, dispatcher: ChangeDispatcher
     ) -> None:
-        self.size: int = 4096 + 8 * len(request.name)
+        self._name, self._value = request.name, getattr(request, "value", b"")
+        self.size: int = 4096 + 8 * len(request.name) + 2 * len(self._value)
         """Approximate memory usage in bytes."""
         self._call = call
         self._user_id = user_id
@@ -68,7 +69,7 @@ class LockRequest:
         try:
             if self._needs_lease:
                 await self._execute(ops.LeaseGrant(self._lease, DEFAULT_TTL_S))
-            written = (await self._execute(ops.Put(self._key, lease=self._lease))).revision
+            written = (await self._execute(ops.Put(self._key, self._value, self._lease))).revision
             own = self._dispatcher.store.get(self._key)  # This node has applied the put.
             if own is None or own.create_revision > written:
                 failures.fail_call(self._call, failures.LOCK_KEY_LOST)
@@ -80,7 +81,9 @@ class LockRequest:
                 if revision is None:
                     await self._leave_queue(own.create_revision, written)
             if revision is not None:
-                self._call.reply(responses.create(pb.LockResponse, revision, key=self._key))
+                leader = {"name": self._name, "key": self._key, "rev": own.create_revision, "lease": self._lease}
+                fields = {"key": self._key} if self._call.method.name == "Lock" else {"leader": leader}
+                self._call.reply(responses.create(self._call.method.response, revision, **fields))
         except RequestError as error:
             failures.fail_call(self._call, error.failure)
 
@@ -101,7 +104,8 @@ class LockRequest:
             if not result.succeeded:
                 raise RequestError(failures.LOCK_KEY_LOST)
             (older,) = result.responses
-            assert isinstance(older, ops.RangeResult)
+            if not isinstance(older, ops.RangeResult):
+                raise RequestError(TOO_MANY_SCANNED)
             if not older.kvs:
                 return None if self._call.is_closed else result.revision
             await self._wait_for_deletion(own, older.kvs[0])

@@ -5,15 +5,18 @@ EtcdConnection  →  Http2Session or GatewaySession  →  ServerCall  →  Handl
 # mypy: disallow-untyped-calls=False
 # twisted.application is unannotated.
 
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry
 from twisted.application.service import Service
+from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IAddress, IListeningPort
 from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.task import deferLater
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.principal import AuthenticationError, Principal
@@ -28,7 +31,6 @@ from paxos_twisted.server.etcd.http2 import Http2Session
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.etcd.server_call import CallContext
 from paxos_twisted.server.lifecycle import Lifecycle
-from paxos_twisted.server.web.status import not_ready_reason
 from paxos_twisted.transport.tls import AlpnServerFactory, TlsScheduler
 
 DEADLINE_TICKS: Final = 5
@@ -36,6 +38,9 @@ DEADLINE_TICKS: Final = 5
 
 ACTIVITY_TICKS: Final = 25
 """Ticks between two passes that mark the connections with open calls as active."""
+
+DRAIN_TIMEOUT_S: Final = 5.0
+"""Maximum time for which a stopping node keeps working on the calls that it has accepted."""
 
 ALPN_PROTOCOLS: Final = ("http/1.1", "h2")
 """The protocols in order of preference. gRPC clients offer only h2, and JSON clients must get HTTP/1.1."""
@@ -73,17 +78,23 @@ class EtcdPort(Factory[Protocol]):
     def on_tick(self) -> None:
         """Enforce deadlines, and keep quiet watches from being evicted as idle connections."""
         self._tick_count += 1
+        self.context.pacer.on_tick()
         if not self._tick_count % DEADLINE_TICKS:
             self.context.start_timers()
         if not self._tick_count % ACTIVITY_TICKS:
             for connection, session in self._sessions.items():
-                if session.has_calls:
+                if session.calls:
                     connection.mark_active()
 
     def drain(self) -> None:
         """Ask all clients to send further calls to other nodes. Open calls continue."""
         for session in self._sessions.values():
             session.drain()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all calls have been answered, apart from streams and lock requests."""
+        return all(call.method.is_unbounded for session in self._sessions.values() for call in session.calls)
 
     def _open_session(self, connection: EtcdConnection, is_http2: bool) -> HttpSession:
         if connection.principal is not None:
@@ -164,16 +175,27 @@ class EtcdService(Service):
         except CannotListenError as error:
             self._lifecycle.fail(f"cannot listen for etcd clients on {self._address}: {error.socketError}")
 
-    def stopService(self) -> None:
-        """Stop listening and send clients elsewhere. The node closes the connections after it has drained."""
+    def stopService(self) -> "Deferred[None] | None":
+        """Stop listening and send clients elsewhere. The node closes the connections after it has drained.
+
+        Returns:
+            A Deferred that fires when the accepted calls have been answered, because clients cannot retry writes.
+        """
         super().stopService()
         listening_port, self._listening_port = self._listening_port, None
-        if listening_port is not None and self.port is not None:
-            listening_port.stopListening()
-            self.port.drain()
+        if listening_port is None or self.port is None:
+            return None
+        listening_port.stopListening()
+        self.port.drain()
+        return Deferred.fromCoroutine(self._wait_until_idle(self.port))
+
+    async def _wait_until_idle(self, port: EtcdPort) -> None:
+        deadline = time.monotonic() + DRAIN_TIMEOUT_S
+        while not (port.is_idle or self._lifecycle.failure) and time.monotonic() < deadline:
+            await deferLater(port.context.clock, 0.005)
 
     def _resolve_user(self, principal: Principal) -> int:
         return self._components.clients.authenticator.authenticate(principal, "")
 
     def _not_ready_reason(self) -> str | None:
-        return not_ready_reason(self._lifecycle, self._components)
+        return self._components.clients.availability.not_ready_reason()

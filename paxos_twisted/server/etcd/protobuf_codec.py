@@ -1,14 +1,15 @@
-"""Decoding of untrusted protobuf requests in bounded time and memory.
+"""Decoding of untrusted protobuf requests and encoding of large responses, in bounded time and memory.
 
 An empty submessage takes two bytes on the wire, so a request within the size limit can expand into a million objects.
 The fields of a large request are therefore counted before it is decoded.
 """
 
+from collections.abc import Iterator
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from paxos_twisted.server.etcd.calls import Code, RpcError
+from paxos_twisted.server.etcd.calls import Code, LazyMessage, RpcError
 from paxos_twisted.server.etcd.schema import Message
 
 FIELDS_MAX: Final = 16_384
@@ -31,6 +32,28 @@ def decode_request(message_type: Any, data: bytes) -> Message:
         return message_type.FromString(data)
     except (DecodeError, UnicodeDecodeError) as error:
         raise RpcError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from None
+
+
+def encode_in_steps(message: LazyMessage) -> Iterator[bytes]:
+    """Yield a message's encoding in pieces, which may be empty. Concatenated messages decode as their union."""
+    for part in message.generate_parts():
+        if not isinstance(part, tuple):
+            yield b"" if part is None else part().SerializeToString()
+            continue
+        name, child = part
+        if child.size is None:
+            total = 0
+            for size in map(len, encode_in_steps(child)):
+                total += size
+                yield b""
+            child.size = total
+        number = message.message_type.DESCRIPTOR.fields_by_name[name].number
+        yield _encode_varint(8 * number + _LENGTH_DELIMITED) + _encode_varint(child.size)
+        yield from encode_in_steps(child)
+
+
+def _encode_varint(value: int) -> bytes:
+    return bytes((value,)) if value < 0x80 else bytes((value & 0x7F | 0x80,)) + _encode_varint(value >> 7)
 
 
 def _check_field_count(root: Any, data: bytes) -> None:

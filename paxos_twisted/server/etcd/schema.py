@@ -22,6 +22,7 @@ _ENUMS: Final = {
     "EventType": "PUT DELETE",
     "AlarmAction": "GET ACTIVATE DEACTIVATE",
     "AlarmType": "NONE NOSPACE CORRUPT",
+    "ServingStatus": "UNKNOWN SERVING NOT_SERVING SERVICE_UNKNOWN",
 }
 """The values of each enumeration, numbered from 0. They are available as `pb.EventType.PUT`."""
 
@@ -88,7 +89,11 @@ _MESSAGES: Final = {
     "AlarmRequest": "AlarmAction action, uint64 memberID, AlarmType alarm",
     "AlarmMember": "uint64 memberID, AlarmType alarm",
     "AlarmResponse": "ResponseHeader header, repeated AlarmMember alarms",
+    "DefragmentRequest": "",
+    "DefragmentResponse": "ResponseHeader header",
     # Auth
+    "AuthStatusRequest": "",
+    "AuthStatusResponse": "ResponseHeader header, bool enabled, uint64 authRevision",
     "AuthenticateRequest": "string name, string password",
     "AuthenticateResponse": "ResponseHeader header, string token",
     # Lock
@@ -96,6 +101,19 @@ _MESSAGES: Final = {
     "LockResponse": "ResponseHeader header, bytes key",
     "UnlockRequest": "bytes key",
     "UnlockResponse": "ResponseHeader header",
+    # Election
+    "LeaderKey": "bytes name, bytes key, int64 rev, int64 lease",
+    "CampaignRequest": "bytes name, int64 lease, bytes value",
+    "CampaignResponse": "ResponseHeader header, LeaderKey leader",
+    "ProclaimRequest": "LeaderKey leader, bytes value",
+    "ProclaimResponse": "ResponseHeader header",
+    "LeaderRequest": "bytes name",
+    "LeaderResponse": "ResponseHeader header, KeyValue kv",
+    "ResignRequest": "LeaderKey leader",
+    "ResignResponse": "ResponseHeader header",
+    # Health
+    "HealthCheckRequest": "string service",
+    "HealthCheckResponse": "ServingStatus status",
 }
 """The fields of each message, numbered from 1 unless a number is given.
 
@@ -148,7 +166,9 @@ class Method(NamedTuple):
         request: The class of the request message.
         response: The class of the response message.
         json_paths: The paths in the JSON gateway, such as "/v3/kv/put".
-        streaming: True for a bidirectional stream, False for a unary call.
+        streaming: True if the call has a stream of responses, False for a unary call.
+        is_public: Whether the call needs no credentials.
+        is_unbounded: Whether the call may stay open indefinitely.
     """
 
     name: str
@@ -157,13 +177,23 @@ class Method(NamedTuple):
     response: Any
     json_paths: tuple[str, ...]
     streaming: bool
+    is_public: bool
+    is_unbounded: bool
 
 
-def _define(path: str, *json_paths: str, stem: str = "", streaming: bool = False) -> Method:
-    name = path.rpartition("/")[2]
+def _define(
+    path: str,
+    *json_paths: str,
+    name: str = "",
+    stem: str = "",
+    streaming: bool = False,
+    is_public: bool = False,
+    waits: bool = False,
+) -> Method:
+    name = name or path.rpartition("/")[2]
     request, response = (getattr(pb, (stem or name) + end) for end in ("Request", "Response"))
     gateway_paths = tuple(f"/v3/{json_path}" for json_path in json_paths)
-    return Method(name, path, request, response, gateway_paths, streaming)
+    return Method(name, path, request, response, gateway_paths, streaming, is_public, streaming or waits)
 
 
 METHODS: Final = {
@@ -183,9 +213,18 @@ METHODS: Final = {
         _define("/etcdserverpb.Cluster/MemberList", "cluster/member/list"),
         _define("/etcdserverpb.Maintenance/Status", "maintenance/status"),
         _define("/etcdserverpb.Maintenance/Alarm", "maintenance/alarm"),
-        _define("/etcdserverpb.Auth/Authenticate", "auth/authenticate"),
-        _define("/v3lockpb.Lock/Lock", "lock/lock"),
+        _define("/etcdserverpb.Maintenance/Defragment", "maintenance/defragment"),
+        _define("/etcdserverpb.Auth/Authenticate", "auth/authenticate", is_public=True),
+        _define("/etcdserverpb.Auth/AuthStatus", "auth/status"),
+        _define("/v3lockpb.Lock/Lock", "lock/lock", waits=True),
         _define("/v3lockpb.Lock/Unlock", "lock/unlock"),
+        _define("/v3electionpb.Election/Campaign", "election/campaign", waits=True),
+        _define("/v3electionpb.Election/Proclaim", "election/proclaim"),
+        _define("/v3electionpb.Election/Leader", "election/leader"),
+        _define("/v3electionpb.Election/Observe", "election/observe", stem="Leader", streaming=True),
+        _define("/v3electionpb.Election/Resign", "election/resign"),
+        _define("/grpc.health.v1.Health/Check", name="HealthCheck", is_public=True),
+        _define("/grpc.health.v1.Health/Watch", name="HealthWatch", stem="HealthCheck", streaming=True, is_public=True),
     )
 }
 """The supported methods, by gRPC path."""

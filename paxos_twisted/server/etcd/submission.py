@@ -20,6 +20,7 @@ import msgspec
 from twisted.logger import Logger
 
 from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED
+from paxos_twisted.apps.etcd.operations import Failure
 from paxos_twisted.common.limits import (
     BYTES_PER_COST_UNIT,
     CHEAP_REQUEST_COST_MAX,
@@ -142,6 +143,7 @@ class _Source:
         budget: SharedBudget,
         session: _Session,
         open_session: Callable[[int], _Session],
+        on_confirmed: Callable[[], None],
     ) -> None:
         self.user_id = user_id
         self.is_closed = False
@@ -151,6 +153,7 @@ class _Source:
         self._admission = clients.admission
         self._budget = budget
         self._open_session = open_session
+        self._on_confirmed = on_confirmed
         self._commands: dict[int, _Request] = {}  # By sequence number, oldest first.
         self._reads: dict[int, _Request] = {}
         self._retries: set[int] = set()
@@ -221,6 +224,8 @@ class _Source:
         self._retries.discard(seq)
         self._budget.charge(self.owner, -request.size)
         try:
+            if request.route != SERIALIZABLE and type(result) is not Failure:
+                self._on_confirmed()
             request.callback(request.context, result)
         except Exception:  # The driver is on the stack, and would stop the node.
             _log.failure("cannot deliver the result of an etcd request")
@@ -296,6 +301,8 @@ class Submitter:
     """
 
     def __init__(self, clients: ClientPort, state: ReplicatedState) -> None:
+        self.on_confirmed: Callable[[], None] = lambda: None
+        """Hook that runs before the delivery of each result for which a quorum was needed."""
         self._clients = clients
         self._state = state
         self._budget = SharedBudget(PENDING_BYTES_MAX)
@@ -377,7 +384,9 @@ class Submitter:
                 del self._idle_sessions[user_id]
         else:
             session = self._open_session(user_id)
-        source = self._sources[key] = _Source(user_id, self._clients, self._budget, session, self._open_session)
+        source = self._sources[key] = _Source(
+            user_id, self._clients, self._budget, session, self._open_session, self.on_confirmed
+        )
         return source
 
     def _remove_source(self, key: tuple[int, object]) -> None:

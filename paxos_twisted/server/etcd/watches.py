@@ -1,7 +1,7 @@
 """Watches, served from the local replica's history.
 
-A watcher is a key range and a position in the history. No events are queued, so a client that stops reading uses no
-additional memory. It falls behind, and is canceled once its next event has been compacted. Two phases alternate:
+A watcher is a key range and a position in the history. No events are queued. A client that stops reading falls behind,
+and is canceled once its next event has been compacted. Two phases alternate:
 
 1. *Dispatch* looks up each new change in an index, and wakes the watchers of the matching ranges.
 2. *Delivery* gives each writable stream a share of work, in which it sends the events of its woken watchers.
@@ -12,28 +12,32 @@ when the turn's budget is spent, so the store and the set of watchers may change
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
+from math import inf
 from typing import Any, Final
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted.apps.etcd.errors import COMPACTED, PERMISSION_DENIED
-from paxos_twisted.apps.etcd.limits import RESULT_KEY_OVERHEAD_BYTES
+from paxos_twisted.apps.etcd.executor import measure_result
 from paxos_twisted.apps.etcd.operations import OPEN_END
 from paxos_twisted.apps.etcd.permissions import format_permission
-from paxos_twisted.apps.etcd.store import Store
+from paxos_twisted.apps.etcd.store import Change
 from paxos_twisted.common.limits import CLIENT_MEMORY_BYTES_MAX
 from paxos_twisted.server.etcd import failures
-from paxos_twisted.server.etcd.calls import Call
+from paxos_twisted.server.etcd.calls import Call, LazyMessage, Part
 from paxos_twisted.server.etcd.conversion import ResponseFactory, fill_key_value
+from paxos_twisted.server.etcd.history import KEYS_PER_STEP, Event, HistoryReader
+from paxos_twisted.server.etcd.paced_results import split_into_parts
 from paxos_twisted.server.etcd.schema import Message, pb
 from paxos_twisted.server.etcd.submission import SharedBudget
 from paxos_twisted.server.etcd.watch_index import RangeIndex
 from paxos_twisted.statemachine.users import UserTable
 
-TURN_COST: Final = 5000
+TURN_COST: Final = 3000
 """Amount of work after which watches yield to the reactor."""
 
 STREAM_COST: Final = 2000
@@ -42,11 +46,11 @@ STREAM_COST: Final = 2000
 EVENT_COST: Final = 5
 MESSAGE_COST: Final = 20
 
-RESPONSE_BYTES: Final = 256 * 1024
+RESPONSE_BYTES: Final = 16 * 1024
 """Size at which a response ends with the current revision."""
 
-RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Size at which a watcher is canceled, because a revision cannot be split. Only `prev_kv` or huge deletes reach it."""
+FRAGMENT_BYTES: Final = 1536 * 1024
+"""Size at which a revision is split, for a watcher that has asked for fragments."""
 
 WATCHER_BYTES: Final = 2048
 """Approximate memory usage of a watcher with a range of its own, excluding keys."""
@@ -69,7 +73,7 @@ class _WatchedRange:
     known_from: int
     """The position from which `matches` is complete."""
     matches: list[int] = field(default_factory=list)
-    idle: dict["_Watcher", None] = field(default_factory=dict)
+    idle: dict["Watcher", None] = field(default_factory=dict)
     """The watchers that have received all dispatched changes."""
     watcher_count: int = 0
 
@@ -97,7 +101,9 @@ class _WatchedRange:
 
 
 @dataclass(slots=True, eq=False)
-class _Watcher:
+class Watcher:
+    """A range, the options of its watch, and a position in the history."""
+
     watch_id: int
     range: _WatchedRange
     start_revision: int
@@ -105,19 +111,84 @@ class _Watcher:
     """The next position to examine. It is not advanced while the watcher is idle."""
     wants_puts: bool
     wants_deletes: bool
-    wants_previous: bool
+    previous_after: float
+    """The revision after which events include the previous version. etcd omits it if it has been compacted."""
+    wants_fragments: bool
     wants_progress: bool
-    wake: Callable[["_Watcher"], None]
+    wake: Callable[["Watcher"], None]
     has_sent_events: bool = False
     """Whether events were sent in the current progress interval."""
     is_canceled: bool = False
+
+    def select(self, history: HistoryReader, change: Change) -> Event | None:
+        """Return the event that the watcher receives for a change, if any."""
+        if change.revision < self.start_revision or not self.range.contains(change.key):
+            return None
+        event = history.get_event(change)
+        if not (self.wants_puts if event.kv.version else self.wants_deletes):
+            return None
+        return event if change.revision > self.previous_after else Event(event.kv, None)
+
+
+def _measure_event(event: Event) -> int:
+    return measure_result(event.kv) + (0 if event.prev_kv is None else measure_result(event.prev_kv))
+
+
+def _add_events(response: Message, events: Sequence[Event]) -> Message:
+    for kv, previous in events:
+        event = response.events.add()
+        fill_key_value(event.kv, kv)
+        if not kv.version:
+            event.type = pb.EventType.DELETE
+        if previous is not None:
+            fill_key_value(event.prev_kv, previous)
+    return response
+
+
+@dataclass(slots=True)
+class _PacedEvents:
+    """The response, or its fragments, with `events` followed by the watcher's events at the positions in `rest`."""
+
+    history: HistoryReader
+    watcher: Watcher
+    head: Message
+    events: list[Event]
+    rest: range
+    next_fragment: range = range(0)
+
+    def __iter__(self) -> Iterator[LazyMessage]:
+        while self.events or self.rest:
+            yield LazyMessage(pb.WatchResponse, self._generate_parts)
+            self.events, self.rest, self.next_fragment = [], self.next_fragment, range(0)
+
+    def _generate_parts(self) -> Iterator[Part]:
+        yield lambda: self.head
+        yield from split_into_parts(self._read(), _measure_event, lambda batch: _add_events(pb.WatchResponse(), batch))
+        if self.next_fragment:
+            yield partial(pb.WatchResponse, fragment=True)
+
+    def _read(self) -> Iterator[list[Event]]:
+        batch, total = self.events.copy(), sum(map(_measure_event, self.events))
+        for position in self.rest:
+            if (event := self.watcher.select(self.history, self.history.get_change(position))) is not None:
+                size = _measure_event(event)
+                if self.watcher.wants_fragments and total and total + size > FRAGMENT_BYTES:
+                    self.next_fragment = range(position, self.rest.stop)
+                    break
+                total += size
+                batch.append(event)
+            if not position % KEYS_PER_STEP:
+                yield batch
+                batch = []
+        yield batch
 
 
 class ChangeDispatcher:
     """Matcher of new changes against the watched ranges and the keys that lock requests await."""
 
-    def __init__(self, store: Store) -> None:
-        self.store = store
+    def __init__(self, history: HistoryReader) -> None:
+        self.history = history
+        self.store = store = history.store
         self.position = store.end_position
         """The position of the next change to dispatch."""
         self.revision = store.revision
@@ -162,13 +233,13 @@ class ChangeDispatcher:
         if not self.is_needed:
             self.position = end
         while (position := self.position) < end:
-            if position < store.start_position:
+            if position < self.history.start_position:
                 end, revision = store.end_position, store.revision
                 yield from self._skip_gap()
                 continue
             self.position += 1
-            key = store.get_change(position).key
-            cost = 1 + index.lookup_count // 4
+            key = self.history.get_change(position).key
+            cost = (EVENT_COST if store.tombstones.index.by_key else 1) + index.lookup_count // 4
             for watched in index.find_candidates(key):
                 cost += 1
                 if watched.contains(key):
@@ -181,7 +252,7 @@ class ChangeDispatcher:
 
     def _skip_gap(self) -> Iterator[int]:
         """Wake all watchers and listeners, because undispatched changes were freed or skipped by a snapshot."""
-        position, self.position = self.position, self.store.start_position
+        position, self.position = self.position, self.history.start_position
         for watched in self._index.values.values():
             watched.known_from, watched.matches = self.position, []
             watched.wake(position)
@@ -223,13 +294,15 @@ class WatchStream:
         self._user_id = user_id
         self._owner = user_id or call.caller
         self._dispatcher = dispatcher
+        self._history = dispatcher.history
         self._store = dispatcher.store
         self._responses = responses
         self._users = users
         self._budget = budget
         self._schedule = schedule
-        self._watchers: dict[int, _Watcher] = {}
-        self._woken: OrderedDict[_Watcher, None] = OrderedDict()
+        self._watchers: dict[int, Watcher] = {}
+        self._woken: OrderedDict[Watcher, None] = OrderedDict()
+        self._current: Watcher | None = None  # The watcher whose response is being built.
         self._next_id = 0
         self._progress_revision = 0  # The minimum revision for the reply to a pending progress request, or 0.
         self._is_notification_due = False
@@ -262,6 +335,10 @@ class WatchStream:
         for watched in {watcher.range for watcher in self._watchers.values()}:
             yield format_permission("read", watched.key, watched.range_end)
 
+    def list_positions(self) -> Iterator[int]:
+        """Yield the positions of the watchers that are behind."""
+        return (watcher.position for watcher in (self._current, *self._woken) if watcher is not None)
+
     def close(self) -> None:
         """Remove all watchers."""
         for watcher in list(self._watchers.values()):
@@ -271,9 +348,11 @@ class WatchStream:
         """Send this stream's share of the dispatched events, followed by any progress notifications."""
         spent = 0
         while self._woken and not self.call.is_blocked and spent < STREAM_COST:
-            for cost in self._send_events(self._woken.popitem(last=False)[0]):
+            self._current, _ = self._woken.popitem(last=False)
+            for cost in self._send_events(self._current):
                 spent += cost
                 yield cost
+            self._current = None
         if self._is_notification_due:
             self._is_notification_due = False
             yield from self._send_notifications()
@@ -301,14 +380,15 @@ class WatchStream:
             watch_id, self._next_id = self._next_id, self._next_id + 1
         start_revision = request.start_revision or store.revision + 1
         filters = set(request.filters[:64])  # Only two filters exist.
-        watcher = self._watchers[watch_id] = _Watcher(
+        watcher = self._watchers[watch_id] = Watcher(
             watch_id,
             self._dispatcher.acquire_range(key, range_end),
             start_revision,
             store.end_position if start_revision > store.revision else store.find_position(start_revision),
             wants_puts=pb.FilterType.NOPUT not in filters,
             wants_deletes=pb.FilterType.NODELETE not in filters,
-            wants_previous=request.prev_kv,
+            previous_after=store.compact_revision if request.prev_kv else inf,
+            wants_fragments=request.fragment,
             wants_progress=request.progress_notify,
             wake=self._wake,
         )
@@ -319,6 +399,7 @@ class WatchStream:
         if start_revision < store.compact_revision:
             self._cancel_compacted(watcher)
         else:
+            self._history.keep_from(watcher.position)
             self._wake(watcher)
 
     def _find_problem(self, request: Message, key: bytes, range_end: bytes) -> str:
@@ -326,6 +407,8 @@ class WatchStream:
         if request.start_revision < 0:
             return COMPACTED.message
         if not self._users.has_permission(self._user_id, (format_permission("read", key, range_end),)):
+            if not self.call.is_synchronized:
+                raise failures.make_tentative(PERMISSION_DENIED)
             return f"rpc error: code = PermissionDenied desc = {PERMISSION_DENIED.message}"
         if range_end not in (b"", OPEN_END) and key >= range_end:
             return "mvcc: watcher range is empty"
@@ -335,64 +418,52 @@ class WatchStream:
             return "etcdserver: too many watchers on this node; cancel some, or watch a prefix"
         return ""
 
-    def _wake(self, watcher: _Watcher) -> None:
+    def _wake(self, watcher: Watcher) -> None:
         self._woken[watcher] = None
         self._schedule(self)
 
-    def _send_events(self, watcher: _Watcher) -> Iterator[int]:
+    def _send_events(self, watcher: Watcher) -> Iterator[int]:
         """Send at most one response of whole revisions, and then requeue the watcher or mark it as idle."""
-        store, watched, end = self._store, watcher.range, self._dispatcher.position
-        response = self._responses.create(pb.WatchResponse, self._dispatcher.revision, watch_id=watcher.watch_id)
-        size = spent = revision = 0
+        history, watched, end = self._history, watcher.range, self._dispatcher.position
+        events: list[Event] = []
+        size = spent = revision = position = 0
         while not watcher.is_canceled:
             position = watcher.position = watched.skip_unmatched(watcher.position, end)
             if position >= end:
+                revision = self._dispatcher.revision
                 break
-            if position < store.start_position:
-                if watcher.start_revision < store.compact_revision:
+            if position < history.start_position:
+                if watcher.start_revision < self._store.compact_revision:
                     self._cancel_compacted(watcher)
-                watcher.position = store.start_position
+                watcher.position = history.start_position
                 continue
-            change = store.get_change(position)
-            if change.revision != revision and (size >= RESPONSE_BYTES or spent >= STREAM_COST):
+            change = history.get_change(position)
+            if size >= RESPONSE_BYTES or spent >= STREAM_COST:
+                if change.revision == revision:  # The rest of the revision is read while the response is sent.
+                    watcher.position = history.find_position(revision + 1)
                 break
             watcher.position += 1
             cost = 1
-            if change.revision >= watcher.start_revision and watched.contains(change.key):
+            if (event := watcher.select(history, change)) is not None:
+                events.append(event)
                 revision = change.revision
-                event_size = self._add_event(response, watcher, position)
-                size += event_size
-                cost += EVENT_COST + event_size // 512
-                if size > RESPONSE_BYTES_MAX:
-                    reason = f"etcdserver: the events of revision {revision} exceed {RESPONSE_BYTES_MAX} bytes"
-                    self._cancel(watcher, 0, compact_revision=revision + 1, cancel_reason=reason)
+                size += _measure_event(event)
+                cost += EVENT_COST
             spent += cost
             yield cost
         if not watcher.is_canceled:
             (watched.idle if watcher.position >= end else self._woken)[watcher] = None
-            if size:
+            if events:
                 watcher.has_sent_events = True
-                self.call.send(response)
-        yield MESSAGE_COST
-
-    def _add_event(self, response: Message, watcher: _Watcher, position: int) -> int:
-        """Add an event to a response unless the watcher filters it out, and return the added size."""
-        kv, previous = self._store.get_event(position)
-        if not (watcher.wants_puts if kv.version else watcher.wants_deletes):
-            return 0
-        # Compacted changes can be delivered until they are freed, except for their previous versions.
-        if watcher.wants_previous and kv.mod_revision < self._store.compact_revision:
-            self._cancel_compacted(watcher)
-            return 0
-        event = response.events.add()
-        fill_key_value(event.kv, kv)
-        if not kv.version:
-            event.type = pb.EventType.DELETE
-        key_size = RESULT_KEY_OVERHEAD_BYTES + len(kv.key)
-        if previous is None or not watcher.wants_previous:
-            return key_size + len(kv.value)
-        fill_key_value(event.prev_kv, previous)
-        return 2 * key_size + len(kv.value) + len(previous.value)
+                # Some clients resume after the header's revision, so it must not be ahead of unsent events.
+                head = self._responses.create(pb.WatchResponse, revision, watch_id=watcher.watch_id)
+                rest = range(position, watcher.position)
+                if rest or not self.call.has_room(size):
+                    history.hold(self.call, position)
+                    self.call.send_paced(_PacedEvents(history, watcher, head, events, rest))
+                else:
+                    self.call.send(_add_events(head, events))
+        yield MESSAGE_COST + min(size, RESPONSE_BYTES) // 512
 
     def _send_notifications(self) -> Iterator[int]:
         revision = self._dispatcher.revision
@@ -403,15 +474,15 @@ class WatchStream:
             watcher.has_sent_events = False
             yield MESSAGE_COST
 
-    def _cancel_compacted(self, watcher: _Watcher) -> None:
+    def _cancel_compacted(self, watcher: Watcher) -> None:
         self._cancel(watcher, 0, compact_revision=self._store.compact_revision)  # etcd reports no revision either.
 
-    def _cancel(self, watcher: _Watcher, revision: int, **fields: Any) -> None:
+    def _cancel(self, watcher: Watcher, revision: int, **fields: Any) -> None:
         if not watcher.is_canceled:  # Any earlier send may have closed the stream.
             self._remove(watcher)
             self._send(revision, watch_id=watcher.watch_id, canceled=True, **fields)
 
-    def _remove(self, watcher: _Watcher) -> None:
+    def _remove(self, watcher: Watcher) -> None:
         watcher.is_canceled = True
         del self._watchers[watcher.watch_id]
         self._woken.pop(watcher, None)
@@ -434,8 +505,10 @@ def _measure_watcher(key: bytes, range_end: bytes) -> int:
 class WatchHub:
     """Scheduler of dispatch and delivery for all watch streams of a node."""
 
-    def __init__(self, store: Store, users: UserTable, responses: ResponseFactory, clock: IReactorTime) -> None:
-        self.dispatcher = ChangeDispatcher(store)
+    def __init__(
+        self, history: HistoryReader, users: UserTable, responses: ResponseFactory, clock: IReactorTime
+    ) -> None:
+        self.dispatcher = ChangeDispatcher(history)
         self._users = users
         self._responses = responses
         self._clock = clock
@@ -445,9 +518,9 @@ class WatchHub:
         self._work: Iterator[int] | None = None  # Set while the work is running or suspended.
         self._remaining_cost = TURN_COST
 
-    def open_stream(self, call: Call, user_id: int) -> WatchStream:
+    def open_stream(self, call: Call, user_id: int, stream_type: type[WatchStream] = WatchStream) -> WatchStream:
         """Return the handler of a new call. Pass it to `close_stream` when the call ends."""
-        stream = WatchStream(
+        stream = stream_type(
             call,
             user_id,
             dispatcher=self.dispatcher,
@@ -469,6 +542,11 @@ class WatchHub:
         """Send the current revision to the watchers with `progress_notify` that had no events since the last call."""
         for stream in list(self._streams):
             stream.notify_progress()
+
+    def update_retention(self) -> None:
+        """Retain the history that the clients that are reading still need."""
+        positions = [at for stream in self._streams if not stream.call.is_stalled for at in stream.list_positions()]
+        self.dispatcher.history.update_retention(min([self.dispatcher.position, *positions]))
 
     def push(self) -> None:
         """Deliver new events, continuing in later reactor turns if there are too many."""

@@ -15,11 +15,10 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.peers.faults import format_rule
-from paxos_twisted.server.peers.manager import PeerManager
+from paxos_twisted.server.readiness import not_ready_reason
 from paxos_twisted.server.replica_service import ReplicaService
 from paxos_twisted.server.state_hash import StateHash
 from paxos_twisted.server.storage_service import StorageService
@@ -143,35 +142,6 @@ class NodeStatusProvider:
         return json_response([msgspec.structs.asdict(member) for member in members])
 
 
-def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) -> str | None:
-    """Return the reason the node cannot serve requests, or None if it is ready.
-
-    Everything that reports readiness uses this function. It adds the state of the process and of its connections to
-    `Driver.not_ready_reason`.
-    """
-    if lifecycle.is_terminating:
-        return lifecycle.failure or "the node is shutting down"
-    if components is None:
-        return "the node is recovering its log"
-    driver, links = components.driver, components.links
-    if components.clients.availability.is_draining:
-        return components.clients.availability.cluster_conflict or "membership change in progress"
-    if driver.status.join_state is JoinState.FENCED:
-        return driver.not_ready_reason
-    if driver.status.disk_problem:  # It can also keep the node from completing handshakes.
-        return driver.status.disk_problem
-    rejections = links.rejections()
-    if rejections and not any(link.is_up for link in links.links.values()):
-        return rejections[0]
-    if not driver.status.is_participating:
-        return f"{driver.not_ready_reason}{_format_link_errors(links)}"
-    peer_count, connected_count = len(links.links), len(driver.status.established_peers)
-    if driver.not_ready_reason and connected_count + 1 <= (peer_count + 1) // 2:
-        reason = f"no quorum: connected to {connected_count} of {peer_count} peers"
-        return f"{reason}{_format_link_errors(links)}"
-    return driver.not_ready_reason or None
-
-
 def _describe_gaps(slots: Sequence[int]) -> list[str]:
     if not slots:
         return []
@@ -179,17 +149,6 @@ def _describe_gaps(slots: Sequence[int]) -> list[str]:
         f"skipped slot{'s' * (len(slots) > 1)} {', '.join(map(str, slots))} (--skip-slots); clients wait until the "
         "next leader fills the gap, so kill this node or run paxosctl move-leader"
     ]
-
-
-def _format_link_errors(links: PeerManager) -> str:
-    """Format link errors as a parenthesized suffix. Refused connections are omitted as normal during startup."""
-    errors = {
-        peer: link.rejection or link.connect_error
-        for peer, link in links.links.items()
-        if link.rejection or (link.connect_error and not link.is_refused)
-    }
-    descriptions = [f"node {peer}: {error}" for peer, error in errors.items()]
-    return f" ({'; '.join(descriptions)})" if descriptions else ""
 
 
 def _list_members(config: Config, driver: Driver) -> list[MemberStatus]:

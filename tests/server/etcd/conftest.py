@@ -1,11 +1,13 @@
 """A running cluster with the etcd application."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 
 import pytest
 
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.relaxed_timeouts import RELAXED_CONFIG
+from tests.server.etcd.clients import Client, Connect, JsonClient
 
 
 @pytest.fixture(scope="module")
@@ -17,3 +19,15 @@ def etcd_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPa
         cluster.start()
         cluster.wait_ready()
         yield cluster
+
+
+@pytest.fixture
+def connect(request: pytest.FixtureRequest, etcd_cluster: LocalCluster) -> Iterator[Connect]:
+    """A function that opens a gRPC client or, with the parameter "json", a JSON client."""
+    client_type = JsonClient if getattr(request, "param", "") == "json" else Client
+    with ExitStack() as stack:
+
+        def open_client(node: int = 1, cluster: LocalCluster = etcd_cluster, **options: str) -> Client:
+            return stack.enter_context(closing(client_type(cluster, node, **options)))
+
+        yield open_client

@@ -1,118 +1,20 @@
 """Locks, authentication and failover of the etcd API, through grpcio on a real cluster."""
 
-import shutil
 import time
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
 
-import grpc
 import pytest
 
 from paxos_twisted.common.limits import FAILED_LOGINS_MAX
-from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
-from paxos_twisted.server.etcd.schema import METHODS, Message, pb
+from paxos_twisted.server.etcd.schema import pb
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.server.etcd.clients import Connect, add_user, change_user, fails_with, inject_fault, list_followers
 
 pytestmark = pytest.mark.integration
-
-METHODS_BY_NAME = {method.name: method for method in METHODS.values()}
-
-
-class Client:
-    """A connection to one node, with the certificate of `user` or with none."""
-
-    def __init__(self, cluster: LocalCluster, node: int, user: str = "operator", **metadata: str) -> None:
-        files = ["ca.crt", f"{user}.key", f"{user}.crt"] if user else ["ca.crt"]
-        credentials = grpc.ssl_channel_credentials(*((cluster.config.cert_dir / name).read_bytes() for name in files))
-        options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
-        self.channel = grpc.secure_channel(str(cluster.config.node(node).etcd), credentials, options)
-        self.cluster = cluster
-        self.metadata = tuple(metadata.items())
-
-    def start(self, name: str, /, timeout: float = 60, **fields: Any) -> Any:
-        method = METHODS_BY_NAME[name]
-        stub = self.channel.unary_unary(method.path, method.request.SerializeToString, method.response.FromString)
-        return stub.future(method.request(**fields), timeout, self.metadata)
-
-    def call(self, name: str, /, **fields: Any) -> Message:
-        return self.start(name, **fields).result()
-
-    def stream(self, name: str, *requests: Message) -> Any:
-        method = METHODS_BY_NAME[name]
-        stub = self.channel.stream_stream(method.path, method.request.SerializeToString, method.response.FromString)
-        return stub(iter(requests), 120, self.metadata)
-
-    def watch(self, key: bytes, **fields: Any) -> Any:
-        responses = self.stream("Watch", pb.WatchRequest(create_request={"key": key, **fields}))
-        assert not next(responses).canceled
-        return responses
-
-    def grant(self) -> int:
-        return int(self.call("LeaseGrant", TTL=600).ID)
-
-    def list_queue(self, name: bytes) -> list[Message]:
-        return list(self.call("Range", key=name + b"/", range_end=name + b"0").kvs)
-
-    def wait_for_queue(self, name: bytes, length: int) -> None:
-        self.cluster.wait_until(lambda: len(self.list_queue(name)) == length, 30, "wrong number of lock keys")
-
-    def enqueue(self, name: bytes, lease: int = 0) -> Any:
-        """Start a `Lock` call, and wait until it has written its key."""
-        before, call = self.list_queue(name), self.start("Lock", name=name, lease=lease or self.grant())
-        self.cluster.wait_until(lambda: self.list_queue(name) != before, 30, "the request was not queued")
-        return call
-
-
-Connect = Callable[..., Client]
-
-
-@pytest.fixture
-def connect(etcd_cluster: LocalCluster) -> Iterator[Connect]:
-    with ExitStack() as stack:
-
-        def open_client(node: int = 1, cluster: LocalCluster = etcd_cluster, **options: str) -> Client:
-            client = Client(cluster, node, **options)
-            stack.callback(client.channel.close)
-            return client
-
-        yield open_client
-
-
-@contextmanager
-def fails_with(code: str, text: str) -> Iterator[None]:
-    with pytest.raises(grpc.RpcError) as caught:
-        yield
-    assert (caught.value.code().name, text in caught.value.details()) == (code, True), caught.value.details()
-
-
-def change_user(operator: Client, kind: str, name: str, **params: object) -> None:
-    operator.cluster.apis[operator.cluster.leader()].post("users", {"kind": kind, "name": name, **params})
-    operator.call("Range", key=b"k")  # Wait until the operator's node has applied the change.
-
-
-def add_user(operator: Client, name: str, expires_ms: int = 1 << 50) -> str:
-    change_user(operator, "set", name, permissions=[f"read {name}/*", f"write {name}/*"])
-    change_user(operator, "token", name, token_hash=hash_token(f"{name}:secret"), expires_ms=expires_ms)
-    return f"{name}:secret"
-
-
-def list_followers(cluster: LocalCluster) -> list[NodeId]:
-    return sorted(set(cluster.members) - {cluster.leader()})
-
-
-@contextmanager
-def inject_fault(cluster: LocalCluster, node: NodeId, rule: str) -> Iterator[None]:
-    cluster.apis[node].post("fault", {"rules": [rule]})
-    try:
-        yield
-    finally:
-        cluster.apis[node].post("fault", {"rules": []})
 
 
 def test_locks_are_granted_in_request_order_even_if_the_holder_relocks(connect: Connect) -> None:
@@ -334,22 +236,3 @@ def test_calls_continue_across_leader_and_membership_changes(connect: Connect, t
         waiter.result()
         with fails_with("UNAVAILABLE", "server stopped"):
             next(removed_watch)
-
-
-def test_restores_advance_fencing_tokens_and_cancel_old_watches(connect: Connect, tmp_path: Path) -> None:
-    with LocalCluster.create(tmp_path / "cluster", nodes=1, application="etcd") as cluster:
-        cluster.start()
-        cluster.wait_ready()
-        connect(1, cluster).call("Put", key=b"k")
-        maintenance.paxosctl(cluster.config.path, "backup", backup := tmp_path / "backup")
-        token = connect(1, cluster).call("Lock", name=b"lock").header.revision
-        for _ in range(2):
-            cluster.kill_all()
-            shutil.rmtree(cluster.config.node(1).data_dir)
-            maintenance.paxosctl(cluster.config.path, "restore", backup, 1)
-            cluster.start()
-            cluster.wait_ready()
-            client = connect(1, cluster)
-            assert next(client.watch(b"k", start_revision=token + 1)).compact_revision > token
-            previous, token = token, client.call("Lock", name=b"lock").header.revision
-            assert token > previous

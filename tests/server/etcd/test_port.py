@@ -14,7 +14,7 @@ from twisted.logger import capturedLogs
 
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server import connection_limits
-from paxos_twisted.server.etcd import connection, http2, server_call
+from paxos_twisted.server.etcd import connection, http2, pacer, server_call
 from paxos_twisted.server.etcd.calls import Code, RpcError
 from paxos_twisted.server.etcd.json_codec import encode_response
 from paxos_twisted.server.etcd.protobuf_codec import decode_request
@@ -275,17 +275,82 @@ def test_json_stream_is_bidirectional(node: InProcessNode) -> None:
     ],
 )
 def test_json_encoding_matches_protobuf(message: Message) -> None:
-    output = bytearray()
-    list(encode_response(message, output))
-    assert json.loads(output) == json_format.MessageToDict(message, preserving_proto_field_name=True)
+    expected = json_format.MessageToDict(message, preserving_proto_field_name=True)
+    assert json.loads(encode_response(message)) == expected
 
 
-def test_large_json_response_takes_many_turns(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    response = pb.RangeResponse(kvs=[{"key": b"k", "version": 1, "create_revision": 1, "mod_revision": 1}] * 50_000)
-    monkeypatch.setattr(node.port.context.handlers, "handle_unary", lambda call, _: call.reply(response))
-    first_turn = node.connections.turn.turn_count
-    assert len(json.loads(fetch(node, make_post("/v3/kv/range", b""))[1])["kvs"]) == 50_000
-    assert node.connections.turn.turn_count > first_turn + 4
+def test_health_checks_follow_readiness_without_credentials(node: InProcessNode) -> None:
+    watcher = GrpcClient(node, make_call(1, "HealthWatch", b""), ANONYMOUS)
+
+    def probe(change_count: int) -> list[int]:
+        node.run_until(lambda: len(watcher.messages[1]) == change_count)
+        checker = GrpcClient(node, make_call(1, "HealthCheck", b""), ANONYMOUS)
+        clients = [RawClient(node, b"GET /%s HTTP/1.0\r\n\r\n" % path, ANONYMOUS) for path in (b"livez", b"readyz")]
+        node.run_until(lambda: checker.messages[1] and all(client.output for client in clients))
+        assert checker.messages[1] == watcher.messages[1][-1:]
+        status = pb.HealthCheckResponse.FromString(checker.messages[1][0]).status
+        return [status, *(int(client.output.split()[1]) for client in clients)]
+
+    assert probe(1) == [pb.ServingStatus.SERVING, 200, 200]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node.service.replica.components.driver.reads, "is_fresh", lambda _: False)
+        assert probe(2) == [pb.ServingStatus.NOT_SERVING, 200, 503]
+    assert probe(3) == [pb.ServingStatus.SERVING, 200, 200]
+
+
+def test_goaway_of_a_go_client_is_not_a_rejection(node: InProcessNode) -> None:
+    rejections = dict(node.connections.rejection_counts)
+    client = GrpcClient(node, make_call(1, "Put", PUT))
+    client.wait_for_status()
+    client.unsent += make_frame(wire.GOAWAY, 0, (1).to_bytes(4) + bytes(4) + b"client transport shutdown")
+    node.run_until(lambda: client.is_closed)
+    assert node.connections.rejection_counts == rejections
+
+
+# Pacing
+
+
+def fill(node: InProcessNode, prefix: bytes, count: int, value: bytes) -> Message:
+    """Write keys, and return the request for their range."""
+    for number in range(count):
+        call(node, "Put", pb.PutRequest(key=b"%s/%d" % (prefix, number), value=value))
+    return pb.RangeRequest(key=prefix + b"/", range_end=prefix + b"0")
+
+
+def test_slow_readers_buffer_little_and_see_one_revision(node: InProcessNode) -> None:
+    request = fill(node, b"slow", 40, bytes(200_000))
+    expected = pb.RangeResponse.FromString(call(node, "Range", request))
+    reader = GrpcClient(node, wire.set_stream_window(0) + make_call(1, "Range", request))
+    json_reader = RawClient(node, make_post("/v3/kv/range", json_format.MessageToJson(request).encode()))
+    node.run_until(lambda: json_reader.written)
+    json_reader.producer.pauseProducing()
+    node.run_until(lambda: reader.headers[1])
+    call(node, "DeleteRange", pb.DeleteRangeRequest(key=request.key, range_end=request.range_end))
+    fill(node, b"slow", 3, b"new")
+    store = node.service.replica.components.clients.application.store
+    call(node, "Compact", pb.CompactionRequest(revision=store.revision))
+    node.run_until(lambda: store.end_position - store.start_position == 1)
+    assert max(reader.protocol.buffered_bytes, json_reader.protocol.buffered_bytes) < MIB
+    reader.unsent += wire.set_stream_window(wire.LARGE_WINDOW)
+    json_reader.producer.resumeProducing()
+    node.run_until(lambda: reader.messages[1] and not json_reader.protocol.session.calls)
+    assert pb.RangeResponse.FromString(reader.messages[1][0]) == expected
+    assert json_format.Parse(json_reader.output.partition(b"\r\n\r\n")[2], pb.RangeResponse()) == expected
+
+
+def test_client_that_does_not_read_is_evicted_only_if_others_wait(
+    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request, output = fill(node, b"stall", 1, bytes(MIB)), node.port.context.pacer
+    hoard = wire.set_stream_window(0) + make_call(1, "Range", request)
+    monkeypatch.setattr(pacer, "STALL_TICKS", 2 * pacer.CHECK_TICKS)
+    first, until = GrpcClient(node, hoard), output.tick_count + 3 * pacer.STALL_TICKS
+    node.run_until(lambda: first.headers[1] and output.tick_count > until)
+    assert not first.is_closed
+    hoarders = [GrpcClient(node, hoard) for _ in range(60)]
+    node.run_until(lambda: first.is_closed)
+    assert sum(hoarder.protocol.unsent_bytes for hoarder in hoarders) < pacer.OUTPUT_BYTES_MAX + 2 * MIB
+    assert len(call(node, "Range", request)) > MIB
 
 
 # Abuse

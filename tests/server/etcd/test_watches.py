@@ -1,6 +1,7 @@
 """Watch streams on a real state machine, with a manual clock and calls that record their responses."""
 
 import random
+from collections.abc import Iterable
 from typing import Any
 
 import pytest
@@ -9,7 +10,10 @@ from twisted.internet.task import Clock
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.server.etcd import watches
+from paxos_twisted.server.etcd.calls import LazyMessage
 from paxos_twisted.server.etcd.conversion import ResponseFactory
+from paxos_twisted.server.etcd.history import HistoryReader
+from paxos_twisted.server.etcd.protobuf_codec import encode_in_steps
 from paxos_twisted.server.etcd.schema import Message, pb
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -20,7 +24,9 @@ class Node:
         self.state = ReplicatedState(self.application, 100_000)
         self.store = self.application.store
         self.clock: Any = Clock()
-        self.hub = watches.WatchHub(self.store, self.state.users, ResponseFactory("test", 1), self.clock)
+        self.capacity = 10**6
+        self.history = HistoryReader(self.store, lambda: self.capacity)
+        self.hub = watches.WatchHub(self.history, self.state.users, ResponseFactory("test", 1), self.clock)
 
     def apply(self, *operations: ops.EtcdOp) -> None:
         for op in operations:
@@ -44,10 +50,16 @@ class Client:
     def __init__(self, node: Node) -> None:
         self.caller: Any = self
         self.handler_bytes = 0
-        self.is_blocked = False
+        self.is_blocked = self.is_stalled = self.is_sending = False
         self.responses: list[Message] = []
         self.send = self.responses.append
         self.stream = node.hub.open_stream(self.caller, 0)
+
+    def has_room(self, size: int) -> bool:
+        return size < 200
+
+    def send_paced(self, messages: Iterable[LazyMessage]) -> None:
+        self.responses += [pb.WatchResponse.FromString(b"".join(encode_in_steps(message))) for message in messages]
 
     def watch(self, key: bytes, **fields: Any) -> None:
         self.stream.on_request(pb.WatchRequest(create_request={"key": key, **fields}))
@@ -107,7 +119,8 @@ def test_events_are_complete_and_ordered_under_any_schedule(seed: int, monkeypat
         for response in client.responses[created_at + 1 :]:
             if response.watch_id == watch_id and response.events:
                 assert response.events[0].kv.mod_revision > resume_after, "split revision, or premature progress"
-                resume_after = response.events[-1].kv.mod_revision
+                assert response.header.revision >= response.events[-1].kv.mod_revision
+                resume_after = response.header.revision
             elif response.watch_id in (watch_id, -1):
                 assert response.header.revision >= resume_after
                 resume_after = response.header.revision
@@ -132,13 +145,34 @@ def test_large_revision_takes_many_turns_but_one_response(node: Node) -> None:
     assert [len(response.events) for response in client.responses] == [0, 4000]
 
 
-def test_oversized_revision_cancels_the_watcher(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watches, "RESPONSE_BYTES_MAX", 1500)
-    node.apply(ops.Put(b"k1", bytes(1000)), ops.Put(b"k2", bytes(1000)))
+@pytest.mark.parametrize(("fragment", "expected"), [(False, [(21, False)]), (True, [(1, True)] * 20 + [(1, False)])])
+def test_revision_is_split_only_on_request(node: Node, fragment: bool, expected: list[tuple[int, bool]]) -> None:
+    node.apply(*(ops.Put(b"k%d" % index, bytes(10**6)) for index in range(21)), ops.Put(b"other"))
     client = Client(node)
-    client.watch(b"k", range_end=b"l", prev_kv=True)
-    node.apply(ops.DeleteRange(b"k", b"l"))
-    assert (client.list_events(), client.responses[-1].canceled, client.responses[-1].compact_revision) == ([], True, 5)
+    client.watch(b"k", range_end=b"l", prev_kv=True, fragment=fragment)
+    node.apply(ops.DeleteRange(b"k", b"z"))
+    assert [(len(response.events), response.fragment) for response in client.responses[1:]] == expected
+
+
+@pytest.mark.parametrize(("capacity", "values"), [(10**6, [b"1", b"2"]), (500, [])])
+def test_compaction_spares_a_reading_watcher_within_the_capacity(
+    node: Node, capacity: int, values: list[bytes]
+) -> None:
+    node.capacity = capacity
+    node.apply(ops.Put(b"k", b"1"))
+    client = Client(node)
+    client.watch(b"k", prev_kv=True)
+    client.is_blocked = True
+    node.apply(ops.Put(b"k", b"2"), ops.DeleteRange(b"k"), ops.Put(b"other"))
+    node.hub.update_retention()
+    node.apply(ops.Compact(5), ops.Sweep(0))
+    node.history.on_tick()
+    client.unblock()
+    assert [event.prev_kv.value for response in client.responses for event in response.events] == values
+    assert client.responses[-1].canceled == (not values)
+    node.hub.update_retention()
+    node.history.on_tick()
+    assert node.history.start_position == node.store.start_position
 
 
 def test_progress_waits_for_a_blocked_stream(node: Node) -> None:
@@ -165,12 +199,13 @@ def test_only_quiet_watchers_that_asked_are_notified(node: Node) -> None:
     assert [(response.watch_id, response.header.revision) for response in client.responses] == [(1, 2)]
 
 
-def test_compaction_cancels_only_watchers_that_missed_events(node: Node) -> None:
+def test_compaction_cancels_only_stalled_watchers_that_missed_events(node: Node) -> None:
     client = Client(node)
     client.watch(b"k")
     client.watch(b"quiet")
-    client.is_blocked = True
+    client.is_blocked = client.is_stalled = True
     node.apply(ops.Put(b"k"), ops.Put(b"k"))
+    node.hub.update_retention()
     node.apply(ops.Compact(3), ops.Sweep(0), ops.Put(b"quiet"))
     client.unblock()
     assert [(reply.watch_id, reply.compact_revision) for reply in client.responses if reply.canceled] == [(0, 3)]

@@ -1,0 +1,107 @@
+"""The Election service. A campaign is a lock request whose key has a value, and the lock's holder is the leader."""
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from paxos_twisted.apps.etcd import errors
+from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted.server.etcd import failures
+from paxos_twisted.server.etcd.calls import Call, Code, LazyMessage, RpcError
+from paxos_twisted.server.etcd.conversion import ResponseFactory
+from paxos_twisted.server.etcd.history import KEYS_PER_STEP, HistoryReader
+from paxos_twisted.server.etcd.paced_results import build_keys
+from paxos_twisted.server.etcd.range_reader import RangeReader
+from paxos_twisted.server.etcd.schema import Message, pb
+from paxos_twisted.server.etcd.submission import LINEARIZABLE, LOGGED, Route
+from paxos_twisted.server.etcd.watches import MESSAGE_COST, Watcher, WatchStream
+
+
+def parse_election_request(method: str, request: Message) -> tuple[ops.EtcdOp, Route]:
+    """Return the operation for `Leader`, `Proclaim` or `Resign`, or raise `RpcError`."""
+    if method == "Leader":
+        return _find_leader(request.name + b"/", request.name + b"0"), LINEARIZABLE
+    if not request.HasField("leader"):
+        raise RpcError(Code.UNKNOWN, '"leader" field must be provided')
+    key, lease = request.leader.key, request.leader.lease
+    is_candidate = ops.Compare(key, target=ops.CompareTarget.CREATE, number=request.leader.rev)
+    step = ops.DeleteRange(key) if method == "Resign" else ops.Put(key, request.value, lease, ignore_lease=not lease)
+    return ops.Txn((is_candidate,), (step,)), LOGGED
+
+
+def send_election_result(history: HistoryReader, responses: ResponseFactory, call: Call, result: Any) -> None:
+    """Answer a call with the result of the operation from `parse_election_request`."""
+    if isinstance(result, ops.Failure):
+        failures.fail_call(call, result)
+    elif isinstance(result, ops.RangeResult):
+        if result.kvs:
+            _send_leader(history, call, responses.create(pb.LeaderResponse, result.revision), result.kvs[0])
+        else:
+            call.finish(Code.UNKNOWN, "election: no leader")
+    elif result.succeeded or call.method.name == "Resign":
+        call.reply(responses.create(call.method.response, result.revision))
+    else:
+        call.finish(Code.UNKNOWN, "election: not leader")
+
+
+class ObserveStream(WatchStream):
+    """An `Observe` call: a watcher of the candidates that reports every leader and every proclaimed value."""
+
+    _leader = b""
+    _search_revision = 0  # The revision at which the leader must be found, or 0 if it is known.
+
+    def on_request(self, request: Message) -> None:
+        if not self._watchers:
+            self._search_revision = self._store.revision
+            self._create(pb.WatchCreateRequest(key=request.name + b"/", range_end=request.name + b"0"))
+
+    def _send(self, revision: int, **fields: Any) -> None:
+        if fields.get("canceled"):
+            is_denied = errors.PERMISSION_DENIED.message in fields["cancel_reason"]
+            failures.fail_call(self.call, errors.PERMISSION_DENIED if is_denied else failures.TOO_MANY_REQUESTS)
+
+    def _send_events(self, watcher: Watcher) -> Iterator[int]:
+        watched, end = watcher.range, self._dispatcher.position
+        try:
+            if self._search_revision:
+                yield from self._search(watcher)
+            elif (position := watched.skip_unmatched(watcher.position, end)) < end:
+                self._examine(watcher, position)
+            else:
+                watcher.position = position
+        except RpcError as error:
+            self.call.finish(error.code, error.message)
+        if not watcher.is_canceled:
+            (self._woken if self._search_revision or watcher.position < end else watched.idle)[watcher] = None
+        yield MESSAGE_COST
+
+    def _search(self, watcher: Watcher) -> Iterator[int]:
+        revision, self._search_revision, self._leader = self._search_revision, 0, b""
+        op = _find_leader(watcher.range.key, watcher.range.range_end)
+        for batch in RangeReader(self._history, op, watcher.position).read():
+            for kv in batch:
+                self._announce(revision, kv)
+            yield KEYS_PER_STEP
+
+    def _examine(self, watcher: Watcher, position: int) -> None:
+        change, watcher.position = self._history.get_change(position), position + 1
+        if watcher.range.contains(change.key) and self._leader in (b"", change.key):
+            if (kv := self._history.get_event(change).kv).version:
+                self._announce(change.revision, kv)
+            else:
+                self._search_revision = change.revision
+                watcher.position = self._history.find_position(change.revision + 1)
+
+    def _announce(self, revision: int, kv: ops.KeyValue) -> None:
+        self._leader = kv.key
+        _send_leader(self._history, self.call, self._responses.create(pb.LeaderResponse, revision), kv)
+
+
+def _find_leader(key: bytes, range_end: bytes) -> ops.Range:
+    return ops.Range(key, range_end, 1, sort_order=ops.SortOrder.ASCEND, sort_target=ops.SortTarget.CREATE)
+
+
+def _send_leader(history: HistoryReader, call: Call, head: Message, kv: ops.KeyValue) -> None:
+    parts = [lambda: head, partial(build_keys, pb.LeaderResponse, "kv", (kv,))]
+    history.hold(call, history.store.end_position)
+    call.send_paced((LazyMessage(pb.LeaderResponse, parts.__iter__),))

@@ -1,0 +1,151 @@
+"""Reading the key space as of a position in the history, for watchers and for responses that take many turns.
+
+Compaction is replicated, so it cannot wait for one node's clients. Instead, a node retains the freed changes that its
+own readers still need. A reader that falls behind by more than the state quota loses them.
+"""
+
+from bisect import bisect_left
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from paxos_twisted.apps.etcd.operations import OPEN_END, KeyValue
+from paxos_twisted.apps.etcd.store import Change, HistoryIndex, Store
+from paxos_twisted.server.etcd import failures
+from paxos_twisted.server.etcd.calls import Call
+
+KEYS_PER_STEP: Final = 128
+"""Number of keys or changes that a reader examines between two chances to yield to the reactor."""
+
+RELEASES_PER_TICK: Final = 1000
+
+
+class Event(NamedTuple):
+    """A change as reported to watchers. It is a delete if `kv.version` is 0."""
+
+    kv: KeyValue
+    prev_kv: KeyValue | None
+
+
+class HistoryReader:
+    """The store's history, extended by the freed changes that this node retains.
+
+    Args:
+        store: The key space.
+        get_capacity: Returns the maximum accounted size of the retained changes in bytes.
+    """
+
+    def __init__(self, store: Store, get_capacity: Callable[[], int]) -> None:
+        self.store = store
+        self._get_capacity = get_capacity
+        self._retained: OrderedDict[int, Change] = OrderedDict()
+        self._index = HistoryIndex()
+        self._first = self._end = 0  # The positions between these are retained without a gap.
+        self._needed_from = store.end_position
+        self._holds: dict[Call, int] = {}
+        store.on_freed = self._retain
+
+    # Retention
+
+    @property
+    def start_position(self) -> int:
+        """The oldest position that can be read."""
+        start = self.store.start_position
+        return self._first if self._first < start <= self._end else start
+
+    def keep_from(self, position: int) -> None:
+        """Retain the changes from a position until the next `update_retention`."""
+        self._needed_from = min(self._needed_from, position)
+
+    def hold(self, call: Call, position: int) -> None:
+        """Retain the changes from a position while a call is sending its current paced response."""
+        self._holds[call] = position
+        self.keep_from(position)
+
+    def update_retention(self, watched_from: int) -> None:
+        """Determine which changes are still needed, given the oldest position of any watcher that is reading."""
+        self._holds = {call: position for call, position in self._holds.items() if call.is_sending}
+        self._needed_from = min([watched_from, *(at for call, at in self._holds.items() if not call.is_stalled)])
+        for call in [call for call, position in self._holds.items() if position < self.start_position]:
+            failures.fail_call(call, failures.OVERTAKEN)  # It would keep old values in memory.
+
+    def on_tick(self) -> None:
+        """Release some of the changes that no reader needs."""
+        for _ in range(RELEASES_PER_TICK):
+            if next(iter(self._retained), self._needed_from) >= self._needed_from:
+                return
+            self._release_oldest()
+
+    def _retain(self, change: Change) -> None:
+        position = change.position
+        if position < self._needed_from or position < self._end:
+            return
+        if position > self._end:
+            self._first = position
+        self._retained[position], self._end = change, position + 1
+        self._index.update(position, None, change)
+        while self._index.size > self._get_capacity():
+            self._release_oldest()
+
+    def _release_oldest(self) -> None:
+        position, change = self._retained.popitem(last=False)
+        self._index.update(position, change, None)
+        self._first = max(self._first, position + 1)
+
+    # Reads
+
+    def find_position(self, revision: int) -> int:
+        """Return the first readable position at or after `revision`, or the end of the history."""
+        if revision > self.store.revision:
+            return self.store.end_position
+        positions = range(self.start_position, self.store.end_position)
+        return positions.start + bisect_left(positions, revision, key=lambda at: self.get_change(at).revision)
+
+    def get_change(self, position: int) -> Change:
+        """Return the change at a position, or raise `RpcError` if it has been released."""
+        if position >= self.store.start_position:
+            return self.store.get_change(position)
+        self._check_readable(position)
+        return self._retained[position]
+
+    def get_before(self, key: bytes, position: int) -> KeyValue | None:
+        """Return a key's version before the change at a readable position, or None if it was absent."""
+        if position < self.store.start_position and (change := self._index.find_next(key, position)):
+            return change.previous
+        return self.store.get_before(key, position)
+
+    def get_event(self, change: Change) -> Event:
+        """Return the event of a readable change."""
+        key, revision, previous = change.key, change.revision, change.previous
+        kv = self.get_before(key, change.position + 1) or KeyValue(key, mod_revision=revision)
+        if previous is not None and previous.mod_revision == revision:  # etcd reads the preceding revision.
+            previous = self.get_before(key, self.find_position(revision))
+        return Event(kv, previous)
+
+    def scan(self, key: bytes, range_end: bytes, position: int) -> Iterator[list[KeyValue]]:
+        """Yield the keys of a range as of a position, in ascending batches. A batch may be empty.
+
+        The store may change between batches.
+
+        Raises:
+            RpcError: The position has been released.
+        """
+        store, end = self.store, None if range_end == OPEN_END else range_end or key + b"\0"
+        while True:
+            self._check_readable(position)
+            keys = list(islice(store.keys.index.sorted_keys.irange(key, end, (True, False)), KEYS_PER_STEP))
+            if position == store.end_position and not store.tombstones.index.by_key:
+                yield list(map(store.keys.index.by_key.__getitem__, keys))
+            else:
+                for index in store.history.index, self._index:
+                    keys += islice(index.sorted_keys.irange(key, end, (True, False)), KEYS_PER_STEP)
+                keys = sorted(dict.fromkeys(keys))[:KEYS_PER_STEP]
+                yield [kv for candidate in keys if (kv := self.get_before(candidate, position)) is not None]
+            if len(keys) < KEYS_PER_STEP:
+                return
+            key = keys[-1] + b"\0"
+
+    def _check_readable(self, position: int) -> None:
+        if position < self.start_position:
+            raise failures.make_error(failures.OVERTAKEN)

@@ -1,0 +1,130 @@
+"""Conversion of large results and events into `LazyMessage` objects."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final
+
+from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted.apps.etcd.executor import measure_result
+from paxos_twisted.server.etcd.calls import Call, LazyMessage, Part
+from paxos_twisted.server.etcd.conversion import STEP_FIELDS, ResponseFactory, fill_key_value
+from paxos_twisted.server.etcd.history import KEYS_PER_STEP, HistoryReader
+from paxos_twisted.server.etcd.range_reader import RangeReader
+from paxos_twisted.server.etcd.schema import Message, pb
+
+PART_BYTES: Final = 256 * 1024
+"""Size at which a part of a response ends."""
+
+STEP_BYTES: Final = 1024
+KEY_BYTES: Final = 100
+"""Approximate memory usage of a step and of a key in a result that is waiting. Values are shared with the store."""
+
+_RESULT_TYPES: Final = {ops.Range: ops.RangeResult, ops.Put: ops.PutResult, ops.DeleteRange: ops.DeleteRangeResult}
+_KEY_FIELDS: Final = {
+    ops.RangeResult: (pb.RangeResponse, "kvs"),
+    ops.PutResult: (pb.PutResponse, "prev_kv"),
+    ops.DeleteRangeResult: (pb.DeleteRangeResponse, "prev_kvs"),
+}
+"""The response type of each result, and the field that has its keys."""
+
+
+def split_into_parts(
+    batches: Iterable[Sequence[Any]], measure: Callable[[Any], int], build: Callable[[Sequence[Any]], Message]
+) -> Iterator[Part]:
+    """Yield parts that each `build` a bounded slice of the items, and None for each empty batch."""
+    for batch in batches:
+        start = size = 0
+        for stop, item in enumerate(batch, 1):
+            size += measure(item)
+            if size >= PART_BYTES or stop in (start + KEYS_PER_STEP, len(batch)):
+                yield partial(build, batch[start:stop])
+                start, size = stop, 0
+        if not batch:
+            yield None
+
+
+def build_keys(message_type: Any, field: str, kvs: Sequence[ops.KeyValue]) -> Message:
+    """Return a message with only a repeated or singular `KeyValue` field."""
+    message = message_type()
+    target = getattr(message, field)
+    for kv in kvs:
+        fill_key_value(target if type(target) is pb.KeyValue else target.add(), kv)
+    return message
+
+
+class PacedResult:
+    """The reply to one call whose result is large or deferred."""
+
+    def __init__(self, history: HistoryReader) -> None:
+        self._history = history
+        self._position = history.store.end_position
+        self._sort_bytes = self._held_bytes = 0
+
+    def send(self, call: Call, result: Any, responses: ResponseFactory) -> None:
+        """Start sending the reply."""
+        header = responses.create(call.method.response, result.revision).header
+        message = self._convert(result, header, getattr(result, "nested", ()))
+        self._history.hold(call, self._position)
+        call.send_paced((message,), self._held_bytes, self._sort_bytes)
+
+    def _convert(self, result: Any, header: Any, nested: Sequence[ops.NestedTxnResult]) -> LazyMessage:
+        self._held_bytes += STEP_BYTES
+        match result:
+            case ops.TxnResult() | ops.NestedTxnResult():
+                steps = [("responses", self._convert_step(step, nested)) for step in result.responses]
+                return _join(pb.TxnResponse, steps, header=header, succeeded=result.succeeded)
+            case ops.DeferredResult():
+                return self._convert_deferred(result, header)
+            case ops.RangeResult():
+                return self._convert_keys(result, result.kvs, header=header, more=result.more, count=result.count)
+            case ops.DeleteRangeResult():
+                return self._convert_keys(result, result.prev_kvs, header=header, deleted=result.deleted)
+            case ops.PutResult():
+                return self._convert_keys(result, [result.prev_kv] if result.prev_kv else [], header=header)
+            case ops.TimeToLiveResult():
+                self._held_bytes += 8 * len(result.keys)
+                parts = split_into_parts((result.keys,), len, lambda keys: pb.LeaseTimeToLiveResponse(keys=keys))
+                fields = {"ID": result.id, "TTL": result.ttl, "grantedTTL": result.granted_ttl}
+                return _join(pb.LeaseTimeToLiveResponse, parts, header=header, **fields)
+            case _:
+                self._held_bytes += 8 * len(result.ids)
+                parts = split_into_parts((result.ids,), int.bit_length, _build_leases)
+                return _join(pb.LeaseLeasesResponse, parts, header=header)
+
+    def _convert_step(self, step: ops.StepResult, nested: Sequence[ops.NestedTxnResult]) -> LazyMessage:
+        if isinstance(step, ops.Nested):
+            return _join(pb.ResponseOp, [("response_txn", self._convert(nested[step.index], {}, nested))])
+        field = STEP_FIELDS[_RESULT_TYPES[type(step.step)] if isinstance(step, ops.DeferredResult) else type(step)]
+        return _join(pb.ResponseOp, [(field, self._convert(step, {"revision": step.revision}, nested))])
+
+    def _convert_keys(self, result: object, kvs: Sequence[ops.KeyValue], **fields: Any) -> LazyMessage:
+        self._held_bytes += KEY_BYTES * len(kvs)
+        message_type, field = _KEY_FIELDS[type(result)]
+        parts = split_into_parts((kvs,), measure_result, partial(build_keys, message_type, field))
+        return _join(message_type, parts, **fields)
+
+    def _convert_deferred(self, result: ops.DeferredResult, header: Any) -> LazyMessage:
+        step = result.step
+        op = step if isinstance(step, ops.Range) else ops.Range(step.key, getattr(step, "range_end", b""))
+        reader = RangeReader(self._history, op, result.position)
+        message_type, field = _KEY_FIELDS[_RESULT_TYPES[type(step)]]
+        self._position = min(self._position, result.position)
+        self._sort_bytes = max(self._sort_bytes, reader.sort_bytes)
+
+        def generate_parts() -> Iterator[Part]:
+            yield partial(message_type, header=header)
+            yield from split_into_parts(reader.read(), measure_result, partial(build_keys, message_type, field))
+            if isinstance(step, ops.Range):
+                yield partial(message_type, more=reader.more, count=reader.count)
+            elif isinstance(step, ops.DeleteRange):
+                yield partial(message_type, deleted=reader.count)
+
+        return LazyMessage(message_type, generate_parts)
+
+
+def _join(message_type: Any, parts: Iterable[Part], **fields: Any) -> LazyMessage:
+    return LazyMessage(message_type, [partial(message_type, **fields), *parts].__iter__)
+
+
+def _build_leases(ids: Sequence[int]) -> Message:
+    return pb.LeaseLeasesResponse(leases=[{"ID": lease_id} for lease_id in ids])

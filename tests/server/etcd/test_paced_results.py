@@ -1,0 +1,80 @@
+"""Tombstones and deferred results change no response and no event."""
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any
+
+import pytest
+from google.protobuf import json_format
+
+from paxos_twisted.apps.etcd import executor, state_machine, store
+from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted.consensus.exported_state import make_initial_state
+from paxos_twisted.server.etcd import history, json_codec, paced_results, protobuf_codec, range_reader
+from paxos_twisted.server.etcd.calls import LazyMessage
+from paxos_twisted.server.etcd.conversion import PARSERS, ResponseFactory
+from paxos_twisted.server.etcd.schema import METHODS, Message, Method
+from tests.apps.etcd.helpers import Replica
+from tests.compat.random_requests import RequestGenerator
+
+RESPONSES = ResponseFactory("test", 1)
+PACED = ops.DeferredResult | ops.TxnResult | ops.RangeResult | ops.PutResult | ops.TimeToLiveResult | ops.LeasesResult
+
+
+def pace(replica: Replica, method: Method, result: Any) -> LazyMessage:
+    messages: list[LazyMessage] = []
+    call: Any = type("Call", (), {"method": method, "send_paced": lambda sent, *_: messages.extend(sent)})
+    paced_results.PacedResult(replica.history).send(call, result, RESPONSES)
+    return messages[0]
+
+
+def check_in_steps(message: LazyMessage, expected: Message) -> Iterator[bool]:
+    """Encode a message in both ways, and let the store change after every piece."""
+    for codec in protobuf_codec, json_codec:
+        data = b""
+        for piece in codec.encode_in_steps(message):
+            data += piece
+            yield True
+        assert expected == (
+            json_format.Parse(data, type(expected)()) if codec is json_codec else expected.FromString(data)
+        )
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_results_and_events_do_not_depend_on_pacing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in history, range_reader, paced_results:
+        monkeypatch.setattr(module, "KEYS_PER_STEP", 2 + seed % 2)
+    for module in executor, state_machine:
+        monkeypatch.setattr(module, "PURGE_KEYS_MAX", 1)
+    monkeypatch.setattr(store, "PURGED_KEYS_PER_SPLIT", seed % 2)
+    monkeypatch.setattr(executor, "RESULT_KEYS_MAX", seed - 2)
+    generator, eager, paced = RequestGenerator(seed), Replica(format_version=6), Replica()
+    methods, rng = {method.name: method for method in METHODS.values()}, Random(seed)
+    checks: list[Iterator[bool]] = []
+    tombstone_count = 0
+    for step in range(1, 1200):
+        name, fields = generator.make_request() if step % 40 else ("Compact", generator.make_compaction())
+        if name not in PARSERS:
+            continue
+        op, _ = PARSERS[name](methods[name].request(**fields))
+        expected = eager.execute(op)
+        with monkeypatch.context() as patch:
+            if name != "Range" and rng.random() < 0.3:
+                patch.setattr(executor, "RESULT_BYTES_MAX", 100 if name in ("Txn", "DeleteRange") else 1000)
+            actual = paced.execute(op)
+        if isinstance(actual, PACED):
+            response = RESPONSES.convert(methods[name].response, expected)
+            checks.append(check_in_steps(pace(paced, methods[name], actual), response))
+        else:
+            assert actual == expected
+        checks = [check for check in checks if next(check, False)]
+        if rng.random() < 0.1:
+            paced.execute(ops.Sweep(rng.choice((-1, 0))))
+        if not step % 300:
+            paced = Replica(make_initial_state(paced.state))
+        generator.revision, end = eager.store.revision, eager.store.end_position
+        tombstone_count += len(paced.store.tombstones)
+        positions = range(max(paced.history.start_position, end - 12), end)
+        assert list(map(paced.get_event, positions)) == list(map(eager.get_event, positions))
+        assert not list(paced.etcd.find_invalid_rows())
+    assert tombstone_count > 50
