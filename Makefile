@@ -130,8 +130,8 @@ $(UPSTREAM_SUITES): $(wildcard tests/compat/upstream/*.* tests/compat/upstream/*
 	@tests/compat/upstream/build.sh "$(abspath $@)"
 
 $(VENV)/.compat-programs: | $(READY)
-	@echo "Installing PostgreSQL and Kubernetes (first run only; 1 GB) ..."
-	@micromamba create --quiet --yes --prefix "$(abspath $(VENV))/compat" --override-channels --channel conda-forge postgresql=17 kubernetes-server=1.34
+	@echo "Installing PostgreSQL, Kubernetes and SeaweedFS (first run only; 1 GB) ..."
+	@micromamba create --quiet --yes --prefix "$(abspath $(VENV))/compat" --override-channels --channel conda-forge postgresql=17 kubernetes-server=1.34 seaweedfs=4.18
 	@touch $@
 
 test-platforms: $(DEV) test-conda ## containers, conda and every supported Python (needs root and Podman)

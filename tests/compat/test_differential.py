@@ -7,6 +7,7 @@ import http.client
 import json
 import os
 import queue
+import random
 import shutil
 import threading
 import time
@@ -46,8 +47,8 @@ def normalize(response: Fields) -> Fields:
     """Remove identities, the legacy error field, the time that a lease has left, and the order of unordered lists."""
     if "message" in response and response.get("error") == response["message"]:
         del response["error"]
-    for name in ("cluster_id", "member_id", "raft_term"):
-        response.get("result", response).get("header", {}).pop(name, None)
+    header = response.get("result", response).get("header", {})
+    header.update(dict.fromkeys(header.keys() & {"cluster_id", "member_id", "raft_term"}, "nonzero"))
     if "grantedTTL" in response:
         response["TTL"] = 0 <= int(response["grantedTTL"]) - int(response["TTL"]) < 3600
     for name in ("keys", "leases"):
@@ -59,7 +60,9 @@ class Server:
     """Connections to one of the two servers."""
 
     def __init__(self, address: str) -> None:
-        self.channel = grpc.insecure_channel(address, [("grpc.enable_http_proxy", 0)])
+        self.channel = grpc.insecure_channel(
+            address, [("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1)]
+        )
         self._gateway = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
 
     def call_grpc(self, name: str, fields: Fields) -> Fields:
@@ -88,6 +91,7 @@ class WatchStream:
         self._requests: queue.SimpleQueue[Message] = queue.SimpleQueue()
         self._responses: queue.SimpleQueue[Message] = queue.SimpleQueue()
         self._events: dict[int, list[Fields]] = defaultdict(list)
+        self._reported: Counter[int] = Counter()  # The revision in each watcher's last header.
         self._compacted: dict[int, int] = {}
         self._call = server.channel.stream_stream(
             METHODS_BY_NAME["Watch"].path, pb.WatchRequest.SerializeToString, pb.WatchResponse.FromString
@@ -124,11 +128,10 @@ class WatchStream:
     def _receive(self, is_awaited: Callable[[Message], bool], timeout_s: float = TIMEOUT_S) -> Fields:
         while not is_awaited(response := self._responses.get(timeout=timeout_s)):
             if response.events:
-                events = self._events[response.watch_id]
-                last_revision = int(events[-1]["kv"]["mod_revision"]) if events else 0
-                assert last_revision < response.events[0].kv.mod_revision, "a revision was split or repeated"
-                assert response.events[-1].kv.mod_revision <= response.header.revision
-                events += map(to_json, response.events)
+                first, last = (response.events[index].kv.mod_revision for index in (0, -1))
+                assert self._reported[response.watch_id] < first <= last <= response.header.revision
+                self._reported[response.watch_id] = response.header.revision
+                self._events[response.watch_id] += map(to_json, response.events)
             if response.compact_revision:
                 assert response.canceled
                 self._compacted[response.watch_id] = response.compact_revision
@@ -208,3 +211,48 @@ def test_responses_and_events_match_etcd(servers: list[Server], seed: int, count
     assert 0 < totals["errors"] < count / 2
     assert totals["events"] > count / 2
     assert totals["compacted_watchers"]
+
+
+@pytest.mark.parametrize("call", ["call_grpc", "call_json"])
+@pytest.mark.parametrize(("count", "size"), [(10_500, 1), (600, 8192), (5, 1_400_000)])
+def test_large_ranges_and_values_match_etcd(servers: list[Server], call: str, count: int, size: int) -> None:
+    rng, span, per_txn = random.Random(0), {"key": b"a/", "range_end": b"a0"}, min(128, 1_400_000 // size)
+    puts = [{"request_put": {"key": b"a/%d" % number, "value": rng.randbytes(8 + size)}} for number in range(count)]
+    for start in range(0, count, per_txn):
+        revision = int(compare(servers, call, "Txn", {"success": puts[start : start + per_txn]})["header"]["revision"])
+    read = {"request_range": span}
+    delete = {"request_delete_range": span | {"prev_kv": True}}
+    requests = [
+        ("Range", span),
+        ("Range", span | {"limit": count - 1}),
+        ("Range", span | {"limit": 300, "sort_order": "DESCEND", "sort_target": "VALUE", "keys_only": True}),
+        ("Range", span | {"limit": 300, "min_mod_revision": 4, "revision": revision - 1}),
+        ("Txn", {"success": [{"request_txn": {"success": [read, delete]}}, read]}),
+        ("Put", {"key": b"a/3", "prev_kv": True}),
+        ("Range", span),
+        ("Range", span | {"limit": 300, "revision": revision}),
+    ]
+    with ExitStack() as stack:
+        streams = [stack.enter_context(closing(WatchStream(server))) for server in servers]
+        compare(streams, "create", span | {"prev_kv": True})
+        for name, fields in requests:
+            assert "code" not in compare(servers, call, name, fields)
+        assert len(compare(streams, "drain")["events"][0]) == count + 1
+
+
+@pytest.mark.parametrize("call", ["call_grpc", "call_json"])
+def test_election_matches_etcd(servers: list[Server], call: str) -> None:
+    name, leader = {"name": b"e"}, {"leader": {"name": b"e", "key": b"e/ff", "rev": 2, "lease": 255}}
+    for request in (
+        ("Leader", name),
+        ("LeaseGrant", {"ID": 255, "TTL": 600}),
+        ("Campaign", name | {"lease": 255, "value": b"one"}),
+        ("Proclaim", leader | {"value": b"two"}),
+        ("Leader", name),
+        ("Proclaim", {}),
+        ("Resign", leader),
+        ("Resign", leader),
+        ("Proclaim", leader),
+        ("AuthStatus", {}),
+    ):
+        compare(servers, call, *request)

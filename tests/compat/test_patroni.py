@@ -14,9 +14,12 @@ import pytest
 import yaml
 
 from benchmarks.systems.daemons import Daemons
+from paxos_twisted.apps.etcd.operations import DeleteRange
+from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local.maintenance import paxosctl
 from paxos_twisted_lab.local.ports import allocate_ports
-from tests.compat.helpers import TIMEOUT_S, add_user, fetch_json, get_tls_files, is_healthy, list_endpoints
+from tests.compat.helpers import TIMEOUT_S, add_user, fetch_json, get_tls_files, is_healthy, list_endpoints, open_url
 
 pytestmark = [pytest.mark.stage("compat"), pytest.mark.requires("patroni", "postgres")]
 
@@ -45,9 +48,9 @@ class Database:
             "pgpass": str(directory / "pgpass"),
             "parameters": {"unix_socket_directories": "", "dynamic_shared_memory_type": "mmap"},
         }
-        (directory / "patroni.yml").write_text(yaml.safe_dump(config))
 
     def start(self) -> None:
+        (self._directory / "patroni.yml").write_text(yaml.safe_dump(self.config))
         # PostgreSQL refuses to run as root. In a user namespace, it has another ID but can still read root's files.
         wrapper = ["unshare", "--map-user=nobody"] if os.geteuid() == 0 else []
         self._daemons.start(1, [*wrapper, sys.executable, "-m", "patroni", str(self._directory / "patroni.yml")])
@@ -83,7 +86,11 @@ class Database:
 
 @pytest.fixture
 def databases(cluster: LocalCluster, tmp_path: Path) -> Iterator[list[Database]]:
+    cluster.start()
+    cluster.wait_ready()
     add_user(cluster, "patroni", *re.findall(r'--permission "(.*?)"', GUIDE.read_text()))
+    with connect(cluster.config_path, "etcd", timeout=TIMEOUT_S) as client:
+        client.execute(DeleteRange(b"\0", b"\0"))
     databases = [Database(cluster, tmp_path / name) for name in ("pg1", "pg2")]
     yield databases
     for database in databases:
@@ -119,3 +126,32 @@ def test_primary_survives_leader_kills_and_standby_takes_over(cluster: LocalClus
     with standby.connect() as connection, connection.cursor() as cursor:
         cursor.execute("SELECT count(*) FROM numbers")
         assert cursor.fetchone() == (KILLS * ROWS_PER_KILL,)
+
+
+def test_primary_ignores_a_deposed_leader(cluster: LocalCluster, databases: list[Database]) -> None:
+    """The new primary loses its node, and falls back to one whose leader key still names the old primary."""
+    (old, new), stale = databases, cluster.leader()
+    first, second = (node for node in cluster.members if node != stale)
+    for database, nodes, role in (old, [first], "primary"), (new, [second, stale], "sync"):
+        hosts = [str(cluster.config.node(node).etcd) for node in nodes]
+        database.config["etcd3"] |= {"hosts": hosts, "use_proxies": True}
+        database.config["bootstrap"]["dcs"] |= {"ttl": 130, "loop_wait": 1, "retry_timeout": 60}
+        if database is new:
+            cluster.kill(stale)  # Make it choose the other node.
+        database.start()
+        database.wait_for_role(role)
+    cluster.start(stale)
+    cluster.wait_ready()
+    paxosctl(cluster.config_path, "move-leader", stale)
+    cluster.apis[stale].post("fault", {"rules": [f"{stale}<->* partition"]})
+    cluster.leader(other_than=stale)
+    open_url(f"{old.url}/switchover", {"leader": "pg1", "candidate": "pg2"}).close()
+    new.wait_for_role("primary")
+    with new.connect() as connection, connection.cursor() as cursor:
+        cluster.kill(second)
+        cluster.wait_until(lambda: bool(re.search("term [0-9]|[Dd]emot", new.read_log())), TIMEOUT_S, "no fallback")
+        cluster.start(second)
+        cluster.apis[stale].post("fault", {"rules": []})
+        new.wait_for_contact(time.time() + 1)
+        cursor.execute("SELECT 1")
+    assert "demot" not in new.read_log().lower()
