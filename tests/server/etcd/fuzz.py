@@ -63,7 +63,8 @@ def wrap_protobuf(data: bytes) -> bytes:
 
 def wrap_json(data: bytes) -> bytes:
     """Build a valid HTTP/1 request. The first byte selects the method, and the rest is the body."""
-    return wire.make_post(ALL_METHODS[sum(data[:1]) % len(ALL_METHODS)].json_paths[0], data[1:])
+    method = ALL_METHODS[sum(data[:1]) % len(ALL_METHODS)]
+    return wire.make_post(next(iter(method.json_paths), method.path), data[1:])
 
 
 LAYERS: dict[str, tuple[list[bytes], Callable[[bytes], bytes]]] = {
