@@ -218,10 +218,18 @@ class _TeeReader:
 @click.option(
     "--exact", is_flag=True, help="Do not advance etcd revisions or other fencing tokens, which may then be reissued."
 )
+@click.option("--keep-format", is_flag=True, help="Advance etcd revisions as the release that made the backup would.")
 @click.option("--ignore-mismatch", is_flag=True, help="Continue if archived commands replay with different results.")
 @pass_options
 def restore(
-    options: GlobalOptions, file: Path, node: str, *, until: RecoveryTarget | None, exact: bool, ignore_mismatch: bool
+    options: GlobalOptions,
+    file: Path,
+    node: str,
+    *,
+    until: RecoveryTarget | None,
+    exact: bool,
+    keep_format: bool,
+    ignore_mismatch: bool,
 ) -> None:
     """Create a new cluster's data directories from a backup.
 
@@ -241,7 +249,14 @@ def restore(
         restored = import_rows(file, config)
     else:
         restored = read_archive(file, until, ignore_mismatch=ignore_mismatch) if file.is_dir() else read_backup(file)
-    initial_state = (make_initial_state if exact else make_recovery_state)(_load_state(config, restored, file))
+    state = _load_state(config, restored, file)
+    initial_state = make_initial_state(state) if exact else make_recovery_state(state, keep_format=keep_format)
+    if initial_state.format != restored.header.format:
+        click.echo(
+            f"Upgrading the data to format {initial_state.format}. If version 0.3.0 has recovered this cluster since "
+            "the backup, restore with --keep-format instead, or revisions will go backward.",
+            err=True,
+        )
     # Incarnations must sort by age, even if the old one was founded with a fast clock.
     after_ms = max(restored.header.wall_time_ms, extract_start_ms(restored.header.incarnation))
     created: dict[NodeId, tuple[Path, str]] = {}

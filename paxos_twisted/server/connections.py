@@ -55,7 +55,7 @@ class ConnectionRegistry:
         """Flush and close all connections.
 
         Returns:
-            A Deferred that fires when all connections are closed, after at most `LINGER_S`.
+            A Deferred that fires when all connections are closed, after at most twice `LINGER_S`.
         """
         for connection in list(self.active):
             self.limiter.release(connection)  # Keep closing connections from evicting each other before they flush.

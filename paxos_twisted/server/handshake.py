@@ -170,7 +170,7 @@ def _format_mismatch(remote_version: int, peer: NodeId, local_node: LocalNode) -
     detail = (
         f"node {peer} uses format {remote_version}, but node {local_node.node} uses format {local_node.format_version}"
     )
-    hint = "bootstrap all nodes with the same release, or add the new node with `paxosctl member apply`"
+    hint = "add a new or erased node with `paxosctl member apply`, or bootstrap all nodes with the same release"
     return HandshakeRejected("version", f"{detail}; {hint}")
 
 

@@ -19,7 +19,6 @@ from paxos_twisted.apps.etcd.limits import (
     PURGE_KEYS_MAX,
     RESULT_BYTES_MAX,
     RESULT_KEY_OVERHEAD_BYTES,
-    RESULT_KEYS_MAX,
     SCANNED_KEYS_MAX,
 )
 from paxos_twisted.apps.etcd.operations import (
@@ -67,7 +66,10 @@ def measure_result(kv: KeyValue) -> int:
 
 
 def _count_returned(op: Range, count: int) -> int:
-    return 0 if op.count_only else min(count, op.limit) if op.limit > 0 else count
+    """Return a lower bound on the number of keys in a result, given the current number in its range."""
+    if op.count_only or op.is_filtered or op.revision > 0:
+        return 0
+    return min(count, op.limit) if op.limit > 0 else count
 
 
 class _Plan(msgspec.Struct, gc=False):
@@ -91,7 +93,6 @@ class RequestExecutor:
         "_kept_bytes",
         "_leases",
         "_result_bytes",
-        "_result_keys",
         "_scanned",
         "_store",
         "_tombstones",
@@ -105,7 +106,7 @@ class RequestExecutor:
         self._leases = leases
         self._user_id = user_id
         self._scanned = self._deleted = self._result_bytes = self._kept_bytes = 0
-        self._deleted_bytes = self._result_keys = self._tombstones = 0
+        self._deleted_bytes = self._tombstones = 0
         self.written_bytes = 0
         """The key and value bytes that the puts have added. A key is in its row twice, and in the history."""
 
@@ -139,10 +140,9 @@ class RequestExecutor:
     def _read_or_defer(self, op: Range) -> RangeResult | DeferredResult:
         """Read a range if all of it fits in the remaining budgets."""
         count, _ = self._scan_stored(op.key, op.range_end)
-        if self._result_keys + _count_returned(op, count) <= RESULT_KEYS_MAX:
+        if self._may_fit(_count_returned(op, count)):
             with suppress(RequestError):  # Planning has checked the revision, so only a budget can be the cause.
                 result = self.range(op)
-                self._result_keys += len(result.kvs)
                 if not (result.more and len(result.kvs) < op.limit):
                     return result
         store = self._store
@@ -155,7 +155,9 @@ class RequestExecutor:
         previous = self._check_put(op)
         current = previous or _ABSENT
         if op.lease and op.lease != current.lease and store.count_stored_keys(op.lease) >= DELETED_KEYS_MAX:
-            raise RequestError(errors.LEASE_FULL)
+            store.purge_attached_keys(op.lease)
+            if store.count_stored_keys(op.lease) >= DELETED_KEYS_MAX:
+                raise RequestError(errors.LEASE_FULL)
         is_deferred = op.prev_kv and not self._include_previous((current,))
         value = op.value
         if op.ignore_value:
@@ -173,35 +175,30 @@ class RequestExecutor:
         """Delete a range."""
         store, position = self._store, self._store.end_position
         count, rows = self._scan_stored(op.key, op.range_end)
-        kvs = self._select_for_removal(count, rows)
-        is_deferred = op.prev_kv and (kvs is None or not self._include_previous(kvs))
-        if kvs is None:
+        if not self._is_paced and self._deleted + count > DELETED_KEYS_MAX:
+            raise RequestError(errors.TOO_MANY_DELETED)
+        is_listed = not self._is_paced or count <= PURGE_KEYS_MAX or (op.prev_kv and self._may_fit(count))
+        kvs = tuple(rows) if is_listed else ()
+        is_deferred = op.prev_kv and not (is_listed and self._include_previous(kvs))
+        size = self._deleted_bytes + sum(map(measure_result, kvs))
+        if self._is_paced and count > 1 and (self._deleted + count > PURGE_KEYS_MAX or size > PURGE_BYTES_MAX):
             store.delete_lazily(op.key, op.range_end)
         else:
+            self._deleted, self._deleted_bytes = self._deleted + count, size
             for kv in kvs:
                 store.delete(kv.key)
         if is_deferred:
             return DeferredResult(store.revision, position, op)
-        return DeleteRangeResult(store.revision, count, kvs if kvs and op.prev_kv else ())
+        return DeleteRangeResult(store.revision, count, kvs if op.prev_kv else ())
 
-    def _select_for_removal(self, count: int, rows: Iterator[KeyValue]) -> tuple[KeyValue, ...] | None:
-        """Return the keys of a delete, or None if removing them now would take too long."""
-        if not self._is_paced and self._deleted + count > DELETED_KEYS_MAX:
-            raise RequestError(errors.TOO_MANY_DELETED)
-        may_defer = self._is_paced and count > 1
-        if may_defer and self._deleted + count > PURGE_KEYS_MAX:
-            return None
-        kvs = tuple(rows)
-        size = self._deleted_bytes + sum(map(measure_result, kvs))
-        if may_defer and size > PURGE_BYTES_MAX:
-            return None
-        self._deleted, self._deleted_bytes = self._deleted + count, size
-        return kvs
+    def _may_fit(self, count: int) -> bool:
+        return self._result_bytes + count * RESULT_KEY_OVERHEAD_BYTES <= RESULT_BYTES_MAX
 
     def _include_previous(self, kvs: Sequence[KeyValue]) -> bool:
         """Charge for returning the versions that a write replaces, or return False if they must be deferred."""
         size = sum(map(measure_result, kvs))
         if self._is_paced and self._result_bytes + size > RESULT_BYTES_MAX:
+            self._result_bytes = RESULT_BYTES_MAX  # Later steps are deferred without being measured.
             return False
         self._charge_result(size)
         return True

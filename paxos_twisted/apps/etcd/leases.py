@@ -96,6 +96,11 @@ class LeaseManager:
             return None
         return self.get_owned(lease_id, user_id)
 
+    def list_renewable(self) -> tuple[int, ...]:
+        """Return the IDs of the leases that are not orphaned, in ascending order."""
+        last_orphaned = self.renewals.get(LAST_ORPHANED, -1)
+        return tuple(lease_id for lease_id, lease in self.table.items() if lease.renewal > last_orphaned)
+
     def orphan_all(self) -> None:
         """Prevent the renewal of all existing leases."""
         self.renewals[LAST_ORPHANED] = self.renewals.get(0, 0)

@@ -24,9 +24,6 @@ PURGE_KEYS_MAX: Final = 256
 PURGE_BYTES_MAX: Final = 1024 * 1024
 """Number and size of the deleted keys that one command removes. A larger delete leaves a tombstone."""
 
-RESULT_KEYS_MAX: Final = 256
-"""Number of keys in the result of a transaction or delete above which further reads are deferred."""
-
 KEPT_VALUE_BYTES_MAX: Final = 2 * 1024 * 1024
 """Maximum size of the values that one request rewrites with `ignore_value`. Snapshots store each version in full."""
 

@@ -150,17 +150,22 @@ class Etcd(Application):
         except RequestError as error:
             store.abort()
             result = error.failure
-        self.extra_cost += executor.cost + store.purge_cost - purge_cost
         if store.end_position != position:
             if store.is_history_overflowing() if is_paced else store.is_history_full():
-                # Keep pace with the writes in number and size, even if the oldest are tiny. `Sweep` does the rest.
-                count = store.end_position - position + 1
-                if is_paced:
-                    count = min(count, SWEEP_CHANGES_MAX)
-                swept = store.sweep(count + executor.written_bytes // ENTRY_OVERHEAD_BYTES)
-                self.extra_cost += max(0, swept - count)
+                self._trim_history(store.end_position - position + 1, executor.written_bytes)
             store.commit()
+        self.extra_cost += executor.cost + store.purge_cost - purge_cost
         return result
+
+    def _trim_history(self, count: int, written_bytes: int) -> None:
+        """Keep pace with a write in number and size, even if the oldest changes are tiny. `Sweep` does the rest."""
+        store = self.store
+        if self.format >= PACED_FORMAT:
+            count = min(count, SWEEP_CHANGES_MAX)
+        max_changes = count + written_bytes // ENTRY_OVERHEAD_BYTES
+        if store.start_position not in store.history:  # A tombstone is in the way of all later changes.
+            store.purge(max_changes)
+        self.extra_cost += max(0, store.sweep(max_changes) - count)
 
     def _execute(self, op: EtcdOp, executor: RequestExecutor, user_id: int) -> EtcdResult:
         store = self.store
@@ -211,7 +216,7 @@ class Etcd(Application):
                 return TimeToLiveResult(revision, op.id, leases.get_remaining_s(op.id), leases.table[op.id].ttl, keys)
             case LeaseLeases():
                 self.extra_cost += len(leases.table) // 8
-                return LeasesResult(revision, tuple(leases.table))
+                return LeasesResult(revision, leases.list_renewable())
             case LeaseRevoke():
                 self._check_attached_keys("write", op.id, user_id)
                 executor.revoke(op.id)

@@ -9,6 +9,7 @@ Deleted keys may remain in the table for a while, with gaps in the history. See 
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
+from heapq import nsmallest
 from itertools import chain
 from operator import attrgetter
 from typing import Final
@@ -236,10 +237,8 @@ class Store:
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
         """Write a new version of a key."""
-        if self.tombstones.index.by_key and (tombstone := self.tombstones.index.find_covering(key)):
-            offset = self._find_offset(tombstone, key)
-            self._purge_span(tombstone, offset, offset + (key in self.keys.index.by_key))
-            self.purge(PURGED_KEYS_PER_SPLIT)
+        if self.tombstones.index.by_key:
+            self._uncover(key)
         previous = self._record_change(key)
         if previous is None:
             self.keys[key] = KeyValue(key, self.revision, self.revision, 1, value, lease)
@@ -290,6 +289,20 @@ class Store:
                     break
             self._purge_span(tombstone, 0, count)
         self.purge_cost += 2 * (max_keys - budget)
+
+    def purge_attached_keys(self, lease: int) -> None:
+        """Purge some of a lease's deleted keys, if it has any, to make room for others."""
+        if self.tombstones.index.by_key:
+            self.purge_cost += self.count_stored_keys(lease) // 16
+            for key in nsmallest(PURGED_KEYS_PER_SPLIT, filter(self.is_hidden, self.keys.index.by_lease[lease])):
+                self._uncover(key)
+
+    def _uncover(self, key: bytes) -> None:
+        """Split the tombstone that covers a key, if there is one, and purge the key."""
+        if (tombstone := self.tombstones.index.find_covering(key)) is not None:
+            offset = self._find_offset(tombstone, key)
+            self._purge_span(tombstone, offset, offset + (key in self.keys.index.by_key))
+            self.purge(PURGED_KEYS_PER_SPLIT)
 
     def _purge_span(self, tombstone: Tombstone, start: int, stop: int) -> None:
         """Move a tombstone's keys from offset `start` to `stop` into the history, and split it there."""

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain, islice
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -10,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from paxos_twisted.apps.etcd.errors import COMPACTED, FUTURE_REVISION, PERMISSION_DENIED
-from paxos_twisted.apps.etcd.operations import DeferredResult, EtcdOp, Failure, Range
+from paxos_twisted.apps.etcd.operations import DeferredResult, EtcdOp, Failure, Range, RangeResult
 from paxos_twisted.apps.etcd.permissions import list_permissions
 from paxos_twisted.apps.etcd.state_machine import Etcd, estimate_size
 from paxos_twisted.consensus.settings import TICK_MS
@@ -27,6 +28,7 @@ from paxos_twisted.server.etcd.history import HistoryReader
 from paxos_twisted.server.etcd.keep_alive import KeepAliveStream
 from paxos_twisted.server.etcd.locks import LOCK_MEMORY_BYTES_MAX, LockRequest
 from paxos_twisted.server.etcd.paced_results import PacedResult
+from paxos_twisted.server.etcd.range_reader import RangeReader
 from paxos_twisted.server.etcd.schema import Message, pb
 from paxos_twisted.server.etcd.submission import SERIALIZABLE, Route, SharedBudget, Submitter
 from paxos_twisted.server.etcd.watches import WatchHub, WatchStream
@@ -36,6 +38,9 @@ RECHECK_INTERVAL_S: Final = 1.0
 
 PROGRESS_INTERVAL_S: Final = 5.0
 """Interval of the notifications for idle watchers with `progress_notify`. kubeadm configures etcd with this value."""
+
+SHORT_RANGE_KEYS: Final = 32
+"""Number of keys up to which a range is read at once."""
 
 LONG_CALLS_MAX: Final = 16_384
 """Number of streams and lock requests at which a node rejects new streams. It bounds the duration of a recheck."""
@@ -79,7 +84,9 @@ class EtcdApi:
         self._authenticator = CallAuthenticator(clients)
         settings = self._components.driver.state.settings
         self._history = HistoryReader(self._store, lambda: settings.state_quota_bytes)
-        self._watches = WatchHub(self._history, self._users, self._responses, clients.connections.clock)
+        self._watches = WatchHub(
+            self._history, self._users, self._responses, clients.connections.clock, self._check_local_state
+        )
 
     # Node events
 
@@ -216,7 +223,6 @@ class EtcdApi:
         if self._components.driver.is_replaying or not self._components.driver.state.incarnation:
             # A restored node advances its revision when it joins. An earlier watcher would not notice the lost writes.
             raise failures.make_error(failures.STOPPED)  # After `NO_LEADER`, the Go client would not retry.
-        self._check_local_state(call)
         if name == "Observe" and not call.is_synchronized:  # Its first response is a linearizable read.
             raise failures.make_tentative(failures.BEHIND)
         stream = self._watches.open_stream(call, user_id, ObserveStream if name == "Observe" else WatchStream)
@@ -249,8 +255,19 @@ class EtcdApi:
             elif 0 < op.revision < self._store.compact_revision:
                 result = COMPACTED
             else:
-                result = DeferredResult(result.revision, self._history.find_position(revision + 1), op)
+                position = self._history.find_position(revision + 1)
+                result = self._read_short_range(op, position, result) or DeferredResult(result.revision, position, op)
         self._on_result(call, result)
+
+    def _read_short_range(self, op: Range, position: int, counted: RangeResult) -> RangeResult | None:
+        """Return the result of a range if it has few keys, so that it need not wait for large responses."""
+        if not (op.count_only or counted.count <= SHORT_RANGE_KEYS or 0 < op.limit <= SHORT_RANGE_KEYS):
+            return None
+        reader = RangeReader(self._history, op, position)
+        batches = list(islice(reader.read(), 3))
+        if len(batches) == 3 or reader.count is None:
+            return None
+        return RangeResult(counted.revision, tuple(chain(*batches)), reader.more, reader.count)
 
     def _reply(self, call: Call, **fields: Any) -> None:
         call.reply(self._responses.create(call.method.response, self._store.revision, **fields))
@@ -291,11 +308,16 @@ class EtcdApi:
         """End the calls that would be rejected now. After a user change, this runs before any later write applies."""
         self._authenticator.invalidate()
         for call, authorization in list(self._long_calls.items()):
+            if call.is_closed:
+                continue
             try:
                 self._check_available(call)
                 self._reauthorize(call, authorization)
             except RpcError as error:
-                call.finish(error.code, error.message)
+                if error.code is Code.UNAVAILABLE or self._freshness.is_ready:
+                    call.finish(error.code, error.message)
+                else:  # The access may have been restored since.
+                    failures.fail_call(call, failures.BEHIND)
 
     def _reauthorize(self, call: Call, authorization: _Authorization) -> None:
         user_id = self._authenticator.identify(call, is_recheck=True)

@@ -212,7 +212,22 @@ class EtcdConnection(protocol.Protocol):
         self.transport.unregisterProducer()
         self.transport.resumeProducing()
         self.transport.loseWriteConnection()
-        self._set_timer(LINGER_S, self.transport.abortConnection)
+        self._set_timer(LINGER_S, self._end_linger)
+
+    def finish_when_sent(self) -> None:
+        """Call `finish` once the kernel has all output, however slowly an authenticated client reads."""
+        if self.is_authenticated and self.unsent_bytes:
+            self._set_timer(LINGER_S / 10, self.finish_when_sent)
+        else:
+            self.finish()
+
+    def _end_linger(self) -> None:
+        """Close the socket. A reset would discard the end of a response that is still in the kernel's buffer."""
+        if self.is_authenticated:
+            self.transport.loseConnection()
+            self._set_timer(LINGER_S, self.transport.abortConnection)
+        else:
+            self.transport.abortConnection()
 
     def abort(self) -> None:
         """Close immediately. The handlers are notified in a later turn."""

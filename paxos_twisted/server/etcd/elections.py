@@ -49,6 +49,7 @@ class ObserveStream(WatchStream):
 
     _leader = b""
     _search_revision = 0  # The revision at which the leader must be found, or 0 if it is known.
+    _search: Iterator[list[ops.KeyValue]] | None = None
 
     def on_request(self, request: Message) -> None:
         if not self._watchers:
@@ -64,7 +65,7 @@ class ObserveStream(WatchStream):
         watched, end = watcher.range, self._dispatcher.position
         try:
             if self._search_revision:
-                yield from self._search(watcher)
+                self._continue_search(watcher)
             elif (position := watched.skip_unmatched(watcher.position, end)) < end:
                 self._examine(watcher, position)
             else:
@@ -73,15 +74,16 @@ class ObserveStream(WatchStream):
             self.call.finish(error.code, error.message)
         if not watcher.is_canceled:
             (self._woken if self._search_revision or watcher.position < end else watched.idle)[watcher] = None
-        yield MESSAGE_COST
+        yield KEYS_PER_STEP if self._search_revision else MESSAGE_COST
 
-    def _search(self, watcher: Watcher) -> Iterator[int]:
-        revision, self._search_revision, self._leader = self._search_revision, 0, b""
-        op = _find_leader(watcher.range.key, watcher.range.range_end)
-        for batch in RangeReader(self._history, op, watcher.position).read():
-            for kv in batch:
-                self._announce(revision, kv)
-            yield KEYS_PER_STEP
+    def _continue_search(self, watcher: Watcher) -> None:
+        if self._search is None:
+            op = _find_leader(watcher.range.key, watcher.range.range_end)
+            self._search, self._leader = RangeReader(self._history, op, watcher.position).read(), b""
+        if found := next(self._search, None):
+            self._announce(self._search_revision, found[0])
+        if found != []:
+            self._search, self._search_revision = None, 0
 
     def _examine(self, watcher: Watcher, position: int) -> None:
         change, watcher.position = self._history.get_change(position), position + 1

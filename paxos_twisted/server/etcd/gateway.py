@@ -228,7 +228,7 @@ class GatewaySession:
         if self._writer.output and http.our_state in (h11.DONE, h11.MUST_CLOSE):
             return False
         if http.our_state is h11.MUST_CLOSE:
-            self._connection.finish()
+            self._connection.finish_when_sent()
             return False
         if http.our_state is h11.DONE and http.their_state is h11.DONE:
             http.start_next_cycle()

@@ -138,13 +138,24 @@ class HistoryReader:
             if position == store.end_position and not store.tombstones.index.by_key:
                 yield list(map(store.keys.index.by_key.__getitem__, keys))
             else:
-                for index in store.history.index, self._index:
-                    keys += islice(index.sorted_keys.irange(key, end, (True, False)), KEYS_PER_STEP)
-                keys = sorted(dict.fromkeys(keys))[:KEYS_PER_STEP]
+                keys = sorted(dict.fromkeys(keys + self._list_changed(key, end, position)))[:KEYS_PER_STEP]
                 yield [kv for candidate in keys if (kv := self.get_before(candidate, position)) is not None]
             if len(keys) < KEYS_PER_STEP:
                 return
-            key = keys[-1] + b"\0"
+            tombstone = store.tombstones.index.find_covering(keys[-1])
+            key = (
+                tombstone.last if tombstone and tombstone.position + tombstone.count <= position else keys[-1]
+            ) + b"\0"
+
+    def _list_changed(self, key: bytes, end: bytes | None, position: int) -> list[bytes]:
+        """Return keys of a range that may have changed since a position: all, or at least one step's worth."""
+        if len(later := range(position, self.store.end_position)) <= 4 * KEYS_PER_STEP:
+            changed = (self.get_change(at).key for at in later)
+            return [candidate for candidate in changed if key <= candidate and (end is None or candidate < end)]
+        ranges = (
+            index.sorted_keys.irange(key, end, (True, False)) for index in (self.store.history.index, self._index)
+        )
+        return [candidate for keys in ranges for candidate in islice(keys, KEYS_PER_STEP)]
 
     def _check_readable(self, position: int) -> None:
         if position < self.start_position:

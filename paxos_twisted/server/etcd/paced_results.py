@@ -16,8 +16,8 @@ PART_BYTES: Final = 256 * 1024
 """Size at which a part of a response ends."""
 
 STEP_BYTES: Final = 1024
-KEY_BYTES: Final = 100
-"""Approximate memory usage of a step and of a key in a result that is waiting. Values are shared with the store."""
+STRIPPED_KEY_BYTES: Final = 100
+"""Approximate memory usage of a result's step, and of a key with `keys_only`. Others are shared with the store."""
 
 _RESULT_TYPES: Final = {ops.Range: ops.RangeResult, ops.Put: ops.PutResult, ops.DeleteRange: ops.DeleteRangeResult}
 _KEY_FIELDS: Final = {
@@ -98,7 +98,7 @@ class PacedResult:
         return _join(pb.ResponseOp, [(field, self._convert(step, {"revision": step.revision}, nested))])
 
     def _convert_keys(self, result: object, kvs: Sequence[ops.KeyValue], **fields: Any) -> LazyMessage:
-        self._held_bytes += KEY_BYTES * len(kvs)
+        self._held_bytes += len(kvs) * (8 if kvs and kvs[0].value else STRIPPED_KEY_BYTES)
         message_type, field = _KEY_FIELDS[type(result)]
         parts = split_into_parts((kvs,), measure_result, partial(build_keys, message_type, field))
         return _join(message_type, parts, **fields)

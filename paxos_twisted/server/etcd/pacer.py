@@ -1,8 +1,8 @@
 """Production of large responses at the pace of their readers, within a node-wide memory budget.
 
 A large response is built one part at a time, and only while little earlier output is unsent. Responses therefore wait
-for each other instead of exceeding the node's memory limit. A client is disconnected only if it reads nothing for
-`STALL_TICKS` while responses are waiting for memory.
+for each other instead of exceeding the node's memory limit. A client is disconnected only if it reads less than
+`PROGRESS_BYTES` in `STALL_TICKS` while responses are waiting for memory.
 """
 
 import time
@@ -27,6 +27,7 @@ SORT_BYTES_MAX: Final = CLIENT_MEMORY_BYTES_MAX // 4
 TURN_BUDGET_S: Final = 0.001
 """Time after which large responses yield to the reactor. Another client's request takes several turns."""
 
+PROGRESS_BYTES: Final = 64 * 1024
 STALL_TICKS: Final = 10_000 // TICK_MS
 CHECK_TICKS: Final = 100 // TICK_MS
 
@@ -45,6 +46,7 @@ class _Account:
     owner: object
     size: int
     progress_tick: int
+    progress_bytes: int = 0
 
 
 class OutputPacer:
@@ -83,7 +85,9 @@ class OutputPacer:
         if not account.size:
             del self._accounts[connection]
         if growth < 0:
-            account.progress_tick = self.tick_count
+            account.progress_bytes -= growth
+            if account.progress_bytes >= PROGRESS_BYTES:
+                account.progress_tick, account.progress_bytes = self.tick_count, 0
             self._run_soon()
 
     def schedule(self, call: PacedCall, sort_bytes: int = 0) -> None:

@@ -94,7 +94,10 @@ class EtcdPort(Factory[Protocol]):
     @property
     def is_idle(self) -> bool:
         """Whether all calls have been answered, apart from streams and lock requests."""
-        return all(call.method.is_unbounded for session in self._sessions.values() for call in session.calls)
+        return all(
+            all(call.method.is_unbounded for call in session.calls) if session.calls else not connection.unsent_bytes
+            for connection, session in self._sessions.items()
+        )
 
     def _open_session(self, connection: EtcdConnection, is_http2: bool) -> HttpSession:
         if connection.principal is not None:

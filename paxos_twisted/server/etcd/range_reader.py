@@ -32,7 +32,7 @@ class RangeReader:
     def sort_bytes(self) -> int:
         """An estimate of the memory that sorting needs."""
         op, store = self._op, self._history.store
-        if not op.is_sorted:
+        if not op.is_sorted or self._limit < KEYS_PER_STEP:
             return 0
         count = store.scan(op.key, op.range_end, revision=1)[0]
         if self._position < store.end_position:
@@ -65,9 +65,10 @@ class RangeReader:
 
     def _sort(self, batches: Batches) -> Batches:
         get_field, is_reversed = SORT_FIELDS[self._op.sort_target], self._op.sort_order == SortOrder.DESCEND
-        runs = []
+        runs: list[list[KeyValue]] = []
         for batch in batches:
-            runs.append(sorted(batch, key=get_field, reverse=is_reversed)[: self._limit + 1])
+            best = runs.pop() if runs and self._limit < KEYS_PER_STEP else []  # A short result needs only one run.
+            runs.append(sorted(best + batch, key=get_field, reverse=is_reversed)[: self._limit + 1])
             yield []
         kvs = merge(*runs, key=get_field, reverse=is_reversed)
         while batch := list(islice(kvs, KEYS_PER_STEP)):

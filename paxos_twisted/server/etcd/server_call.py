@@ -51,6 +51,9 @@ RESPONSE_BYTES_MAX: Final = 2**31 - 1
 SINGLE_PASS_PIECES: Final = 8
 """Number of pieces up to which a paced response is sent whole, instead of being generated twice."""
 
+SYNCHRONIZING_CALLS_MAX: Final = 8
+"""Number of calls of an unauthenticated connection that may wait for the node's users to be current."""
+
 REQUESTS_PER_STEP: Final = 16
 
 BODY_TIMEOUT_S: Final = 30.0
@@ -181,6 +184,9 @@ class ServerCall:
             if self.is_synchronized or not isinstance(error, TentativeError):
                 self._fail(error)
                 return
+            if not self.connection.is_authenticated and self.connection.synchronizing_calls >= SYNCHRONIZING_CALLS_MAX:
+                self.finish(Code.UNAVAILABLE, "etcdserver: the credentials are being verified")
+                return
             self._retry = partial(handler, *args)
             self.connection.synchronizing_calls += 1
             self._context.handlers.synchronize(self._on_synchronized)
@@ -253,7 +259,7 @@ class ServerCall:
         metrics.duration.observe(context.clock.seconds() - self._started_at)
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        on_close = self.on_close
+        on_close, self.metadata = self.on_close, {}  # A pending request may keep the call in memory.
         self.on_close = self._stream = self._timer = self._retry = None  # Break the reference cycles.
         if on_close is not None:
             try:

@@ -277,6 +277,7 @@ class WatchStream:
         users: The source of permissions.
         budget: The node's memory budget for watchers.
         schedule: Requests a call of `deliver`.
+        check_state: Raises `TentativeError` if a call must not rely on this node's state.
     """
 
     def __init__(
@@ -289,6 +290,7 @@ class WatchStream:
         users: UserTable,
         budget: SharedBudget,
         schedule: Callable[["WatchStream"], None],
+        check_state: Callable[[Call], None],
     ) -> None:
         self.call = call
         self._user_id = user_id
@@ -300,6 +302,7 @@ class WatchStream:
         self._users = users
         self._budget = budget
         self._schedule = schedule
+        self._check_state = check_state
         self._watchers: dict[int, Watcher] = {}
         self._woken: OrderedDict[Watcher, None] = OrderedDict()
         self._current: Watcher | None = None  # The watcher whose response is being built.
@@ -369,6 +372,7 @@ class WatchStream:
             yield MESSAGE_COST + len(self._watchers) // 8
 
     def _create(self, request: Message) -> None:
+        self._check_state(self.call)
         store, key, range_end = self._store, request.key or b"\0", request.range_end
         if problem := self._find_problem(request, key, range_end):
             self._send(store.revision, watch_id=NO_WATCH_ID, created=True, canceled=True, cancel_reason=problem)
@@ -506,12 +510,18 @@ class WatchHub:
     """Scheduler of dispatch and delivery for all watch streams of a node."""
 
     def __init__(
-        self, history: HistoryReader, users: UserTable, responses: ResponseFactory, clock: IReactorTime
+        self,
+        history: HistoryReader,
+        users: UserTable,
+        responses: ResponseFactory,
+        clock: IReactorTime,
+        check_state: Callable[[Call], None],
     ) -> None:
         self.dispatcher = ChangeDispatcher(history)
         self._users = users
         self._responses = responses
         self._clock = clock
+        self._check_state = check_state
         self._budget = SharedBudget(WATCH_MEMORY_BYTES_MAX)
         self._streams: dict[WatchStream, None] = {}
         self._scheduled: dict[WatchStream, None] = {}
@@ -528,6 +538,7 @@ class WatchHub:
             users=self._users,
             budget=self._budget,
             schedule=self._schedule,
+            check_state=self._check_state,
         )
         self._streams[stream] = None
         return stream

@@ -215,3 +215,23 @@ def test_large_delete_is_purged_in_steps_and_frees_the_quota(count: int, value: 
     assert 0.8 * count < len(replica.store.keys) < count
     replica.run_due()
     assert replica.etcd.size() == replica.state.quotas.used_bytes[1] == 0
+
+
+def test_tombstone_does_not_suspend_the_history_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.apps.etcd.store.HISTORY_BYTES_MAX", 100_000)
+    monkeypatch.setattr("paxos_twisted.apps.etcd.store.HISTORY_BURST_BYTES_MAX", 200_000)
+    replica = Replica()
+    replica.fill(1000)
+    replica.execute(DeleteRange(b"k", b"l"))
+    for _ in range(30):
+        replica.execute(Put(b"a", bytes(50_000)))
+    assert replica.store.history.index.size <= 200_000
+
+
+def test_keys_under_a_tombstone_are_returned_and_do_not_fill_their_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.apps.etcd.executor.DELETED_KEYS_MAX", 300)
+    replica = Replica()
+    replica.execute(LeaseGrant(1, 5))
+    replica.fill(300, lease=1)
+    assert len(replica.execute(DeleteRange(b"k", b"l", prev_kv=True)).prev_kvs) == 300
+    assert replica.execute(Put(b"a", lease=1)).revision

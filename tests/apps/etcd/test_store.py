@@ -155,7 +155,10 @@ def test_revisions_advance_each_time_that_a_backup_is_restored() -> None:
 def test_recovery_of_old_data_keeps_revisions_low_unless_they_are_already_high() -> None:
     old, time_ms = Replica(format_version=6), 1_800_000_000_000
     old.fill(1)
-    replayed, restored = Replica(make_initial_state(old.state)), Replica(make_recovery_state(old.state))
+    replayed, restored = (
+        Replica(make_recovery_state(old.state, keep_format=True)),
+        Replica(make_recovery_state(old.state)),
+    )
     replayed.etcd.on_recovery(time_ms)
     assert replayed.store.revision == time_ms * 1000
     restored.state.enter_incarnation(f"{time_ms}-0")

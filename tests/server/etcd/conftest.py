@@ -12,10 +12,11 @@ from tests.server.etcd.clients import Client, Connect, JsonClient
 
 @pytest.fixture(scope="module")
 def etcd_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes with TLS, shared by a module. The module may add configuration keys in `EXTRA_CONFIG`."""
+    """Three nodes with TLS, shared by a module. The module may set `NODES`, and add keys in `EXTRA_CONFIG`."""
     extra_config = RELAXED_CONFIG + getattr(request.module, "EXTRA_CONFIG", "")
     directory = tmp_path_factory.mktemp("etcd") / "cluster"
-    with LocalCluster.create(directory, application="etcd", extra_config=extra_config) as cluster:
+    nodes = getattr(request.module, "NODES", 3)
+    with LocalCluster.create(directory, nodes=nodes, application="etcd", extra_config=extra_config) as cluster:
         cluster.start()
         cluster.wait_ready()
         yield cluster

@@ -117,6 +117,7 @@ def test_recovery_advances_revisions_and_terms_and_orphans_leases(connect: Conne
             client = connect(1, cluster)
             assert next(client.watch(b"k", start_revision=header.revision + 1)).compact_revision > header.revision
             assert next(client.stream("LeaseKeepAlive", renewal)).TTL == 0
+            assert not client.call("LeaseLeases").leases
             assert client.call("Range", key=lock.key).count == (source != empty)
             previous, header = header, client.call("Put", key=b"k", lease=client.grant()).header
             assert previous.revision < header.revision < 10**14

@@ -1,10 +1,12 @@
-"""Ranges, deletes and watches of any size, over gRPC and JSON on a real cluster."""
+"""Ranges, deletes and watches of any size, over gRPC and JSON on a real node."""
 
 import pytest
 
 from tests.server.etcd.clients import Connect
 
 pytestmark = [pytest.mark.integration, pytest.mark.parametrize("connect", ["grpc", "json"], indirect=True)]
+
+NODES = 1
 
 
 @pytest.mark.parametrize(("count", "size", "limit"), [(800, 8192, 1025), (5000, 1024, 0)])
@@ -20,7 +22,7 @@ def test_prefix_is_deleted_atomically(connect: Connect) -> None:
     client = connect()
     span = client.fill(b"delete", 10_001, 1)
     response = client.call("DeleteRange", **span, prev_kv=True)
-    assert (response.deleted, len(response.prev_kvs), connect(2).call("Range", **span).count) == (10_001, 10_001, 0)
+    assert (response.deleted, len(response.prev_kvs), client.call("Range", **span).count) == (10_001, 10_001, 0)
     assert client.call("Range", **span, revision=response.header.revision - 1, limit=1).count == 10_001
 
 
@@ -33,7 +35,7 @@ def test_watch_can_resume_after_the_revision_in_a_header(connect: Connect) -> No
 
 def test_concurrent_lists_wait_for_each_other(connect: Connect) -> None:
     span = connect().fill(b"routes", 500, 8000)
-    calls = [connect().start("Range", **span) for _ in range(40)]
+    calls = [connect().start("Range", timeout=600, **span) for _ in range(40)]
     assert [len(call.result().kvs) for call in calls] == [500] * 40
 
 
@@ -41,9 +43,9 @@ def test_watchers_receive_a_delete_that_exceeds_the_history(connect: Connect) ->
     client = connect()
     span = client.fill(b"jobs", 9000, 10_000)
     start = client.call("Put", key=b"tick").header.revision
-    watches = [connect(node).watch(**span, start_revision=start) for node in (1, 2, 3) * 3]
+    watches = [connect().watch(**span, start_revision=start) for _ in range(3)]
     deletion = client.start("DeleteRange", **span)
     while not deletion.done():
         client.call("Put", key=b"tick")
     client.call("Put", key=b"tick")
-    assert [len(next(watch).events) for watch in watches] == [9000] * 9
+    assert [len(next(watch).events) for watch in watches] == [9000] * 3

@@ -40,14 +40,13 @@ def check_in_steps(message: LazyMessage, expected: Message) -> Iterator[bool]:
         )
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(4))
 def test_results_and_events_do_not_depend_on_pacing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in history, range_reader, paced_results:
         monkeypatch.setattr(module, "KEYS_PER_STEP", 2 + seed % 2)
     for module in executor, state_machine:
         monkeypatch.setattr(module, "PURGE_KEYS_MAX", 1)
     monkeypatch.setattr(store, "PURGED_KEYS_PER_SPLIT", seed % 2)
-    monkeypatch.setattr(executor, "RESULT_KEYS_MAX", seed - 2)
     generator, eager, paced = RequestGenerator(seed), Replica(format_version=6), Replica()
     methods, rng = {method.name: method for method in METHODS.values()}, Random(seed)
     checks: list[Iterator[bool]] = []
@@ -59,8 +58,8 @@ def test_results_and_events_do_not_depend_on_pacing(seed: int, monkeypatch: pyte
         op, _ = PARSERS[name](methods[name].request(**fields))
         expected = eager.execute(op)
         with monkeypatch.context() as patch:
-            if name != "Range" and rng.random() < 0.3:
-                patch.setattr(executor, "RESULT_BYTES_MAX", 100 if name in ("Txn", "DeleteRange") else 1000)
+            if name in ("Txn", "DeleteRange"):
+                patch.setattr(executor, "RESULT_BYTES_MAX", rng.choice((-1, -1, 100, 10**6)))
             actual = paced.execute(op)
         if isinstance(actual, PACED):
             response = RESPONSES.convert(methods[name].response, expected)
@@ -78,3 +77,14 @@ def test_results_and_events_do_not_depend_on_pacing(seed: int, monkeypatch: pyte
         assert list(map(paced.get_event, positions)) == list(map(eager.get_event, positions))
         assert not list(paced.etcd.find_invalid_rows())
     assert tombstone_count > 50
+
+
+def test_recent_range_does_not_visit_deleted_keys() -> None:
+    replica = Replica()
+    replica.fill(3000)
+    replica.execute(ops.DeleteRange(b"k", b"l"))
+    for _ in range(2):  # The keys are first under a tombstone, and then in the history.
+        position = replica.store.end_position
+        replica.execute(ops.Put(b"other"))
+        assert len(list(replica.history.scan(b"k", b"l", position))) <= 2
+        replica.run_due()

@@ -353,6 +353,43 @@ def test_client_that_does_not_read_is_evicted_only_if_others_wait(
     assert len(call(node, "Range", request)) > MIB
 
 
+def test_trickling_clients_delay_no_short_range_and_are_evicted(
+    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    large, short = fill(node, b"stall", 1, bytes(MIB)), fill(node, b"short", 1, b"x")
+    monkeypatch.setattr(pacer, "STALL_TICKS", 10**9)
+    hoarders = [GrpcClient(node, wire.set_stream_window(0) + make_call(1, "Range", large)) for _ in range(40)]
+    node.run_until(lambda: sum(hoarder.protocol.unsent_bytes for hoarder in hoarders) > pacer.OUTPUT_BYTES_MAX)
+    call(node, "Range", short)
+    monkeypatch.setattr(pacer, "STALL_TICKS", 4 * pacer.CHECK_TICKS)
+
+    def trickle() -> bool:
+        for hoarder in hoarders:
+            hoarder.unsent += make_frame(wire.WINDOW_UPDATE, 1, (1).to_bytes(4))
+        return any(hoarder.is_aborted for hoarder in hoarders)
+
+    node.run_until(trickle)
+
+
+def test_new_watcher_on_an_open_stream_waits_for_current_state(node: InProcessNode) -> None:
+    client, handlers, waiters = open_watch(node, b"old"), node.port.context.handlers, []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(type(handlers._freshness), "may_answer_locally", False)
+        patch.setattr(handlers, "synchronize", waiters.append)
+        client.unsent += make_data(1, add_prefix(pb.WatchRequest(create_request={"key": PUT.key})), end=False)
+        written = pb.PutResponse.FromString(call(node, "Put", PUT))
+        waiters.pop()(None)
+        node.run_until(lambda: len(client.messages[1]) == 2)
+    assert pb.WatchResponse.FromString(client.messages[1][1]).header == written.header
+
+
+def test_few_calls_with_an_unknown_token_wait(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node.port.context.handlers, "synchronize", (waiters := []).append)
+    client = GrpcClient(node, repeat_streams(500, make_reset, extra=[("token", "a:b")]), ANONYMOUS)
+    node.run_until(lambda: client.is_settled)
+    assert len(waiters) == server_call.SYNCHRONIZING_CALLS_MAX
+
+
 # Abuse
 
 LARGE_HEADER = [("padding", "a" * 3500)]

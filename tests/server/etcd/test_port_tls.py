@@ -3,6 +3,7 @@
 import http.client
 import socket
 import ssl
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -11,9 +12,10 @@ from typing import Any
 
 import pytest
 
+from paxos_twisted.common.limits import LINGER_S
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.security.ca import issue_certificates
-from tests.server.etcd.wire import InProcessNode
+from tests.server.etcd.wire import InProcessNode, make_post
 from tests.server.fuzz import TOKEN, add_test_user
 
 pytestmark = pytest.mark.integration
@@ -111,3 +113,17 @@ def test_tls_1_2_is_accepted_only_with_authenticated_encryption(node: InProcessN
     context.set_ciphers("ECDHE-ECDSA-AES128-SHA256")
     with pytest.raises((ssl.SSLError, ConnectionError)):
         get_status(node, context)
+
+
+def test_closing_connection_delivers_the_rest_of_its_response(node: InProcessNode) -> None:
+    context, value = make_context(node, node.config.cert_dir / "operator.crt"), b"A" * 600_000
+
+    def client(sock: socket.socket) -> bytes:
+        with context.wrap_socket(sock, server_hostname="localhost") as tls, tls.makefile("rb") as stream:
+            tls.sendall(make_post("/v3/kv/put", b'{"key": "YQ==", "value": "%s"}' % value))
+            tls.sendall(make_post("/v3/kv/range", b'{"key": "YQ=="}', "Connection: close\r\n"))
+            start = stream.read(1000)
+            time.sleep(2 * LINGER_S)
+            return start + stream.read()
+
+    assert run_client(node, client).count(value) == 1

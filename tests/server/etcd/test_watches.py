@@ -12,6 +12,7 @@ from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.server.etcd import watches
 from paxos_twisted.server.etcd.calls import LazyMessage
 from paxos_twisted.server.etcd.conversion import ResponseFactory
+from paxos_twisted.server.etcd.elections import ObserveStream
 from paxos_twisted.server.etcd.history import HistoryReader
 from paxos_twisted.server.etcd.protobuf_codec import encode_in_steps
 from paxos_twisted.server.etcd.schema import Message, pb
@@ -26,7 +27,9 @@ class Node:
         self.clock: Any = Clock()
         self.capacity = 10**6
         self.history = HistoryReader(self.store, lambda: self.capacity)
-        self.hub = watches.WatchHub(self.history, self.state.users, ResponseFactory("test", 1), self.clock)
+        self.hub = watches.WatchHub(
+            self.history, self.state.users, ResponseFactory("test", 1), self.clock, lambda _: None
+        )
 
     def apply(self, *operations: ops.EtcdOp) -> None:
         for op in operations:
@@ -238,3 +241,14 @@ def test_one_connection_cannot_take_all_watchers(monkeypatch: pytest.MonkeyPatch
     node.hub.close_stream(greedy.stream)
     node.hub.close_stream(modest.stream)
     assert (greedy.handler_bytes, node.hub.dispatcher.is_needed) == (0, False)
+
+
+def test_search_for_an_election_leader_does_not_delay_watchers(node: Node) -> None:
+    node.apply(*(ops.Put(b"e/%d" % index) for index in range(10_000)))
+    client, observer = Client(node), Client(node)
+    observer.send_paced = client.responses.append
+    client.watch(b"k")
+    node.hub.open_stream(observer.caller, 0, ObserveStream).on_request(pb.LeaderRequest(name=b"e"))
+    node.apply(ops.Put(b"k"))
+    node.settle()
+    assert list(map(type, client.responses)) == [pb.WatchResponse, pb.WatchResponse, tuple]
