@@ -30,7 +30,7 @@ import (
 const (
 	keyCount             = 10
 	compactionPeriod     = time.Second
-	linearizationTimeout = 5 * time.Minute
+	linearizationTimeout = 3 * time.Minute
 )
 
 var (
@@ -117,6 +117,7 @@ func validateHistory(directory string, dataDirs []string) {
 	}
 	config := validate.Config{ExpectRevisionUnique: must(report.LoadTrafficDetail(directory)).ExpectUniqueRevision}
 	history := must(report.LoadClientReports(directory))
+	persisted = resolveFailures(history, persisted)
 	result := validate.ValidateAndReturnVisualize(logger, config, history, persisted, linearizationTimeout)
 	results := map[string]validate.ResultStatus{ // A check that was skipped has an empty status.
 		"assumptions":   result.Assumptions.Status,
