@@ -42,6 +42,10 @@ def _parse_range(request: Message) -> ops.Range:
     )
 
 
+def _parse_read(request: Message) -> tuple[ops.Range, Route]:
+    return _parse_range(request), SERIALIZABLE if request.serializable else LINEARIZABLE
+
+
 def _parse_put(put: Message) -> ops.Put:
     return ops.Put(put.key, put.value, put.lease, put.prev_kv, put.ignore_value, put.ignore_lease)
 
@@ -102,7 +106,8 @@ class _TxnParser:
 
 
 PARSERS: Final[dict[str, Callable[[Message], tuple[ops.EtcdOp, Route]]]] = {
-    "Range": lambda request: (_parse_range(request), SERIALIZABLE if request.serializable else LINEARIZABLE),
+    "Range": _parse_read,
+    "RangeStream": _parse_read,
     "Put": lambda request: (_parse_put(request), LOGGED),
     "DeleteRange": lambda request: (_parse_delete(request), LOGGED),
     "Txn": lambda request: _TxnParser().parse(request),
@@ -214,6 +219,8 @@ class ResponseFactory:
 
     def convert(self, response_type: Any, result: Any) -> Message:
         """Return the response for a successful result."""
+        if response_type is pb.RangeStreamResponse:
+            return response_type(range_response=self.convert(pb.RangeResponse, result))
         response = response_type.FromString(self._template)
         response.header.revision = result.revision
         if (fill := _FILLERS.get(response_type)) is not None:

@@ -20,7 +20,6 @@ AUTH_DISABLED: Final = Failure(Code.FAILED_PRECONDITION, "etcdserver: authentica
 LOCK_KEY_LOST: Final = Failure(Code.UNKNOWN, "mutex: session is expired")
 
 _ALTERNATIVES: Final = {
-    "rangestream": "use Range",
     "auth": "use `paxosctl user`; authentication is enabled whenever TLS is",
     "member": "use `paxosctl member`",
     "snapshot": "use `paxosctl backup`",

@@ -62,8 +62,10 @@ class PacedResult:
 
     def send(self, call: Call, result: Any, responses: ResponseFactory) -> None:
         """Start sending the reply."""
-        header = responses.create(call.method.response, result.revision).header
+        header = responses.create(pb.RangeResponse, result.revision).header
         message = self._convert(result, header, getattr(result, "nested", ()))
+        if call.method.response is pb.RangeStreamResponse:
+            message = _join(pb.RangeStreamResponse, [("range_response", message)])
         self._history.hold(call, self._position)
         call.send_paced((message,), self._held_bytes, self._sort_bytes)
 

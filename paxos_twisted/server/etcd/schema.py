@@ -36,6 +36,7 @@ _MESSAGES: Final = {
         bool count_only, int64 min_mod_revision, int64 max_mod_revision,
         int64 min_create_revision, int64 max_create_revision""",
     "RangeResponse": "ResponseHeader header, repeated KeyValue kvs, bool more, int64 count",
+    "RangeStreamResponse": "RangeResponse range_response",
     "PutRequest": """bytes key, bytes value, int64 lease, bool prev_kv, bool ignore_value,
         bool ignore_lease""",
     "PutResponse": "ResponseHeader header, KeyValue prev_kv",
@@ -200,6 +201,8 @@ METHODS: Final = {
     method.path: method
     for method in (
         _define("/etcdserverpb.KV/Range", "kv/range"),
+        # A stream of one paced message is a unary call on the wire.
+        _define("/etcdserverpb.KV/RangeStream", stem="Range")._replace(response=pb.RangeStreamResponse),
         _define("/etcdserverpb.KV/Put", "kv/put"),
         _define("/etcdserverpb.KV/DeleteRange", "kv/deleterange"),
         _define("/etcdserverpb.KV/Txn", "kv/txn"),

@@ -317,6 +317,13 @@ def fill(node: InProcessNode, prefix: bytes, count: int, value: bytes) -> Messag
     return pb.RangeRequest(key=prefix + b"/", range_end=prefix + b"0")
 
 
+@pytest.mark.parametrize("size", [1, MIB])
+def test_range_stream_has_the_result_of_range(node: InProcessNode, size: int) -> None:
+    request = fill(node, b"stream", 3, bytes(size))
+    streamed = pb.RangeStreamResponse.FromString(call(node, "RangeStream", request))
+    assert streamed.range_response == pb.RangeResponse.FromString(call(node, "Range", request))
+
+
 def test_slow_readers_buffer_little_and_see_one_revision(node: InProcessNode) -> None:
     request = fill(node, b"slow", 40, bytes(200_000))
     expected = pb.RangeResponse.FromString(call(node, "Range", request))
