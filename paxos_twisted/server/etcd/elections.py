@@ -7,7 +7,7 @@ from typing import Any
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.server.etcd import failures
-from paxos_twisted.server.etcd.calls import Call, Code, LazyMessage, RpcError
+from paxos_twisted.server.etcd.calls import Call, Code, LazyMessage, Part, RpcError
 from paxos_twisted.server.etcd.conversion import ResponseFactory
 from paxos_twisted.server.etcd.history import KEYS_PER_STEP, HistoryReader
 from paxos_twisted.server.etcd.paced_results import build_keys
@@ -104,6 +104,6 @@ def _find_leader(key: bytes, range_end: bytes) -> ops.Range:
 
 
 def _send_leader(history: HistoryReader, call: Call, head: Message, kv: ops.KeyValue) -> None:
-    parts = [lambda: head, partial(build_keys, pb.LeaderResponse, "kv", (kv,))]
+    parts: list[Part] = [lambda: head, partial(build_keys, pb.LeaderResponse, "kv", (kv,))]
     history.hold(call, history.store.end_position)
     call.send_paced((LazyMessage(pb.LeaderResponse, parts.__iter__),))

@@ -20,7 +20,7 @@ STRIPPED_KEY_BYTES: Final = 100
 """Approximate memory usage of a result's step, and of a key with `keys_only`. Others are shared with the store."""
 
 _RESULT_TYPES: Final = {ops.Range: ops.RangeResult, ops.Put: ops.PutResult, ops.DeleteRange: ops.DeleteRangeResult}
-_KEY_FIELDS: Final = {
+_KEY_FIELDS: Final[dict[type, tuple[Any, str]]] = {
     ops.RangeResult: (pb.RangeResponse, "kvs"),
     ops.PutResult: (pb.PutResponse, "prev_kv"),
     ops.DeleteRangeResult: (pb.DeleteRangeResponse, "prev_kvs"),
