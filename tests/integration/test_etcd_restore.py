@@ -41,4 +41,4 @@ def test_revisions_never_repeat_unless_the_restore_is_exact(tmp_path: Path) -> N
                 assert client.execute(Range(b"a", revision=revision + 1)) == errors.COMPACTED
                 assert client.execute(Range(b"a")).kvs[0].value == b"saved"
                 previous, revision = revision, client.execute(Put(b"b")).revision
-            assert previous < revision < 2**53
+            assert previous < revision < 10**14

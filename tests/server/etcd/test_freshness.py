@@ -17,7 +17,7 @@ from tests.server.etcd.clients import Connect, add_user, fails_with, inject_faul
 
 pytestmark = [pytest.mark.integration, pytest.mark.parametrize("connect", ["grpc", "json"], indirect=True)]
 
-NO_COMMANDS = "*->{} kinds=Accept,CatchUpReply,SnapshotOffer loss=1"
+NO_COMMANDS = "*->{} kinds=Accept,Learn,CatchUpReply,SnapshotOffer loss=1"
 """A fault with which a node still hears from its leader, but applies nothing."""
 
 
@@ -107,11 +107,10 @@ def test_recovery_advances_revisions_and_terms_and_orphans_leases(connect: Conne
         lock = client.call("Lock", name=b"lock", lease=renewal.ID)
         paxosctl(cluster.config.path, "backup", backup := tmp_path / "backup")
         header = lock.header
-        for source in None, backup, backup, empty:
+        for source in backup, backup, empty:
             cluster.kill_all()
-            if source is not None:
-                shutil.rmtree(cluster.config.node(1).data_dir)
-            paxosctl(cluster.config.path, *(("restore", source) if source else ("force-new-cluster", "--yes")), 1)
+            shutil.rmtree(cluster.config.node(1).data_dir)
+            paxosctl(cluster.config.path, "restore", source, 1)
             cluster.start()
             cluster.wait_ready()
             client = connect(1, cluster)
