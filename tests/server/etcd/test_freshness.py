@@ -2,14 +2,16 @@
 
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
 
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.server.etcd.schema import pb
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.maintenance import paxosctl
@@ -17,8 +19,15 @@ from tests.server.etcd.clients import Connect, add_user, fails_with, inject_faul
 
 pytestmark = [pytest.mark.integration, pytest.mark.parametrize("connect", ["grpc", "json"], indirect=True)]
 
-NO_COMMANDS = "*->{} kinds=Accept,Learn,CatchUpReply,SnapshotOffer loss=1"
+NO_COMMANDS = "kinds=Accept,Learn,CatchUpReply,SnapshotOffer loss=1"
 """A fault with which a node still hears from its leader, but applies nothing."""
+
+
+@contextmanager
+def disturb_input(cluster: LocalCluster, node: NodeId, effect: str) -> Iterator[None]:
+    first, second = (peer for peer in cluster.members if peer != node)
+    with inject_fault(cluster, first, f"*->{node} {effect}"), inject_fault(cluster, second, f"*->{node} {effect}"):
+        yield
 
 
 def retry_while_unavailable(attempt: Callable[[], Any]) -> Any:
@@ -37,7 +46,7 @@ def test_node_that_stops_applying_ends_its_calls_and_denies_nothing(
 ) -> None:
     node, operator = list_followers(etcd_cluster)[0], connect(etcd_cluster.leader())
     watch, name = connect(node, hasleader="true").watch(b"primary"), f"user{time.time_ns()}"
-    with inject_fault(etcd_cluster, node, NO_COMMANDS.format(node)):
+    with disturb_input(etcd_cluster, node, NO_COMMANDS):
         user = connect(node, user="", token=add_user(operator, name))
         with fails_with("UNAVAILABLE", "etcdserver"):
             user.call("Range", key=f"{name}/k".encode(), serializable=True)
@@ -69,10 +78,10 @@ def test_starting_node_reports_no_old_event_and_accepts_a_new_token(
 def test_stopping_node_answers_the_writes_that_it_has_accepted(etcd_cluster: LocalCluster, connect: Connect) -> None:
     node, operator = list_followers(etcd_cluster)[0], connect(etcd_cluster.leader())
     watch = operator.watch(b"stop")
-    etcd_cluster.apis[node].post("fault", {"rules": [f"*->{node} delay=1s"]})
-    write = connect(node).start("Put", key=b"stop")
-    (event,) = next(watch).events
-    etcd_cluster.restart(node)
+    with disturb_input(etcd_cluster, node, "delay=1s"):
+        write = connect(node).start("Put", key=b"stop")
+        (event,) = next(watch).events
+        etcd_cluster.restart(node)
     etcd_cluster.wait_ready()
     assert write.result().header.revision == event.kv.mod_revision
 

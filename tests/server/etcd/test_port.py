@@ -313,7 +313,8 @@ def test_goaway_of_a_go_client_is_not_a_rejection(node: InProcessNode) -> None:
 def fill(node: InProcessNode, prefix: bytes, count: int, value: bytes) -> Message:
     """Write keys, and return the request for their range."""
     for number in range(count):
-        call(node, "Put", pb.PutRequest(key=b"%s/%d" % (prefix, number), value=value))
+        put = json_format.MessageToJson(pb.PutRequest(key=b"%s/%d" % (prefix, number), value=value))
+        assert fetch(node, make_post("/v3/kv/put", put.encode()))[0] == 200  # `GrpcClient` would exceed its window.
     return pb.RangeRequest(key=prefix + b"/", range_end=prefix + b"0")
 
 
