@@ -69,6 +69,13 @@ IS_ROOT = os.geteuid() == 0
 MODE_MASK = 0o777 if IS_ROOT else 0o700
 
 
+class UnloggedModule(AnsibleModule):
+    """A module that keeps its arguments out of the system log. Ansible does not mask a nested, multiline secret."""
+
+    def log(self, msg: str, log_args: Any = None) -> None:
+        pass
+
+
 def ensure_file(module: AnsibleModule, file: dict[str, Any], diffs: list[dict[str, str]]) -> bool:
     """Write a file unless it has the desired contents, and return whether anything changed."""
     path, is_secret = file["path"], file["secret"] is not None
@@ -228,7 +235,7 @@ def main() -> None:
         "files": {"type": "list", "elements": "dict", "options": FILE_OPTIONS, "default": []},
         "prune": {"type": "list", "elements": "str", "default": []},
     }
-    module = AnsibleModule(options, supports_check_mode=True, no_log=True)
+    module = UnloggedModule(options, supports_check_mode=True)
     files = module.params["files"]
     matches = {path for pattern in module.params["prune"] for path in glob.glob(pattern, recursive=True)}
     obsolete = [{"path": path, "state": "absent"} for path in sorted(matches - {file["path"] for file in files})]

@@ -115,6 +115,17 @@ def test_prometheus_without_targets_still_has_an_owner(tmp_path: Path) -> None:
     assert load_module(ANSIBLE / "library" / "paxos_facts.py").find_cluster_name(tmp_path / "machine.yml") == "a.b"
 
 
+def test_secrets_do_not_reach_the_system_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "sitecustomize.py").write_text(
+        f"import pathlib, syslog; syslog.syslog = lambda _, text: pathlib.Path('{tmp_path}/log').write_text(text)"
+    )
+    (tmp_path / "log").touch()
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    files = [{"path": str(tmp_path / "key"), "secret": "BEGIN\nprivate-key\n"}]
+    assert run_module("paxos_files", files=files, _ansible_no_log=False)["changed"]
+    assert "private-key" not in (tmp_path / "log").read_text()
+
+
 def test_removal_follows_no_link(tmp_path: Path) -> None:
     (tmp_path / "theirs").mkdir()
     (tmp_path / "theirs" / "file").touch()
