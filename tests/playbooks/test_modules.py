@@ -117,7 +117,8 @@ def test_prometheus_without_targets_still_has_an_owner(tmp_path: Path) -> None:
 
 def test_secrets_do_not_reach_the_system_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "sitecustomize.py").write_text(
-        f"import pathlib, syslog; syslog.syslog = lambda _, text: pathlib.Path('{tmp_path}/log').write_text(text)"
+        "import sys, syslog; sys.modules['systemd'] = None\n"
+        f"syslog.syslog = lambda _, text: open('{tmp_path}/log', 'a').write(text)"
     )
     (tmp_path / "log").touch()
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))

@@ -6,7 +6,7 @@
 #   source     A URL, or a path on the controller.
 #   checksum   sha256: followed by the digest, or by the URL of a file that lists it.
 
-- name: Require the checksum of {{ cluster_archive.source }}
+- name: Require the checksum of {{ cluster_archive.name }}
   ansible.builtin.fail:
     msg: Set {{ cluster_archive.name }}_checksum to sha256:DIGEST, where DIGEST is the archive's SHA-256 digest. No changes were made.
   when: cluster_archive.checksum is not match('sha(256|512):.')

@@ -1,7 +1,7 @@
 ---
 # Unpack the archive that fetch_archive.yml has fetched into cluster_archive_dir, without its top-level directory.
 
-- name: Install {{ cluster_archive.source | basename }}
+- name: Install {{ cluster_archive.name }}
   when: cluster_archive_dir not in cluster_machine.facts.programs.archives
   block:
     - name: Create the installation directory
