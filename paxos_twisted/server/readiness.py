@@ -39,8 +39,9 @@ def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) ->
         return f"{reason}{_format_link_errors(links)}"
     if status.not_ready_reason:
         return status.not_ready_reason
-    has_read_index = status.is_ordered and components.clients.codec.supports_read_index
-    if has_read_index and not components.driver.reads.is_fresh(STALENESS_MS_MAX):
+    clients = components.clients  # The etcd port answers from local state in either read mode.
+    reads_locally = status.is_ordered and (clients.codec.supports_read_index or clients.application.name == "etcd")
+    if reads_locally and not components.driver.reads.is_fresh(STALENESS_MS_MAX):
         return "the node has not caught up with the leader"
     return None
 

@@ -514,3 +514,11 @@ def test_closed_connection_is_freed_without_the_cyclic_collector(node: InProcess
     references: list[Any] = [weakref.ref(client.protocol.session) for client in node.clients]
     node.disconnect_all()
     node.run_until(lambda: not any(reference() for reference in references))
+
+
+def test_stale_node_is_not_ready_although_reads_use_the_log(tmp_path: Path) -> None:
+    node = InProcessNode(tmp_path, "read_mode: log")
+    node.service.replica.components.driver.reads.is_fresh = lambda _: False
+    reason = node.service.status.not_ready_reason()
+    node.stop()
+    assert reason == "the node has not caught up with the leader"
