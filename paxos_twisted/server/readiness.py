@@ -8,7 +8,7 @@ from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.peers.manager import PeerManager
 
 STALENESS_MS_MAX: Final = 5000
-"""A ready node has applied all writes that were acknowledged this long ago, or before it started."""
+"""A ready etcd node has applied all writes that were acknowledged this long ago, or before it started."""
 
 
 def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) -> str | None:
@@ -39,9 +39,8 @@ def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) ->
         return f"{reason}{_format_link_errors(links)}"
     if status.not_ready_reason:
         return status.not_ready_reason
-    clients = components.clients  # The etcd port answers from local state in either read mode.
-    reads_locally = status.is_ordered and (clients.codec.supports_read_index or clients.application.name == "etcd")
-    if reads_locally and not components.driver.reads.is_fresh(STALENESS_MS_MAX):
+    # A native read has its own staleness bound, but etcd's watches and serializable reads have none.
+    if components.clients.application.name == "etcd" and not components.driver.reads.is_fresh(STALENESS_MS_MAX):
         return "the node has not caught up with the leader"
     return None
 
