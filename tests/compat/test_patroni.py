@@ -142,7 +142,10 @@ def test_primary_ignores_a_deposed_leader(cluster: LocalCluster, databases: list
         database.wait_for_role(role)
     cluster.start(stale)
     cluster.wait_ready()
-    paxosctl(cluster.config_path, "move-leader", stale)
+    for _ in range(10):
+        if cluster.leader() != stale:
+            paxosctl(cluster.config_path, "move-leader")
+    assert cluster.leader() == stale
     cluster.apis[stale].post("fault", {"rules": [f"{stale}<->* partition"]})
     cluster.leader(other_than=stale)
     open_url(f"{old.url}/switchover", {"leader": "pg1", "candidate": "pg2"}).close()
