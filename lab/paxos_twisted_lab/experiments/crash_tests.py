@@ -115,7 +115,10 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
     if has_recovered:
         await experiment.record_load()  # Measure the failover, rather than the restarts that follow.
     if impacts:
-        await experiment.sleep(spec.hold_s - observe_s)
+        # Saving the recording and measuring the load have already taken some of the time.
+        served_ns = impacts[-1].served_ns
+        held_s = 0.0 if served_ns is None else (experiment.backend.now_ns() - served_ns) / 1e9
+        await experiment.sleep(max(spec.hold_s - observe_s - held_s, 0.0))
     for impact in impacts:
         await experiment.heal(impact)
     if load.requests == 0:

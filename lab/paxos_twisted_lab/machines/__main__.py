@@ -6,6 +6,7 @@ directory, which also holds the credentials; only the report directory is meant 
 Exit codes: 0 all checks passed, 2 unknown scenario, 3 a check failed, 4 a scenario could not be run or checked.
 """
 
+import gc
 import pickle
 import secrets
 import sys
@@ -263,4 +264,5 @@ def report(work_dir: Path, report_dir: Path, names: Sequence[str], *, strict: bo
 
 
 if __name__ == "__main__":
+    gc.freeze()  # Otherwise, every full collection scans the imported modules, and delays the clients.
     main()

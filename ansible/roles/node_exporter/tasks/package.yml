@@ -14,6 +14,7 @@
     name: prometheus-node-exporter
     install_recommends: false
     update_cache: true
+  register: node_exporter_package
   when: not node_exporter_state.installed and not ansible_check_mode
 
 - name: Enable and start the node exporter

@@ -17,5 +17,5 @@
   ansible.builtin.apt:
     name: [prometheus, prometheus-alertmanager]
     install_recommends: false
-    update_cache: true
+    update_cache: "{{ node_exporter_package | default({}) is not changed }}" # That task has just updated it.
   when: not prometheus_is_installed and not ansible_check_mode
