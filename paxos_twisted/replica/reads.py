@@ -13,6 +13,7 @@ working for a while without a quorum.
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from paxos_twisted.common.types import NO_NODE, NodeId, Round, Slot
@@ -126,6 +127,7 @@ class ReadCoordinator:
         self._ready: deque[ReadBatch] = deque()
         self._held_replies: dict[NodeId, ReadIndexReply] = {}
         self._fresh_as_of_ms: int | None = None  # The state includes all writes acknowledged before this time.
+        self._last_barrier_ms = -1
 
     # Inputs
 
@@ -162,8 +164,13 @@ class ReadCoordinator:
                 self._send()  # Keep the request ID, so that a slow reply to the first attempt still counts.
             else:
                 self._restart_request(request)
-        elif request is None and (self._fresh_as_of_ms is None or now_ms - self._fresh_as_of_ms >= REFRESH_INTERVAL_MS):
+        elif request is None and not self._is_fresh_after(max(now_ms - REFRESH_INTERVAL_MS, self._last_barrier_ms)):
             self._start_request()
+
+    def start_barrier(self) -> Callable[[], bool]:
+        """Refresh the read index soon, and return a test of whether all writes acknowledged so far are applied."""
+        self._last_barrier_ms = self._clock()
+        return partial(self._is_fresh_after, self._last_barrier_ms)
 
     def flush(self, max_cost: int) -> int:
         """Start the next request, execute ready reads up to about `max_cost`, and return their cost."""
@@ -208,6 +215,9 @@ class ReadCoordinator:
         )
 
     # Internals
+
+    def _is_fresh_after(self, time_ms: int) -> bool:
+        return self._fresh_as_of_ms is not None and self._fresh_as_of_ms > time_ms
 
     def _execute(self, batch: ReadBatch, max_extra_cost: int) -> int:
         """Execute a batch and return its cost. If it proves too expensive, the rest goes to the back of the queue."""

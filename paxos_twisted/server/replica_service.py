@@ -198,6 +198,8 @@ class ReplicaService(Service):
     def _activate(self, components: NodeComponents) -> None:
         previous, self.components = self.components, components
         components.clients.availability.not_ready_reason = lambda: not_ready_reason(self._lifecycle, self.components)
+        if components.driver.status.is_ordered:
+            components.clients.availability.start_barrier = components.driver.reads.start_barrier
         if previous is not None:
             old, new = ({*epoch.driver.status.metadata.initial_members} for epoch in (previous, components))
             self._events.await_members(node for node, _ in new - old)

@@ -29,6 +29,8 @@ class Availability:
     """Predicate for whether the node has left the cluster, and so no longer learns of revocations."""
     not_ready_reason: Callable[[], str | None] = lambda: None
     """Returns why the node is not ready, or None if it is. See `paxos_twisted.server.readiness`."""
+    start_barrier: Callable[[], Callable[[], bool]] | None = None
+    """`ReadCoordinator.start_barrier`, if the engine has a read index."""
 
     @property
     def draining_reason(self) -> str:

@@ -4,6 +4,7 @@ ClientProtocol  →  AdmissionController  →  driver  →  PendingRequests  →
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -34,6 +35,7 @@ from paxos_twisted.server.clients.admission import AdmissionController
 from paxos_twisted.server.clients.authentication import Authenticator
 from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.codec import RequestCodec
+from paxos_twisted.server.clients.denials import PendingDenial
 from paxos_twisted.server.clients.interfaces import (
     RequestSink,
 )
@@ -41,7 +43,7 @@ from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.protocol import ClientProtocol, Login
 from paxos_twisted.server.clients.subscriptions import SubscriptionManager
 from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
+from paxos_twisted.server.framing import FrameConnection, FrameHandler, set_dead_peer_timeout
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -126,8 +128,8 @@ class ClientPort:
         self.users.on_change = self._reauthorize_streams
         self.connections.limiter.external_memory_usage = self._memory_usage
 
-    def accept_client(self, connection: FrameConnection, hello: ClientHello) -> ClientProtocol | None:
-        """Complete a client's handshake and return its stream, or reject the connection and return None."""
+    def accept_client(self, connection: FrameConnection, hello: ClientHello) -> FrameHandler | None:
+        """Complete a client's handshake and return its next handler, or reject the connection and return None."""
         rejection = self.local_node.check_client(hello)
         is_paused = self.admission.is_paused
         if rejection is None and self.availability.is_draining and not is_paused:
@@ -135,13 +137,14 @@ class ClientPort:
         user_id = 0
         try:
             user_id = self.authenticator.authenticate(connection.principal, hello.token)
-        except AuthenticationError as error:
-            rejection = HandshakeRejected("certificate", str(error))
-            if self.availability.not_ready_reason():  # It may lack recent users, so the client should retry.
-                rejection = HandshakeRejected("full", f"{error}, according to a node that is not ready")
+        except AuthenticationError:
+            deny, is_ready = partial(self._deny, connection, hello.token), not self.availability.not_ready_reason()
+            if is_ready and (start_barrier := self.availability.start_barrier):
+                return PendingDenial(connection, self.connections.clock, start_barrier(), deny)
+            deny(is_ready)
+            return None
         if rejection is not None:
-            self.connections.record_rejection("client", rejection.reason, f"{connection.address}: {rejection.text}")
-            connection.finish(self.codec.encode(rejection))
+            self._reject(connection, rejection)
             return None
         self.connections.limiter.admit_client(connection, user_id, is_verified=connection.principal is not None)
         connection.reader.bytes_max = CLIENT_FRAME_BYTES_MAX
@@ -187,6 +190,21 @@ class ClientPort:
         self._announce_new_leader()  # Otherwise, the new client could receive the same redirect twice.
         self.streams[stream] = None
         return stream
+
+    def _deny(self, connection: FrameConnection, token: str, is_current: bool) -> None:
+        """Reject credentials that have failed once. Clients retry after "full", but not after "certificate"."""
+        try:
+            self.authenticator.authenticate(connection.principal, token)
+            rejection = HandshakeRejected("full", "the node has only just learned of these credentials; try again")
+        except AuthenticationError as error:
+            rejection = HandshakeRejected("certificate", str(error))
+            if not is_current:
+                rejection = HandshakeRejected("full", f"{error}, according to a node that is not ready")
+        self._reject(connection, rejection)
+
+    def _reject(self, connection: FrameConnection, rejection: HandshakeRejected) -> None:
+        self.connections.record_rejection("client", rejection.reason, f"{connection.address}: {rejection.text}")
+        connection.finish(self.codec.encode(rejection))
 
     def admit_pending(self) -> None:
         """Announce a new leader, and submit the pending requests. Call this before and after each flush."""

@@ -1,6 +1,9 @@
 """A node that is behind, stopping or restored never looks current, over gRPC and JSON on a real cluster."""
 
+import json
 import shutil
+import socket
+import ssl
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
+import msgspec
 import pytest
 
 from paxos_twisted.common.types import NodeId
@@ -16,6 +20,7 @@ from paxos_twisted.server.etcd.schema import pb
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.maintenance import paxosctl
 from tests.server.etcd.clients import Connect, add_user, fails_with, inject_fault, list_followers
+from tests.server.helpers import client_hello
 
 pytestmark = [pytest.mark.integration, pytest.mark.parametrize("connect", ["grpc", "json"], indirect=True)]
 
@@ -56,6 +61,23 @@ def test_node_that_stops_applying_ends_its_calls_and_denies_nothing(
             connect(node).call("Range", key=b"primary", serializable=True)
     etcd_cluster.wait_ready()
     user.call("Range", key=f"{name}/k".encode())
+
+
+def test_native_port_rejects_a_token_only_from_current_state(etcd_cluster: LocalCluster, connect: Connect) -> None:
+    config, node = etcd_cluster.config, list_followers(etcd_cluster)[0]
+    context, address = ssl.create_default_context(cafile=config.cert_dir / "ca.crt"), config.node(node).address
+
+    def log_in(token: str) -> Any:
+        hello = client_hello(cluster=config.shared.cluster, application="etcd", token=token)
+        with context.wrap_socket(socket.create_connection(address, 60), server_hostname=address.host) as stream:
+            stream.sendall(msgspec.json.encode(hello) + b"\n")
+            return json.loads(stream.recv(65536).splitlines()[0])
+
+    with disturb_input(etcd_cluster, node, NO_COMMANDS):
+        token = add_user(connect(etcd_cluster.leader()), f"user{time.time_ns()}")
+        assert "full" in log_in(token)
+    etcd_cluster.wait_until(lambda: "certificate" in log_in("ann:wrong"), 60, "the rejection was never final")
+    assert config.shared.cluster in log_in(token)
 
 
 def test_starting_node_reports_no_old_event_and_accepts_a_new_token(
