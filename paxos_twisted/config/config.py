@@ -290,7 +290,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
             ConfigError: The node is unknown, the etcd extra is missing, or the data directory is unusable.
         """
         node = self.node(node_id)
-        if node.etcd and not all(find_spec(module) for module in ("ngh2", "google", "google.protobuf")):
+        if node.etcd and not all(
+            find_spec(module) for module in ("hpack", "ngh2", "wsproto", "google", "google.protobuf")
+        ):
             raise ConfigError([f"{self.path}: the etcd API needs the etcd extra; run: pip install '.[etcd]'"])
         index = self.nodes.index(node)
         prefix = f"{self.path}: data_dir of node {node_id} (nodes[{index}])"

@@ -1,7 +1,8 @@
 """etcd's JSON gateway, `/version` and the health checks, over HTTP/1.
 
-A streaming call takes a sequence of JSON objects as its body, and returns one `{"result": ...}` line per chunk. The
-parser is h11, because `twisted.web` delivers a request only after it has stored the whole body.
+A streaming call takes a sequence of JSON objects as its body, and returns one `{"result": ...}` line per chunk. It can
+also use a WebSocket, with one object per message. The parser is h11, because `twisted.web` delivers a request only
+after it has stored the whole body.
 """
 
 import json
@@ -11,6 +12,10 @@ from itertools import chain
 from typing import Any, Final
 
 import h11
+import wsproto
+from wsproto.events import AcceptConnection, BytesMessage, CloseConnection, Ping, TextMessage
+from wsproto.frame_protocol import CloseReason
+from wsproto.utilities import RemoteProtocolError
 
 from paxos_twisted.server.etcd.calls import ETCD_VERSION, Call, Code, LazyMessage
 from paxos_twisted.server.etcd.connection import EtcdConnection
@@ -121,6 +126,67 @@ class _ResponseWriter:
             self.write(_encode_json({"error": message, **fields}), status)
 
 
+class _WebSocket(_ResponseWriter):
+    """The rest of a connection after its upgrade to a WebSocket (RFC 6455).
+
+    Raises:
+        RemoteProtocolError: `request` is not a valid handshake.
+    """
+
+    def __init__(self, http: h11.Connection, connection: EtcdConnection, request: h11.Request) -> None:
+        super().__init__(http, connection)
+        self._socket = wsproto.WSConnection(wsproto.ConnectionType.SERVER)
+        self._socket.initiate_upgrade_connection(list(request.headers), "/")
+        handshake: Any = next(self._socket.events())
+        scheme, *credentials = handshake.subprotocols or [""]
+        self.token = "".join(credentials).encode() if scheme == "Bearer" else b""
+        """As in etcd, a client may send its token as "Sec-WebSocket-Protocol: Bearer, TOKEN"."""
+        self._send_frame(self._socket.send(AcceptConnection(scheme if self.token else None)))
+        self._socket.receive_data(http.trailing_data[0])
+
+    def process_input(self, call: "_JsonCall") -> bool:
+        """Handle one event or read one step of input, and return whether another step could make progress."""
+        if call.is_closed and not self.output:
+            self._connection.finish_when_sent()
+        if call.is_closed or not call.wants_input:
+            return False
+        match event := next(self._socket.events(), None):
+            case None:
+                self._socket.receive_data(data := self._connection.read_input())
+                return bool(data)
+            case TextMessage():
+                call.receive(event.data.encode(), False)
+            case BytesMessage():
+                call.receive(bytes(event.data), False)
+            case Ping():
+                self._send_frame(self._socket.send(event.response()))
+            case CloseConnection():  # This is also how wsproto reports invalid input.
+                call.finish()
+        return True
+
+    def write(self, body: bytes, status: int = 200, content_type: bytes = b"") -> None:
+        if body:
+            self.begin(len(body), is_chunk=True)
+            self.append(body)
+        self._send_frame(self._socket.send(CloseConnection(CloseReason.NORMAL_CLOSURE)))
+
+    def begin(self, size: int, *, is_chunk: bool) -> None:
+        """Announce a text frame. wsproto could send pieces only as fragments, which Vitastor does not reassemble."""
+        if size < 126:
+            length = size.to_bytes(1)
+        else:
+            length = b"\x7e" + size.to_bytes(2) if size < 1 << 16 else b"\x7f" + size.to_bytes(8)
+        self.output += b"\x81" + length
+        self._suffix, self.missing_bytes = b"", size
+
+    def _send_frame(self, frame: bytes) -> None:
+        if self.missing_bytes:
+            self._suffix = frame  # Only the latest ping needs an answer.
+        else:
+            self.output += frame
+            self._connection.schedule_write()
+
+
 class _JsonCall(ServerCall):
     """A call in one HTTP request."""
 
@@ -225,6 +291,8 @@ class GatewaySession:
 
     def process_input(self) -> bool:
         http, call = self._http, self._call
+        if isinstance(self._writer, _WebSocket):
+            return call is not None and self._writer.process_input(call)
         if self._writer.output and http.our_state in (h11.DONE, h11.MUST_CLOSE):
             return False
         if http.our_state is h11.MUST_CLOSE:
@@ -263,9 +331,11 @@ class GatewaySession:
         writer.omits_body = request.method == b"HEAD"
         path = request.target.partition(b"?")[0].decode("ascii", "replace").replace("/v3beta/", "/v3/", 1)
         metadata = {name.removeprefix(b"grpc-metadata-"): value for name, value in request.headers}
+        method = _METHODS.get(path)
+        is_upgrade = method and method.streaming and metadata.get(b"upgrade", b"").lower() == b"websocket"
         if len(request.headers) > HEADERS_MAX:
             self._reject(f"more than {HEADERS_MAX} headers", 431)
-        elif request.method != b"POST" and (path in _METHODS or request.method not in (b"GET", b"HEAD")):
+        elif request.method != b"POST" and ((method and not is_upgrade) or request.method not in (b"GET", b"HEAD")):
             writer.write_error(Code.UNIMPLEMENTED, "Method Not Allowed", 405)
         elif path == "/version":
             writer.write(_encode_json({"etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION}))
@@ -273,7 +343,9 @@ class GatewaySession:
             self._write_health(path)
         elif b"origin" in metadata:  # Otherwise any web page could write to a plaintext cluster on the same host.
             writer.write_error(Code.PERMISSION_DENIED, "requests from web pages are not allowed")
-        elif method := _METHODS.get(path):
+        elif method and request.method != b"POST":
+            self._upgrade(request, method, metadata)
+        elif method:
             self._start_call(method, metadata, int(dict(request.headers).get(b"content-length", 0)))
         elif path.startswith("/v3/"):
             writer.write_error(Code.UNIMPLEMENTED, self._context.handlers.describe_unimplemented(path))
@@ -281,6 +353,16 @@ class GatewaySession:
             writer.write_error(
                 Code.NOT_FOUND, "Not Found; this port serves /v3/, /version, /health, /livez and /readyz"
             )
+
+    def _upgrade(self, request: h11.Request, method: Method, metadata: dict[bytes, bytes]) -> None:
+        try:
+            socket = self._writer = _WebSocket(self._http, self._connection, request)
+        except (RemoteProtocolError, h11.ProtocolError, UnicodeError) as error:
+            self._reject(f"invalid WebSocket handshake: {error}"[:100], 400)
+            return
+        metadata.setdefault(b"authorization", socket.token)
+        self._call = _JsonCall(self._context, self._connection, method, metadata, socket)
+        self._call.start()
 
     def _write_health(self, path: str) -> None:
         reason = None if path == "/livez" else self._not_ready_reason()

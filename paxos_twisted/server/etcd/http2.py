@@ -13,7 +13,9 @@ from typing import Final
 from urllib.parse import quote
 
 import ngh2
+from hpack import HPACKError
 
+from paxos_twisted.server.etcd.authority import AuthorityFilter
 from paxos_twisted.server.etcd.calls import Call, Code, LazyMessage, RpcError
 from paxos_twisted.server.etcd.connection import EtcdConnection
 from paxos_twisted.server.etcd.protobuf_codec import decode_request, encode_in_steps
@@ -204,6 +206,7 @@ class Http2Session:
         self._calls: dict[int, _GrpcCall] = {}
         self._blocked_calls: dict[int, _GrpcCall] = {}
         self._rejected_streams: set[int] = set()
+        self._filter: AuthorityFilter | None = AuthorityFilter()
         self._http = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         self._http.initiate_connection(_SETTINGS)
         self._http.set_local_window_size(CONNECTION_WINDOW_BYTES)
@@ -211,7 +214,8 @@ class Http2Session:
     @property
     def buffered_bytes(self) -> int:
         call_bytes = sum(call.buffered_bytes for call in self._calls.values())
-        return call_bytes + CALL_BYTES * len(self._rejected_streams) + self._http.queued_body_size()
+        input_bytes = len(self._filter.buffer) if self._filter else 0
+        return call_bytes + input_bytes + CALL_BYTES * len(self._rejected_streams) + self._http.queued_body_size()
 
     @property
     def unsent_bytes(self) -> int:
@@ -224,9 +228,14 @@ class Http2Session:
     def process_input(self) -> bool:
         connection = self._connection
         try:
-            self._http.receive_data(connection.read_input())
+            data = connection.read_input()
+            if self._filter is not None:
+                data = self._filter.feed(data)
+                if self._filter.is_needed is False:
+                    self._filter = None
+            self._http.receive_data(data)
             self._handle_events()
-        except ngh2.NGH2Error as error:
+        except (ngh2.NGH2Error, HPACKError) as error:
             connection.reject("frame", f"HTTP/2 error: {error}")
         connection.schedule_write()
         return bool(connection.backlog)

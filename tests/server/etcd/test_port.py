@@ -11,6 +11,7 @@ import hpack
 import pytest
 from google.protobuf import json_format
 from twisted.logger import capturedLogs
+from wsproto.events import CloseConnection, Ping, Pong, TextMessage
 
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server import connection_limits
@@ -24,6 +25,7 @@ from tests.server.etcd.wire import (
     GrpcClient,
     InProcessNode,
     RawClient,
+    WebSocketClient,
     add_prefix,
     make_call,
     make_data,
@@ -522,3 +524,66 @@ def test_stale_node_is_not_ready_although_reads_use_the_log(tmp_path: Path) -> N
     reason = node.service.status.not_ready_reason()
     node.stop()
     assert reason == "the node has not caught up with the leader"
+
+
+OLD_GO_CLIENT = {":authority": "#initially=[http://10.0.0.1:2379;http://10.0.0.2:2379]"}
+
+
+@pytest.mark.parametrize("read_bytes", [7, wire.READ_BYTES])
+def test_invalid_authority_of_the_old_go_client_is_accepted(
+    node: InProcessNode, monkeypatch: pytest.MonkeyPatch, read_bytes: int
+) -> None:
+    monkeypatch.setattr(wire, "READ_BYTES", read_bytes)
+    client, encoder = GrpcClient(node), hpack.Encoder()
+    for stream in range(1, 20, 2):  # The varying header evicts the authority from the compression table.
+        block = wire.encode_headers("Put", (OLD_GO_CLIENT | {"trace": f"{stream:01000}"}).items(), encoder)
+        client.unsent += make_frame(wire.HEADERS, stream, block, wire.END_HEADERS) + make_data(stream, add_prefix(PUT))
+        assert client.wait_for_status(stream) == (0, "")
+    client.unsent += make_frame(wire.HEADERS, 21, b"\xff" * 9, wire.END_HEADERS)
+    node.run_until(lambda: client.is_closed)
+
+
+def test_node_serves_during_a_flood_of_headers_that_need_repair(node: InProcessNode) -> None:
+    headers = OLD_GO_CLIENT | {f"h{number}": "" for number in range(55)}
+    encoder = hpack.Encoder()
+    blocks = [wire.encode_headers("Put", headers.items(), encoder) for _ in range(300)]
+    data = b"".join(make_frame(wire.HEADERS, 2 * i + 1, block, wire.END_HEADERS) for i, block in enumerate(blocks))
+    for _ in range(20):
+        GrpcClient(node, data)
+    call(node, "Put", PUT)
+
+
+def test_watch_over_a_websocket(node: InProcessNode) -> None:
+    client = WebSocketClient(node, "/v3/watch")
+    client.send(TextMessage('{"create_request":', message_finished=False), TextMessage('{"key":"d3M="}}'))
+    assert client.read_json()["result"]["created"]
+    for size in 3, 3000, 900_000:
+        call(node, "Put", pb.PutRequest(key=b"ws", value=bytes(size)))
+        client.send(Ping(b"ping"))
+        assert client.read_json()["result"]["events"][0]["kv"]["value"] == "AAAA" * (size // 3)
+        assert client.read_event() == Pong(b"ping")
+    client.send(TextMessage('{"progress_request":{}}'))
+    assert client.read_json()["result"]["watch_id"] == "-1"
+    client.send(CloseConnection(1000))
+    assert isinstance(client.read_event(), CloseConnection)
+    node.run_until(lambda: client.is_closed)
+
+
+def test_websocket_reports_errors_and_closes(node: InProcessNode) -> None:
+    anonymous, malformed, unmasked = (WebSocketClient(node, "/v3/watch", user) for user in (ANONYMOUS, None, None))
+    guesser = WebSocketClient(node, "/v3/watch", ANONYMOUS, ["Bearer", "ann:wrong"])
+    assert "user name is empty" in anonymous.read_json()["error"]["message"]
+    assert "invalid auth token" in guesser.read_json()["error"]["message"]
+    malformed.send(TextMessage('{"create_request":7}'))
+    assert malformed.read_json()["error"]["code"] == Code.INVALID_ARGUMENT
+    unmasked.unsent += b"\x81\x01x"
+    node.run_until(lambda: all(client.is_closed for client in (anonymous, guesser, malformed, unmasked)))
+
+
+@pytest.mark.parametrize(
+    ("path", "header", "status"),
+    [("watch", "Origin: http://example.com", 403), ("watch", "Sec-WebSocket-Version: 1", 400), ("kv/put", "A: b", 405)],
+)
+def test_websocket_handshake_is_rejected(node: InProcessNode, path: str, header: str, status: int) -> None:
+    request = f"GET /v3/{path} HTTP/1.1\r\nHost: node\r\nUpgrade: websocket\r\nConnection: upgrade\r\n{header}\r\n\r\n"
+    assert fetch(node, request.encode())[0] == status

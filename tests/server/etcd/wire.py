@@ -1,5 +1,6 @@
 """A node in the test's process, and clients of its etcd port that control every byte."""
 
+import json
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
@@ -7,7 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import hpack
+import wsproto
 from twisted.internet.epollreactor import EPollReactor
+from wsproto.events import AcceptConnection, Event, Request, TextMessage
 
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.config.certificates import ensure_certificates
@@ -179,3 +182,38 @@ class GrpcClient(RawClient):
         headers = self.headers[stream]
         self.node.run_until(lambda: "grpc-status" in headers or self.is_closed)
         return int(headers["grpc-status"]), headers.get("grpc-message", "")
+
+
+class WebSocketClient(RawClient):
+    """A WebSocket client that, like Vitastor, requires each message to be one frame."""
+
+    def __init__(
+        self, node: InProcessNode, path: str, principal: Principal | None = None, protocols: Iterable[str] = ()
+    ) -> None:
+        self._socket = wsproto.WSConnection(wsproto.ConnectionType.CLIENT)
+        self._events: list[Event] = []
+        self._texts = [""]
+        super().__init__(node, self._socket.send(Request("node", path, subprotocols=list(protocols))), principal)
+        assert isinstance(self.read_event(), AcceptConnection)
+
+    def write(self, data: bytes) -> None:
+        if data:
+            self._socket.receive_data(data)
+        for event in self._socket.events():
+            if isinstance(event, TextMessage):
+                assert event.frame_finished == event.message_finished
+                self._texts[-1] += event.data
+                self._texts += [""] * event.message_finished
+            else:
+                self._events.append(event)
+
+    def send(self, *events: Event) -> None:
+        self.unsent += b"".join(map(self._socket.send, events))
+
+    def read_event(self) -> Event:
+        self.node.run_until(lambda: self._events)
+        return self._events.pop(0)
+
+    def read_json(self) -> Any:
+        self.node.run_until(lambda: len(self._texts) > 1)
+        return json.loads(self._texts.pop(0))
