@@ -67,6 +67,7 @@ class _HandshakeHandler:
         self._connections = connections
         self._router = router
         self._timer: IDelayedCall | None = None
+        self._has_hello = False
 
     def on_connection_made(self) -> None:
         limiter = self._connections.limiter
@@ -74,9 +75,10 @@ class _HandshakeHandler:
         self._timer = self._connections.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_timeout)
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
-        payload = next(frames, None)
+        payload = None if self._has_hello else next(frames, None)  # A rejection may still be pending.
         if payload is None:
             return
+        self._has_hello = True
         self._cancel_timer()
         try:
             hello = decode_hello(payload)

@@ -35,7 +35,7 @@ from paxos_twisted.server.clients.admission import AdmissionController
 from paxos_twisted.server.clients.authentication import Authenticator
 from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.codec import RequestCodec
-from paxos_twisted.server.clients.denials import PendingDenial
+from paxos_twisted.server.clients.denials import wait_until_current
 from paxos_twisted.server.clients.interfaces import (
     RequestSink,
 )
@@ -43,7 +43,7 @@ from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.protocol import ClientProtocol, Login
 from paxos_twisted.server.clients.subscriptions import SubscriptionManager
 from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection, FrameHandler, set_dead_peer_timeout
+from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -128,8 +128,8 @@ class ClientPort:
         self.users.on_change = self._reauthorize_streams
         self.connections.limiter.external_memory_usage = self._memory_usage
 
-    def accept_client(self, connection: FrameConnection, hello: ClientHello) -> FrameHandler | None:
-        """Complete a client's handshake and return its next handler, or reject the connection and return None."""
+    def accept_client(self, connection: FrameConnection, hello: ClientHello) -> ClientProtocol | None:
+        """Complete a client's handshake and return its stream, or reject the connection and return None."""
         rejection = self.local_node.check_client(hello)
         is_paused = self.admission.is_paused
         if rejection is None and self.availability.is_draining and not is_paused:
@@ -138,10 +138,9 @@ class ClientPort:
         try:
             user_id = self.authenticator.authenticate(connection.principal, hello.token)
         except AuthenticationError:
-            deny, is_ready = partial(self._deny, connection, hello.token), not self.availability.not_ready_reason()
-            if is_ready and (start_barrier := self.availability.start_barrier):
-                return PendingDenial(connection, self.connections.clock, start_barrier(), deny)
-            deny(is_ready)
+            connection.pause_reading()
+            deny = partial(self._deny, connection, hello.token)
+            wait_until_current(connection, self.availability, self.connections.clock, deny)
             return None
         if rejection is not None:
             self._reject(connection, rejection)

@@ -1,6 +1,7 @@
 """The native client protocol on one connection: decoding, validation, replies and backpressure."""
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from paxos_twisted.common.limits import (
@@ -30,6 +31,7 @@ from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Rejec
 from paxos_twisted.protocol.frames import FrameError
 from paxos_twisted.server.clients.admission import FRAMES_PER_TURN_MAX, AdmissionController
 from paxos_twisted.server.clients.codec import RequestCodec
+from paxos_twisted.server.clients.denials import wait_until_current
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
     EncodedOpBatch,
@@ -103,7 +105,8 @@ class ClientProtocol:
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
         """Pass requests to admission control, and stop reading if this connection has queued requests."""
-        self._offer_frames(frames)
+        if not self.is_closed:
+            self._offer_frames(frames)
         if self._is_queued:
             self._update_flow_control()
 
@@ -297,11 +300,20 @@ class ClientProtocol:
             self.connection.finish()  # The client reconnects to another node.
             return
         if not self._subscriptions.can_subscribe(self.user_id, message.topic):
-            self.fail(format_subscription_denial(message.topic))
+            self.is_closed = True
+            deny = partial(self._deny_subscription, message.topic)
+            wait_until_current(self.connection, self._admission.availability, self._connections.clock, deny)
             return
         error = self._subscriptions.handle_request(self, message)
         if error is not None:
             self.fail(error)
+
+    def _deny_subscription(self, topic: str, is_current: bool) -> None:
+        assert self._subscriptions is not None
+        if is_current and not self._subscriptions.can_subscribe(self.user_id, topic):
+            self.fail(format_subscription_denial(topic))
+        else:
+            self.connection.finish()  # The client reconnects and tries again.
 
     def _close_with_error(self, detail: str) -> None:
         self._connections.record_rejection("client", "frame", f"{self.connection.address}: {detail}")

@@ -41,6 +41,7 @@ from paxos_twisted.protocol.client import (
     RequestBatch,
     RequestRejected,
     Subscribe,
+    format_subscription_denial,
 )
 from paxos_twisted.protocol.command import NOOP, Command, Rejection, UserChange
 from paxos_twisted.protocol.frames import encode_frame
@@ -200,6 +201,24 @@ def test_user_is_limited_to_own_sessions_and_disconnected_on_deletion() -> None:
     server.clients.users.apply(UserChange("", 9, "delete", "ann"))
     assert (legitimate.is_half_closed, operator.is_half_closed) == (True, False), "revocation must be immediate"
     assert rejection_reason(connect_as_ann()) == "certificate"
+
+
+@pytest.mark.parametrize(("is_current", "permissions"), [(True, ()), (True, ("all",)), (False, ())])
+def test_subscription_is_denied_only_from_current_state(is_current: bool, permissions: tuple[str, ...]) -> None:
+    class PrivateChat(Chat):
+        def subscribe_permissions(self, topic: str) -> tuple[str]:
+            return (f"read {topic}",)
+
+    server = ServerHarness(PrivateChat())
+    server.clients.availability.start_barrier = lambda: lambda: is_current and server.clock.seconds() > 0.5
+    server.clients.users.apply(UserChange("", 1, "set", "ann"))
+    client = server.accept_client(Principal("demo", "user", "ann", 5))
+    client.feed_frames(encode(Subscribe("room", 0)))
+    server.clients.users.apply(UserChange("", 2, "set", "ann", permissions=permissions))
+    server.clock.pump([0.1] * 30)
+    assert client.is_half_closed
+    is_denied = format_subscription_denial("room").encode() in b"".join(client.written)
+    assert is_denied == (is_current and not permissions)
 
 
 def test_members_are_not_announced_as_revoked() -> None:
