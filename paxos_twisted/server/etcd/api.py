@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from paxos_twisted.apps.etcd.errors import COMPACTED, FUTURE_REVISION, PERMISSION_DENIED
-from paxos_twisted.apps.etcd.operations import DeferredResult, EtcdOp, Failure, Range, RangeResult
+from paxos_twisted.apps.etcd.operations import DeferredResult, EtcdOp, Failure, Range, RangeResult, SortTarget, Txn
 from paxos_twisted.apps.etcd.permissions import list_permissions
 from paxos_twisted.apps.etcd.state_machine import Etcd, estimate_size
 from paxos_twisted.consensus.settings import TICK_MS
@@ -204,6 +204,8 @@ class EtcdApi:
         if type(op) is Range and op.range_end:
             # The state machine only validates the request, checks permissions and fixes the revision.
             op, on_result = replace(op, revision=0, count_only=True), partial(self._read_range, op)
+        elif isinstance(op, Txn):
+            on_result = partial(self._on_result, txn=op)
         self._submitter.submit(user_id, call.caller, op, route, on_result, call)
 
     def open_stream(self, call: Call) -> StreamHandler:
@@ -237,7 +239,7 @@ class EtcdApi:
         """Return the error message for an unsupported path."""
         return failures.describe_unimplemented(path)
 
-    def _on_result(self, call: Call, result: Any) -> None:
+    def _on_result(self, call: Call, result: Any, txn: Txn | None = None) -> None:
         if type(result) is Failure:
             failures.fail_call(call, result)
         elif call.is_closed:
@@ -245,7 +247,7 @@ class EtcdApi:
         elif call.has_room(estimate_size(result)):
             call.reply(self._responses.convert(call.method.response, result))
         else:
-            PacedResult(self._history).send(call, result, self._responses)
+            PacedResult(self._history, txn).send(call, result, self._responses)
 
     def _read_range(self, op: Range, call: Call, result: Any) -> None:
         if type(result) is not Failure:
@@ -262,6 +264,8 @@ class EtcdApi:
     def _read_short_range(self, op: Range, position: int, counted: RangeResult) -> RangeResult | None:
         """Return the result of a range if it has few keys, so that it need not wait for large responses."""
         if not (op.count_only or counted.count <= SHORT_RANGE_KEYS or 0 < op.limit <= SHORT_RANGE_KEYS):
+            return None
+        if op.sort_target == SortTarget.VALUE:  # Even a few values can take long to compare.
             return None
         reader = RangeReader(self._history, op, position)
         batches = list(islice(reader.read(), 3))
@@ -314,10 +318,9 @@ class EtcdApi:
                 self._check_available(call)
                 self._reauthorize(call, authorization)
             except RpcError as error:
-                if error.code is Code.UNAVAILABLE or self._freshness.is_ready:
-                    call.finish(error.code, error.message)
-                else:  # The access may have been restored since.
-                    failures.fail_call(call, failures.BEHIND)
+                # The access may have been restored since. Only a new call can get a denial from current state.
+                suffix = "" if error.code is Code.UNAVAILABLE else "; repeat the call"
+                call.finish(Code.UNAVAILABLE, error.message + suffix)
 
     def _reauthorize(self, call: Call, authorization: _Authorization) -> None:
         user_id = self._authenticator.identify(call, is_recheck=True)

@@ -154,10 +154,9 @@ class _WebSocket(_ResponseWriter):
             case None:
                 self._socket.receive_data(data := self._connection.read_input())
                 return bool(data)
-            case TextMessage():
-                call.receive(event.data.encode(), False)
-            case BytesMessage():
-                call.receive(bytes(event.data), False)
+            case TextMessage(data=text) | BytesMessage(data=text):
+                call.is_message_complete = event.message_finished
+                call.receive(text.encode() if isinstance(text, str) else bytes(text), False)
             case Ping():
                 self._send_frame(self._socket.send(event.response()))
             case CloseConnection():  # This is also how wsproto reports invalid input.
@@ -200,6 +199,8 @@ class _JsonCall(ServerCall):
     ) -> None:
         super().__init__(context, connection, method, metadata)
         self.wants_input = True
+        self.is_message_complete: bool | None = None
+        """Whether the input ends with a whole WebSocket message, or None without a WebSocket."""
         self._writer = writer
 
     def receive(self, data: bytes, is_last: bool) -> None:
@@ -216,7 +217,9 @@ class _JsonCall(ServerCall):
         data = self._input = self._input.lstrip()
         if len(data) > STREAM_MESSAGE_BYTES_MAX:
             raise make_size_error(len(data), STREAM_MESSAGE_BYTES_MAX)
-        end = find_value_end(data) or (len(data) if self._is_input_complete else 0)
+        if self.is_message_complete is False:
+            return None
+        end = find_value_end(data) or (len(data) if self._is_input_complete or self.is_message_complete else 0)
         if not end:
             return None
         self._input = data[end:]

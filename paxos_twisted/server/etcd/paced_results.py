@@ -15,6 +15,9 @@ from paxos_twisted.server.etcd.schema import Message, pb
 PART_BYTES: Final = 256 * 1024
 """Size at which a part of a response ends."""
 
+HELD_KEYS_MAX: Final = 32
+"""Number of keys above which a range of a transaction is read again when its turn comes, instead of being kept."""
+
 STEP_BYTES: Final = 1024
 STRIPPED_KEY_BYTES: Final = 100
 """Approximate memory usage of a result's step, and of a key with `keys_only`. Others are shared with the store."""
@@ -53,9 +56,11 @@ def build_keys(message_type: Any, field: str, kvs: Sequence[ops.KeyValue]) -> Me
 
 
 class PacedResult:
-    """The reply to one call whose result is large or deferred."""
+    """The reply to one call whose result is large or deferred. `txn` is the request, if it is a transaction."""
 
-    def __init__(self, history: HistoryReader) -> None:
+    def __init__(self, history: HistoryReader, txn: ops.Txn | None = None) -> None:
+        self._txn = txn
+        self._change_count: int | None = 0  # The changes of the steps so far, or None if a deferred write hides them.
         self._history = history
         self._position = history.store.end_position
         self._sort_bytes = self._held_bytes = 0
@@ -63,17 +68,18 @@ class PacedResult:
     def send(self, call: Call, result: Any, responses: ResponseFactory) -> None:
         """Start sending the reply."""
         header = responses.create(pb.RangeResponse, result.revision).header
-        message = self._convert(result, header, getattr(result, "nested", ()))
+        message = self._convert(result, header, getattr(result, "nested", ()), self._txn)
         if call.method.response is pb.RangeStreamResponse:
             message = _join(pb.RangeStreamResponse, [("range_response", message)])
         self._history.hold(call, self._position)
         call.send_paced((message,), self._held_bytes, self._sort_bytes)
 
-    def _convert(self, result: Any, header: Any, nested: Sequence[ops.NestedTxnResult]) -> LazyMessage:
+    def _convert(self, result: Any, header: Any, nested: Sequence[ops.NestedTxnResult], txn: Any = None) -> LazyMessage:
         self._held_bytes += STEP_BYTES
         match result:
             case ops.TxnResult() | ops.NestedTxnResult():
-                steps = [("responses", self._convert_step(step, nested)) for step in result.responses]
+                pairs = zip(txn.success if result.succeeded else txn.failure, result.responses, strict=True)
+                steps = [("responses", self._convert_step(request, step, nested)) for request, step in pairs]
                 return _join(pb.TxnResponse, steps, header=header, succeeded=result.succeeded)
             case ops.DeferredResult():
                 return self._convert_deferred(result, header)
@@ -93,9 +99,23 @@ class PacedResult:
                 parts = split_into_parts((result.ids,), int.bit_length, _build_leases)
                 return _join(pb.LeaseLeasesResponse, parts, header=header)
 
-    def _convert_step(self, step: ops.StepResult, nested: Sequence[ops.NestedTxnResult]) -> LazyMessage:
-        if isinstance(step, ops.Nested):
-            return _join(pb.ResponseOp, [("response_txn", self._convert(nested[step.index], {}, nested))])
+    def _convert_step(self, request: Any, step: ops.StepResult, nested: Sequence[ops.NestedTxnResult]) -> LazyMessage:
+        match step, self._change_count:
+            case ops.Nested(index=index), _:
+                assert self._txn is not None
+                message = self._convert(nested[index], {}, nested, self._txn.nested[request.index])
+                return _join(pb.ResponseOp, [("response_txn", message)])
+            case ops.PutResult(), int(count):
+                self._change_count = count + 1
+            case ops.DeleteRangeResult(deleted=deleted), int(count):
+                self._change_count = count + deleted
+            case ops.DeferredResult(step=ops.Put() | ops.DeleteRange()), _:
+                self._change_count = None
+            case ops.RangeResult(kvs=kvs, revision=revision), int(count) if len(kvs) > HELD_KEYS_MAX:
+                base, offset = (request.revision, 0) if request.revision > 0 else (revision - bool(count), count)
+                if base >= self._history.store.compact_revision:
+                    step = ops.DeferredResult(revision, self._history.find_position(base + 1) + offset, request)
+        assert not isinstance(step, ops.Nested)
         field = STEP_FIELDS[_RESULT_TYPES[type(step.step)] if isinstance(step, ops.DeferredResult) else type(step)]
         return _join(pb.ResponseOp, [(field, self._convert(step, {"revision": step.revision}, nested))])
 

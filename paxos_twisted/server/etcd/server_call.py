@@ -283,7 +283,8 @@ class ServerCall:
         return since is not None and self._context.pacer.tick_count - since >= 3 * STALL_TICKS
 
     def has_room(self, size: int) -> bool:
-        return size <= SMALL_RESPONSE_BYTES or (
+        backlog = self.connection.unsent_bytes if self.method.streaming else 0  # A stream's small messages add up.
+        return size + backlog <= SMALL_RESPONSE_BYTES or (
             size <= LARGE_RESPONSE_BYTES and self._context.pacer.allows(self.connection)
         )
 
@@ -408,7 +409,7 @@ class ServerCall:
 
     def _count_output(self, size: int) -> None:
         self._context.metrics.sent_bytes += size
-        if size > SMALL_RESPONSE_BYTES or self._sender is not None:
+        if size > SMALL_RESPONSE_BYTES or self._sender is not None or self.method.streaming:
             self._context.pacer.charge(self.connection)
         self.connection.count_allocation(size + MESSAGE_OVERHEAD_BYTES)
 

@@ -168,9 +168,10 @@ def test_losing_access_ends_watches_and_lock_waits(connect: Connect, name: str, 
     assert next(watch).events
     change_user(operator, kind, name)
     operator.call("Put", key=key)
-    with fails_with(code, "etcdserver: "):
+    with fails_with("UNAVAILABLE", "repeat the call"):  # The node may be applying an old revocation.
         next(watch)
-    assert waiter.code().name == client.start("Range", key=key).code().name == code
+    assert waiter.code().name == "UNAVAILABLE"
+    assert client.start("Range", key=key).code().name == code
     operator.wait_for_queue(key, 1)
 
 
@@ -179,7 +180,7 @@ def test_expiring_token_ends_a_watch(connect: Connect) -> None:
     token = add_user(operator, "eve")
     watch = connect(user="", token=token).watch(b"eve/k")
     change_user(operator, "token", "eve", token_hash=hash_token(token), expires_ms=int(time.time() * 1000) + 500)
-    with fails_with("UNAUTHENTICATED", "invalid auth token"):
+    with fails_with("UNAVAILABLE", "invalid auth token"):
         next(watch)
 
 

@@ -35,17 +35,17 @@ def test_watch_can_resume_after_the_revision_in_a_header(connect: Connect) -> No
 
 def test_concurrent_lists_wait_for_each_other(connect: Connect) -> None:
     span = connect().fill(b"routes", 500, 8000)
-    calls = [connect().start("Range", timeout=600, **span) for _ in range(40)]
-    assert [len(call.result().kvs) for call in calls] == [500] * 40
+    clients = [connect() for _ in range(4)]
+    calls = [client.start("Range", timeout=600, **span) for client in clients * 20]
+    assert [len(call.result().kvs) for call in calls] == [500] * 80
 
 
 def test_watchers_receive_a_delete_that_exceeds_the_history(connect: Connect) -> None:
     client = connect()
     span = client.fill(b"jobs", 9000, 10_000)
     start = client.call("Put", key=b"tick").header.revision
-    watches = [connect().watch(**span, start_revision=start) for _ in range(3)]
-    deletion = client.start("DeleteRange", **span)
-    while not deletion.done():
+    watches = [connect().watch(**span, start_revision=start) for _ in range(9)]
+    client.call("DeleteRange", **span)
+    for _ in range(50):
         client.call("Put", key=b"tick")
-    client.call("Put", key=b"tick")
-    assert [len(next(watch).events) for watch in watches] == [9000] * 3
+    assert [len(next(watch).events) for watch in watches] == [9000] * 9

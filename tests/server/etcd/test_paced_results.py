@@ -21,10 +21,10 @@ RESPONSES = ResponseFactory("test", 1)
 PACED = ops.DeferredResult | ops.TxnResult | ops.RangeResult | ops.PutResult | ops.TimeToLiveResult | ops.LeasesResult
 
 
-def pace(replica: Replica, method: Method, result: Any) -> LazyMessage:
+def pace(replica: Replica, method: Method, result: Any, op: Any = None) -> LazyMessage:
     messages: list[LazyMessage] = []
     call: Any = type("Call", (), {"method": method, "send_paced": lambda sent, *_: messages.extend(sent)})
-    paced_results.PacedResult(replica.history).send(call, result, RESPONSES)
+    paced_results.PacedResult(replica.history, op).send(call, result, RESPONSES)
     return messages[0]
 
 
@@ -47,6 +47,7 @@ def test_results_and_events_do_not_depend_on_pacing(seed: int, monkeypatch: pyte
     for module in executor, state_machine:
         monkeypatch.setattr(module, "PURGE_KEYS_MAX", 1)
     monkeypatch.setattr(store, "PURGED_KEYS_PER_SPLIT", seed % 2)
+    monkeypatch.setattr(paced_results, "HELD_KEYS_MAX", -1 if seed else 32)
     generator, eager, paced = RequestGenerator(seed), Replica(format_version=6), Replica()
     methods, rng = {method.name: method for method in METHODS.values()}, Random(seed)
     checks: list[Iterator[bool]] = []
@@ -63,7 +64,7 @@ def test_results_and_events_do_not_depend_on_pacing(seed: int, monkeypatch: pyte
             actual = paced.execute(op)
         if isinstance(actual, PACED):
             response = RESPONSES.convert(methods[name].response, expected)
-            checks.append(check_in_steps(pace(paced, methods[name], actual), response))
+            checks.append(check_in_steps(pace(paced, methods[name], actual, op), response))
         else:
             assert actual == expected
         checks = [check for check in checks if next(check, False)]

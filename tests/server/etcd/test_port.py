@@ -574,7 +574,7 @@ def test_websocket_reports_errors_and_closes(node: InProcessNode) -> None:
     guesser = WebSocketClient(node, "/v3/watch", ANONYMOUS, ["Bearer", "ann:wrong"])
     assert "user name is empty" in anonymous.read_json()["error"]["message"]
     assert "invalid auth token" in guesser.read_json()["error"]["message"]
-    malformed.send(TextMessage('{"create_request":7}'))
+    malformed.send(TextMessage("{oops}"))
     assert malformed.read_json()["error"]["code"] == Code.INVALID_ARGUMENT
     unmasked.unsent += b"\x81\x01x"
     node.run_until(lambda: all(client.is_closed for client in (anonymous, guesser, malformed, unmasked)))
@@ -587,3 +587,39 @@ def test_websocket_reports_errors_and_closes(node: InProcessNode) -> None:
 def test_websocket_handshake_is_rejected(node: InProcessNode, path: str, header: str, status: int) -> None:
     request = f"GET /v3/{path} HTTP/1.1\r\nHost: node\r\nUpgrade: websocket\r\nConnection: upgrade\r\n{header}\r\n\r\n"
     assert fetch(node, request.encode())[0] == status
+
+
+def test_sorting_large_values_does_not_stall_the_node(node: InProcessNode) -> None:
+    span: dict[str, Any] = {"key": b"sort/", "range_end": b"sort0"}
+    for number in range(48):
+        call(node, "Put", pb.PutRequest(key=b"sort/%d" % number, value=bytes(MIB) + bytes([number * 29 % 48])))
+    request = pb.RangeRequest(**span, limit=1, sort_order=1, sort_target=4, keys_only=True)
+    client = GrpcClient(node, b"".join(make_call(stream, "Range", request) for stream in range(1, 300, 2)))
+    assert {client.wait_for_status(stream) for stream in range(1, 300, 2)} == {(0, "")}
+    call(node, "DeleteRange", pb.DeleteRangeRequest(**span))
+
+
+def test_small_events_wait_for_memory(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pacer, "CONNECTION_OUTPUT_BYTES_MAX", MIB // 8)
+    request, streams = pb.WatchRequest(create_request={"key": b"small"}), range(1, 100, 2)
+    client = GrpcClient(node, b"".join(make_call(stream, "Watch", request, end=False) for stream in streams))
+    node.run_until(lambda: all(client.messages[stream] for stream in streams))
+    client.unsent += wire.set_stream_window(0)
+    for _ in range(30):
+        call(node, "Put", pb.PutRequest(key=b"small", value=bytes(1500)))
+    assert client.protocol.unsent_bytes < MIB // 4
+    client.unsent += wire.set_stream_window(wire.LARGE_WINDOW)
+    for messages in client.messages.values():
+        node.run_until(lambda sent=messages: sum(len(pb.WatchResponse.FromString(m).events) for m in sent) == 30)  # type: ignore[misc]
+
+
+def test_waiting_transactions_do_not_hold_their_keys(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    for start in range(0, 2000, 100):
+        puts = [{"request_put": {"key": b"held/%d" % number}} for number in range(start, start + 100)]
+        call(node, "Txn", pb.TxnRequest(success=puts))
+    monkeypatch.setattr(connection_limits, "CLIENT_MEMORY_BYTES_MAX", 3 * MIB)
+    monkeypatch.setattr(connection, "MEMORY_CHECK_INTERVAL_BYTES", MIB // 8)
+    steps = [{"request_put": {"key": b"held/"}}, {"request_range": {"key": b"held/", "range_end": b"held0"}}]
+    for client in [GrpcClient(node, make_call(1, "Txn", pb.TxnRequest(success=steps))) for _ in range(30)]:
+        assert client.wait_for_status() == (0, "")
+        assert len(pb.TxnResponse.FromString(client.messages[1][0]).responses[1].response_range.kvs) == 2001
