@@ -24,6 +24,8 @@ from paxos_twisted.server.etcd.schema import METHODS, Message, pb
 MIB: Final = 1024 * 1024
 TIMEOUT_S: Final = 600
 PROBE_INTERVAL_S: Final = 0.02
+SETTLE_S: Final = 10
+"""Time for the snapshots that filling causes, which are not a part of the operation."""
 SPAN: Final = {"key": b"large/", "range_end": b"large0"}
 
 _METHODS: Final = {method.name: method for method in METHODS.values()}
@@ -59,12 +61,14 @@ class Client:
 
 def list_200_mib(client: Client) -> Iterator[None]:
     client.fill(25_600, 8192)
+    time.sleep(SETTLE_S)
     yield
     assert sum(len(kv.value) for kv in client.start("Range", **SPAN).result().kvs) == 200 * MIB
 
 
 def delete_200_000_keys(client: Client) -> Iterator[None]:
     client.fill(200_000, 8)
+    time.sleep(SETTLE_S)
     watch = client.stream("Watch", [pb.WatchRequest(create_request=SPAN)])
     next(watch)
     yield

@@ -126,6 +126,7 @@ class Etcd(Application):
         self._users = UserTable()
         self._recent_positions: deque[tuple[float, int]] = deque()  # Samples of (local time, end of the history).
         self._aged_position = 0
+        self._purge_count = 0  # It numbers the purges that this node proposes, so that they cannot pile up.
 
     def tables(self) -> Iterable[Table[Any, Any]]:
         store = self.store
@@ -191,6 +192,7 @@ class Etcd(Application):
                 store.compact_revision = revision
             case Sweep(position) if position < 0 and self.format >= PACED_FORMAT:
                 store.purge(PURGE_KEYS_MAX)
+                self._purge_count += 1
             case Sweep():
                 self.extra_cost += store.sweep(SWEEP_CHANGES_MAX)
             case _:
@@ -240,8 +242,8 @@ class Etcd(Application):
         """Return the expired leases and the next sweeps. The wall clock is ignored, because it can jump."""
         store = self.store
         sweeps = [Sweep(store.start_position)] if self._poll_history_age() and store.can_sweep() else []
-        for oldest in store.tombstones.index.by_position[:1]:
-            sweeps += [Sweep(-1 - oldest.position - index) for index in range(PURGES_PER_POLL)]
+        if store.tombstones.index.by_position:
+            sweeps += [Sweep(-1 - self._purge_count - index) for index in range(PURGES_PER_POLL)]
         return [*self.leases.find_expired(), *sweeps]
 
     def _poll_history_age(self) -> bool:

@@ -195,3 +195,12 @@ def test_epaxos_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "cluster.yml").write_text(f"{CONFIG}engine: epaxos\n")
     with pytest.raises(ConfigError, match="requires an engine with a leader"):
         load(tmp_path / "cluster.yml")
+
+
+def test_purges_are_proposed_no_faster_than_they_are_applied() -> None:
+    replica = Replica()
+    replica.fill(3000)
+    replica.execute(DeleteRange(b"k", b"l"))
+    in_flight = replica.etcd.due_operations(0)
+    replica.execute(in_flight[0])
+    assert len(set(replica.etcd.due_operations(0)) - set(in_flight)) == 1
