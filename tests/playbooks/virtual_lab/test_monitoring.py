@@ -109,6 +109,7 @@ def test_existing_monitoring_services_are_left_unchanged(run: Run, tmp_path: Pat
         assert "2 rule files found" in run_on_monitor(
             run, "promtool check config /etc/prometheus/paxos-virtual/snippet.yml"
         )
+        assert run_on_monitor(run, "stat -c %a /etc/prometheus/paxos-virtual/snippet.yml").strip() == "600"
         assert run_on_monitor(run, snapshot) == before
     finally:
         run_on_monitor(
