@@ -111,13 +111,18 @@ class PacedResult:
                 self._change_count = count + deleted
             case ops.DeferredResult(step=ops.Put() | ops.DeleteRange()), _:
                 self._change_count = None
-            case ops.RangeResult(kvs=kvs, revision=revision), int(count) if len(kvs) > HELD_KEYS_MAX:
+            case ops.RangeResult(revision=revision) as page, int(count) if self._should_read_again(request, page):
                 base, offset = (request.revision, 0) if request.revision > 0 else (revision - bool(count), count)
                 if base >= self._history.store.compact_revision:
                     step = ops.DeferredResult(revision, self._history.find_position(base + 1) + offset, request)
         assert not isinstance(step, ops.Nested)
         field = STEP_FIELDS[_RESULT_TYPES[type(step.step)] if isinstance(step, ops.DeferredResult) else type(step)]
         return _join(pb.ResponseOp, [(field, self._convert(step, {"revision": step.revision}, nested))])
+
+    def _should_read_again(self, request: ops.Range, page: ops.RangeResult) -> bool:
+        if request.revision > 0 and not isinstance(self._txn, ops.ReadTxn):  # Compaction must not fail a write.
+            return False
+        return len(page.kvs) > HELD_KEYS_MAX and not (request.needs_all_keys and page.count > 4 * len(page.kvs))
 
     def _convert_keys(self, result: object, kvs: Sequence[ops.KeyValue], **fields: Any) -> LazyMessage:
         self._held_bytes += len(kvs) * (8 if kvs and kvs[0].value else STRIPPED_KEY_BYTES)

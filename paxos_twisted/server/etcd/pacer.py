@@ -119,10 +119,11 @@ class OutputPacer:
             self.schedule(call, self._waiting_sorts.pop(call))
         for connection in list(self._accounts):
             self.update(connection)
-        if self._waiting_sorts or not all(map(self.allows, self._queues)):
-            for connection, account in list(self._accounts.items()):
-                if self.tick_count - account.progress_tick >= STALL_TICKS:
-                    connection.evict("it has stopped reading, and other responses are waiting for memory")
+        is_short = self._waiting_sorts or not all(self._output_budget.allows(_get_owner(c), 0) for c in self._queues)
+        for connection, account in list(self._accounts.items()):
+            is_in_the_way = is_short or (connection in self._queues and not self.allows(connection))
+            if is_in_the_way and self.tick_count - account.progress_tick >= STALL_TICKS:
+                connection.evict("it has stopped reading, and other responses are waiting for memory")
 
     def _dequeue(self, call: PacedCall) -> None:
         if (queue := self._queues.get(call.connection)) is not None:

@@ -89,3 +89,15 @@ def test_recent_range_does_not_visit_deleted_keys() -> None:
         replica.execute(ops.Put(b"other"))
         assert len(list(replica.history.scan(b"k", b"l", position))) <= 2
         replica.run_due()
+
+
+@pytest.mark.parametrize("fields", [{"limit": 40, "sort_order": 2, "sort_target": 3}, {"revision": 60}])
+def test_transaction_keeps_a_range_that_is_expensive_or_old(fields: dict[str, Any]) -> None:
+    replica = Replica()
+    for number in range(300):
+        replica.execute(ops.Put(b"k%d" % number))
+    txn = ops.Txn(success=(ops.Put(b"a"), ops.Range(b"k", b"l", **fields)))
+    result, method = replica.execute(txn), METHODS["/etcdserverpb.KV/Txn"]
+    message = pace(replica, method, result, txn)
+    replica.history.scan = None  # type: ignore[assignment, method-assign]
+    assert all(check_in_steps(message, RESPONSES.convert(method.response, result)))

@@ -623,3 +623,18 @@ def test_waiting_transactions_do_not_hold_their_keys(node: InProcessNode, monkey
     for client in [GrpcClient(node, make_call(1, "Txn", pb.TxnRequest(success=steps))) for _ in range(30)]:
         assert client.wait_for_status() == (0, "")
         assert len(pb.TxnResponse.FromString(client.messages[1][0]).responses[1].response_range.kvs) == 2001
+
+
+def test_stalled_stream_is_not_evicted_for_another_connections_limit(
+    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pacer, "CONNECTION_OUTPUT_BYTES_MAX", 1000)
+    monkeypatch.setattr(pacer, "STALL_TICKS", 5)
+    bystander = open_watch(node, b"stalled")
+    bystander.unsent += wire.set_stream_window(0)
+    call(node, "Put", pb.PutRequest(key=b"stalled"))
+    call(node, "Put", pb.PutRequest(key=b"h", value=bytes(50_000)))
+    ranges = b"".join(make_call(stream, "Range", pb.RangeRequest(key=b"h")) for stream in (1, 3))
+    hoarder = GrpcClient(node, wire.set_stream_window(0) + ranges)
+    node.run_until(lambda: hoarder.is_closed)
+    assert not bystander.is_closed
