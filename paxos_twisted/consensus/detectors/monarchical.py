@@ -1,7 +1,8 @@
 """Monarchical leader detector, as in the course lab: the highest unsuspected ID leads.
 
 Leadership moves as soon as a higher ID returns, so a flapping node causes repeated leader changes. The default policy
-is therefore `paxos_twisted.consensus.multipaxos.election`. [Cachin, Guerraoui, Rodrigues, algorithm 2.6]
+is therefore `paxos_twisted.consensus.multipaxos.election.StickyElection`.
+[Cachin, Guerraoui, Rodrigues, algorithm 2.6]
 """
 
 from collections.abc import Callable, Iterable

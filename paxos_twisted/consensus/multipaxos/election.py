@@ -1,20 +1,17 @@
-"""The default leader election policy, which is sticky and requires quorum connectivity.
+"""Leader election policies, which decide when a node runs phase 1. Safety never depends on them.
 
-* Pre-vote: a node needs the support of a majority before it increments its round, so rejoining, partitioned or flapping
-  nodes cannot depose a leader. [Raft dissertation, 9.6]
-* Stickiness: a node with a live leader denies pre-votes. [Raft dissertation, 4.2.3] If it loses that leader shortly
-  afterward, it replies again, because the candidate merely detected the failure first.
-* Quorum connectivity: the winner can exchange messages with a majority in both directions. Its log length does not
-  matter, because phase 1 recovers the log. [Omni-Paxos, section 4]
-
-Check-quorum is implemented in `paxos_twisted.consensus.multipaxos.replica`.
+A policy sends nothing and knows nothing of the replica, which reports events to it and acts on its answers.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Collection
+from enum import Enum, auto
 from random import Random
 
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NodeId, Round, Slot
+from paxos_twisted.consensus.detectors.monarchical import MonarchicalDetector
 from paxos_twisted.consensus.multipaxos.messages import PreVote, PreVoteReply
+from paxos_twisted.consensus.settings import Settings
 
 STAGGER_MS = 40
 """Delay between successive nodes' campaigns after the leader is lost. The highest ID goes first."""
@@ -29,20 +26,177 @@ RETRY_MS = 20
 """Initial backoff after a failed campaign. It doubles on each failure, with jitter, up to a ceiling."""
 
 
-class StickyElection:
-    """The current leader and this node's campaign state. Times are in engine time."""
+class Impairment(Enum):
+    """A condition that may make a leader step down."""
 
-    def __init__(self, node: NodeId, cluster_size: int, campaign_ms: int, rng: Random) -> None:
+    NO_QUORUM = auto()
+    DISK_FULL = auto()
+    DISK_SLOWER_THAN_PEERS = auto()
+
+
+class ElectionPolicy(ABC):
+    """The leader that a node follows, and the decisions that a policy makes. Times are in engine time.
+
+    Args:
+        node: This node's ID.
+        campaign_ms: The time allowed for a pre-vote or for phase 1.
+        rng: The source of jitter.
+    """
+
+    def __init__(self, node: NodeId, campaign_ms: int, rng: Random) -> None:
         self.node = node
-        self.quorum_size = cluster_size // 2 + 1
         self.campaign_ms = campaign_ms
         self._rng = rng
         self.leader: NodeId = NO_NODE
+        """The winner of `leader_rnd`, or `NO_NODE` once this node has given it up."""
         self.leader_rnd: Round = NO_ROUND
         """The round of the current or most recent leader. It never decreases."""
         self.last_contact_ms = 0
         self.link_lost = False
         """Whether the connection to the leader is down. The leader is then not live, but not yet given up."""
+        self.electable_from_ms = 0
+        """The time until which this node does not run for leader on a timer."""
+
+    # Who leads
+
+    @property
+    def advertised_leader(self) -> NodeId:
+        """The node to which a follower redirects its clients, or `NO_NODE`."""
+        return self.leader
+
+    def follow(self, leader: NodeId, rnd: Round, now_ms: int) -> bool:
+        """Record contact from the leader of `rnd`, and return whether the leader changed."""
+        if rnd < self.leader_rnd:
+            return False
+        self.last_contact_ms, self.leader_rnd = now_ms, rnd
+        if leader == self.leader:
+            return False
+        self.leader, self.link_lost = leader, False
+        return True
+
+    @abstractmethod
+    def should_give_up(self, node: NodeId) -> bool:
+        """Return whether an election is needed now that `node` has exited, resigned or timed out."""
+
+    def on_leader_lost(self, now_ms: int, connected: Collection[NodeId], is_behind: bool = False) -> None:
+        """Clear the leader. The `connected` nodes may succeed it."""
+        self.leader, self.link_lost = NO_NODE, False
+
+    def on_eligibility(self, node: NodeId, is_eligible: bool) -> NodeId | None:
+        """Record whether `node` is able to lead. If that changes who should lead, return that node or `NO_NODE`."""
+        return None
+
+    def on_designated(self, leader: NodeId, now_ms: int, timeout_ms: int) -> bool:
+        """Record the designated first leader of an epoch, and return whether this node should skip phase 1."""
+        return False
+
+    # Whether to campaign
+
+    def should_prepare(self, now_ms: int) -> bool:
+        """Return whether a follower should start phase 1 without a pre-vote."""
+        return False
+
+    def poll_campaign(self, now_ms: int, adu: Slot) -> PreVote | None:
+        """Return the pre-vote request that a follower should broadcast now, if any."""
+        return None
+
+    def on_pre_vote_reply(self, reply: PreVoteReply | None, now_ms: int, backoff_ms_max: int) -> bool:
+        """Count a peer's reply, or this node's own vote if it is None. Return whether to start phase 1."""
+        return False
+
+    @abstractmethod
+    def on_phase1_failed(self, now_ms: int, backoff_ms_max: int, *, is_preempted: bool) -> None:
+        """Schedule the next attempt."""
+
+    def postpone(self, until_ms: int) -> None:  # noqa: B027 - optional
+        """Do not request a pre-vote before `until_ms`."""
+
+    # Whether to support a candidate
+
+    @abstractmethod
+    def should_promise(self, candidate: NodeId, now_ms: int, timeout_ms: int) -> bool:
+        """Return whether to pass a Prepare to the acceptor. `timeout_ms` is that of the failure detector."""
+
+    def on_promised(self, now_ms: int) -> None:  # noqa: B027 - optional
+        """Record a promise to another node."""
+
+    def on_pre_vote(self, pre_vote: PreVote, now_ms: int, timeout_ms: int, *, can_promise: bool) -> bool:
+        """Return whether to grant a pre-vote."""
+        return False
+
+    def pop_recent_denial(self, now_ms: int) -> PreVote | None:
+        """Return a denied pre-vote that should be answered again now that the leader is not live, if any."""
+        return None
+
+    # Whether to step down
+
+    @abstractmethod
+    def should_step_down(self, impairment: Impairment) -> bool:
+        """Return whether a leader with this impairment should step down."""
+
+
+def make_policy(node: NodeId, members: Collection[NodeId], settings: Settings, rng: Random) -> ElectionPolicy:
+    """Create the policy that `settings.policy` names."""
+    if settings.policy == "monarchical":
+        return MonarchicalElection(node, members, settings.phase1_ms, rng)
+    return StickyElection(node, len(members), settings.phase1_ms, rng)
+
+
+class MonarchicalElection(ElectionPolicy):
+    """The course lab's policy: the eligible node with the highest ID runs phase 1 until it leads [Lab: trust event]."""
+
+    def __init__(self, node: NodeId, members: Collection[NodeId], campaign_ms: int, rng: Random) -> None:
+        super().__init__(node, campaign_ms, rng)
+        self.detector = MonarchicalDetector(members)
+
+    @property
+    def advertised_leader(self) -> NodeId:
+        """The trusted node, once this node has seen an elected leader.
+
+        Clients take a known leader as evidence of a working cluster, but some node is trusted even without a quorum.
+        """
+        return NO_NODE if self.leader_rnd == NO_ROUND else self.detector.leader
+
+    def should_give_up(self, node: NodeId) -> bool:
+        return False  # Only the detector replaces a leader.
+
+    def on_eligibility(self, node: NodeId, is_eligible: bool) -> NodeId | None:
+        previous = self.detector.leader
+        if is_eligible:
+            self.detector.restore(node)
+        else:
+            self.detector.suspect(node)
+        return None if self.detector.leader == previous else self.detector.leader
+
+    def should_prepare(self, now_ms: int) -> bool:
+        return self.detector.leader == self.node and now_ms >= self.electable_from_ms
+
+    def on_phase1_failed(self, now_ms: int, backoff_ms_max: int, *, is_preempted: bool) -> None:
+        self.electable_from_ms = now_ms + (self._rng.randrange(self.campaign_ms) if is_preempted else 0)
+
+    def should_promise(self, candidate: NodeId, now_ms: int, timeout_ms: int) -> bool:
+        return True
+
+    def should_step_down(self, impairment: Impairment) -> bool:
+        return impairment is Impairment.DISK_FULL  # In the other cases, no peer would take over.
+
+
+class StickyElection(ElectionPolicy):
+    """The default policy, which keeps a leader for as long as it works.
+
+    * Pre-vote: a node needs the support of a majority before it increments its round, so rejoining, partitioned or
+      flapping nodes cannot depose a leader. [Raft dissertation, 9.6]
+    * Stickiness: a node with a live leader denies pre-votes. [Raft dissertation, 4.2.3] If it loses that leader shortly
+      afterward, it replies again, because the candidate merely detected the failure first.
+    * Check-quorum: a leader steps down if it cannot reach a majority. [Raft dissertation, 6.2]
+    * Quorum connectivity: the winner can exchange messages with a majority in both directions. Its log length does not
+      matter, because phase 1 recovers the log. [Omni-Paxos, section 4]
+    """
+
+    def __init__(self, node: NodeId, cluster_size: int, campaign_ms: int, rng: Random) -> None:
+        super().__init__(node, campaign_ms, rng)
+        self._cluster_size = cluster_size
+        self.quorum_size = cluster_size // 2 + 1
         self._campaign_id = rng.getrandbits(31)  # Random, so that replies from before a restart do not match.
         self._granted: set[NodeId] = set()
         self._denied: set[NodeId] = set()
@@ -52,24 +206,21 @@ class StickyElection:
         self._deadline_ms: int | None = None
         self._last_denied: tuple[PreVote, int] | None = None  # The request and its arrival time.
 
+    # Who leads
+
     def has_live_leader(self, now_ms: int, delay_ms: int) -> bool:
         """Return whether the leader is connected and has made contact within `delay_ms`."""
         return self.leader != NO_NODE and not self.link_lost and now_ms - self.last_contact_ms <= delay_ms
 
     def follow(self, leader: NodeId, rnd: Round, now_ms: int) -> bool:
-        """Record contact from the leader of `rnd`, and return whether the leader changed."""
-        if rnd < self.leader_rnd:
-            return False
-        self.last_contact_ms = now_ms
-        self._failures = 0
-        self._deadline_ms = None
-        if leader == self.leader:
-            self.leader_rnd = rnd
-            return False
-        self.leader, self.leader_rnd = leader, rnd
-        self.link_lost = False
-        self._yields_until_ms = None
-        return True
+        if rnd >= self.leader_rnd:
+            self._failures, self._deadline_ms = 0, None
+            if leader != self.leader:
+                self._yields_until_ms = None
+        return super().follow(leader, rnd, now_ms)
+
+    def should_give_up(self, node: NodeId) -> bool:
+        return node == self.leader
 
     def on_leader_lost(self, now_ms: int, connected: Collection[NodeId], is_behind: bool = False) -> None:
         """Clear the leader and schedule a campaign, staggered by this node's rank among the `connected` nodes.
@@ -77,8 +228,8 @@ class StickyElection:
         A node that `is_behind` goes last, because it would re-propose slots that its peers know to be decided. It still
         campaigns, because it may be the only node connected to a majority. [rule 46]
         """
-        old_leader, self.leader = self.leader, NO_NODE
-        self.link_lost = False
+        old_leader = self.leader
+        super().on_leader_lost(now_ms, connected, is_behind)
         self._denied.clear()
         rank = sum(1 for peer in connected if peer > self.node and peer != old_leader)
         if is_behind:
@@ -89,6 +240,16 @@ class StickyElection:
         else:
             self._yields_until_ms = None
         self._deadline_ms = None
+
+    def on_designated(self, leader: NodeId, now_ms: int, timeout_ms: int) -> bool:
+        if leader != self.node:
+            self.yield_to_candidate(now_ms, timeout_ms)
+        return leader == self.node
+
+    # Whether to campaign
+
+    def poll_campaign(self, now_ms: int, adu: Slot) -> PreVote | None:
+        return self.start_campaign(now_ms, adu) if now_ms >= self.electable_from_ms and self.is_due(now_ms) else None
 
     def is_due(self, now_ms: int) -> bool:
         """Expire a timed-out campaign, and return whether a new one should start."""
@@ -105,6 +266,13 @@ class StickyElection:
         self._denied = set()
         self._deadline_ms = now_ms + self.campaign_ms
         return PreVote(self.node, self._campaign_id, adu)
+
+    def on_pre_vote_reply(self, reply: PreVoteReply | None, now_ms: int, backoff_ms_max: int) -> bool:
+        if self.record_vote(reply):
+            return True
+        if self.is_lost():
+            self.back_off(now_ms, backoff_ms_max)
+        return False
 
     def record_vote(self, reply: PreVoteReply | None = None) -> bool:
         """Count `reply`, if given, and return True once per campaign when a majority has granted the pre-vote.
@@ -124,9 +292,12 @@ class StickyElection:
         self._denied.clear()
         return True
 
-    def is_lost(self, cluster_size: int) -> bool:
+    def is_lost(self) -> bool:
         """Return whether enough nodes have denied the pre-vote that it cannot succeed."""
-        return self._deadline_ms is not None and cluster_size - len(self._denied) < self.quorum_size
+        return self._deadline_ms is not None and self._cluster_size - len(self._denied) < self.quorum_size
+
+    def on_phase1_failed(self, now_ms: int, backoff_ms_max: int, *, is_preempted: bool) -> None:
+        self.back_off(now_ms, backoff_ms_max)
 
     def back_off(self, now_ms: int, ceiling_ms: int) -> None:
         """Schedule a retry, with exponential backoff and jitter, after a failed campaign or phase 1."""
@@ -134,6 +305,22 @@ class StickyElection:
         backoff = min(RETRY_MS << min(self._failures, 10), ceiling_ms)
         self._failures += 1
         self._next_campaign_ms = now_ms + backoff + self._rng.randrange(backoff + STAGGER_MS)
+
+    def postpone(self, until_ms: int) -> None:
+        self._next_campaign_ms = max(self._next_campaign_ms, until_ms)
+
+    # Whether to support a candidate
+
+    def should_promise(self, candidate: NodeId, now_ms: int, timeout_ms: int) -> bool:
+        return candidate == self.leader or not self.has_live_leader(now_ms, timeout_ms)
+
+    def on_pre_vote(self, pre_vote: PreVote, now_ms: int, timeout_ms: int, *, can_promise: bool) -> bool:
+        if not self.should_promise(pre_vote.sender, now_ms, timeout_ms):
+            self.record_denial(pre_vote, now_ms)
+            return False
+        if can_promise:
+            self.yield_to_candidate(now_ms)
+        return can_promise
 
     def record_denial(self, pre_vote: PreVote, now_ms: int) -> None:
         """Remember a pre-vote that was denied because the leader was live."""
@@ -143,10 +330,6 @@ class StickyElection:
         """Clear the last denied pre-vote, and return it if it arrived within `YIELD_MS`."""
         denial, self._last_denied = self._last_denied, None
         return denial[0] if denial is not None and now_ms - denial[1] <= YIELD_MS else None
-
-    def postpone(self, until_ms: int) -> None:
-        """Do not campaign before `until_ms`."""
-        self._next_campaign_ms = max(self._next_campaign_ms, until_ms)
 
     def on_promised(self, now_ms: int) -> None:
         """Abandon any campaign, and give the candidate that this node has made a promise to time to finish phase 1.
@@ -166,3 +349,8 @@ class StickyElection:
         if self._yields_until_ms is None or self.leader != NO_NODE:
             self._yields_until_ms = now_ms + duration_ms
             self.postpone(self._yields_until_ms)
+
+    # Whether to step down
+
+    def should_step_down(self, impairment: Impairment) -> bool:
+        return impairment is not Impairment.DISK_FULL  # It can still serve reads, and its peers may be full too.

@@ -7,9 +7,10 @@
        └──── timeout or preemption ───┴───────────────── step down ──────────────┘
 
 The reconfiguration command designates the first leader of an epoch, which skips both the pre-vote and phase 1. After
-that, `StickyElection` (the default) or `MonarchicalDetector` determines which node runs for leader.
+that, an `ElectionPolicy` determines which node runs for leader.
 
-The rules cited in comments are listed in `docs/protocol-rules.md`.
+The methods follow the order of Paxos Made Simple: phase 1, phase 2 and learning, then elections and maintenance.
+`docs/reading-guide.md` says what to skip. The rules cited in comments are listed in `docs/protocol-rules.md`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,7 +21,6 @@ from paxos_twisted.common.limits import ALPHA_MAX, ROUND_STRIDE
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.base_replica import LogReplica
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
-from paxos_twisted.consensus.detectors.monarchical import MonarchicalDetector
 from paxos_twisted.consensus.engine import (
     NOTHING_STORED,
     Batch,
@@ -42,7 +42,7 @@ from paxos_twisted.consensus.events import (
     SteppedDown,
     Suspected,
 )
-from paxos_twisted.consensus.multipaxos.election import StickyElection
+from paxos_twisted.consensus.multipaxos.election import Impairment, make_policy
 from paxos_twisted.consensus.multipaxos.learner import Learner
 from paxos_twisted.consensus.multipaxos.messages import (
     IMMEDIATE_TYPES,
@@ -134,11 +134,8 @@ class MultiPaxos(LogReplica):
 
         self.role = FOLLOWER
         """One of "follower", "candidate" or "leader"."""
-        self.election = StickyElection(self.node, len(self.members), settings.phase1_ms, rng)
-        self.monarchical = MonarchicalDetector(self.members) if settings.policy == "monarchical" else None
-        if self.monarchical is not None:
-            self.monarchical.subscribe(self._on_trust)
-        is_thrifty = settings.thrifty and self.monarchical is None
+        self.election = make_policy(node, self.members, settings, rng)
+        is_thrifty = settings.thrifty and settings.policy == "sticky"
         required_peers = self.quorum_size - 1 if is_thrifty else len(self.peers)
         self.thrifty_sender = ThriftySender(self.peers, required_peers, settings.limits.run_bytes, self.rtt)
         self._rng = rng
@@ -148,7 +145,6 @@ class MultiPaxos(LogReplica):
         self._resend_ms = settings.phase2_ms
         self._is_stalled = False  # Whether the leader has retransmitted since its last decision.
         self._is_reproposing = False
-        self._electable_from_ms = 0
         self._disk_full_grace_until_ms = 0
         self._round_hint: Round = NO_ROUND
         self._is_initial_leader = False
@@ -156,66 +152,7 @@ class MultiPaxos(LogReplica):
         self._announced_adu = NO_SLOT
         self._last_reported_gap = NO_SLOT
 
-    # Properties
-
-    @property
-    def leader(self) -> NodeId:
-        """The current leader, or `NO_NODE` if none is known.
-
-        Clients take a known leader as evidence that this node belongs to a working cluster. The monarchical detector
-        trusts some node even without a quorum, so its choice counts only once this node has seen an elected leader.
-        """
-        if self.role == LEADER:
-            return self.node
-        if self.monarchical is None or self.election.leader_rnd == NO_ROUND:
-            return self.election.leader
-        return self.monarchical.leader
-
-    @property
-    def accepts_proposals(self) -> bool:
-        """Whether this node accepts proposals. A candidate queues them until phase 1 completes."""
-        return self.role != FOLLOWER
-
-    @property
-    def pending_count(self) -> int:
-        """The number of client commands that are queued or in flight."""
-        return self.proposer.pending_count
-
-    @property
-    def round(self) -> Round:
-        """The round that this node leads, or else the highest round that it has promised or followed."""
-        if self.role == LEADER:
-            return self.proposer.crnd
-        return max(self.acceptor.rnd, self.election.leader_rnd)
-
-    @property
-    def leader_claim(self) -> LeaderClaim | None:
-        """The leader's ReadIndex claim. It includes bound slots, which a previous leader may have acknowledged."""
-        if self.role != LEADER:
-            return None
-        slot = max(self.adu, self.proposer.bound_to)
-        return LeaderClaim(self.proposer.crnd, slot, self.peers, self.quorum_size - 1)
-
-    @property
-    def not_ready_reason(self) -> str:
-        """The reason this node has not caught up, or "" if it has."""
-        if self.acceptor.corrupt_slots:
-            return "this node has corrupt votes and has not yet learned the decided values from its peers"
-        return super().not_ready_reason
-
-    @property
-    def unapplied_bytes(self) -> int:
-        """The total size of the votes for slots after `adu`."""
-        return sum(len(vote.vval) for vote in self.acceptor.votes.runs_after(self.adu))
-
-    @property
-    def disk_lag_ms(self) -> int:
-        """Age of the oldest pending write, or `FULL_DISK_LAG_MS` if the disk is full or a vote is corrupt."""
-        if self.disk is DiskState.FULL or self.acceptor.corrupt_slots:
-            return FULL_DISK_LAG_MS
-        return self.outbox.lag_ms(self.now_ms)
-
-    # Inputs
+    # Input and output
 
     def on_message(self, src: NodeId, message: Message) -> None:
         """Dispatch a message from peer `src`. The transport has already verified `message.sender`."""
@@ -269,90 +206,6 @@ class MultiPaxos(LogReplica):
         else:
             self.reject_batch(batch)
 
-    def on_link(self, node: NodeId, state: LinkState) -> None:
-        """Handle a change in the connection to `node`."""
-        self._process_deferred_accepts()
-        super().on_link(node, state)
-        if state is LinkState.UP:
-            self._lead_if_designated()
-            connected = len(self.links_up) + 1
-            if connected == self.quorum_size and self.leader == NO_NODE and self.role == FOLLOWER:
-                # A quorum has just become reachable. In the first election, do not wait for suspected nodes.
-                is_first_election = self.election.leader_rnd == NO_ROUND
-                candidates = self.failure_detector.connected() if is_first_election else self.members
-                self.election.on_leader_lost(self.now_ms, candidates)
-            if node == self.election.leader:
-                self.election.link_lost = False
-            return
-        self._flush_thrifty()
-        if node != self.election.leader:
-            return
-        if state is LinkState.LOST:
-            self.election.link_lost = True
-            self._reconsider_pre_vote()
-        elif self.monarchical is None:
-            self._replace_leader("suspect")
-
-    def on_disk(self, state: DiskState) -> None:
-        """Update the disk state.
-
-        A node with a full disk neither votes nor proposes. It remains the leader, to serve reads, only if its peers
-        cannot replace it.
-        """
-        self._process_deferred_accepts()
-        if state is self.disk:
-            return
-        self.disk = state
-        # Wait for the peers' disk status before resigning, since they may share this disk or be full as well.
-        self._disk_full_grace_until_ms = self.now_ms + 2 * self.settings.heartbeat_ms
-        if self.disk is DiskState.FULL and (self.role != LEADER or self.monarchical is not None):
-            self._step_down("disk-full")
-
-    def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
-        """Send `adu` to `peers`, after any Accepts that thrifty replication has withheld from them."""
-        if self.role == LEADER:
-            if any(peer not in self.thrifty_sender.receivers for peer in peers):
-                self._flush_thrifty()
-            self.outbox.send(peers, Decided(self.node, self.proposer.crnd, self.adu))
-
-    def resign(self, cause: str) -> None:
-        """Step down and do not campaign for two failure detector timeouts."""
-        self._process_deferred_accepts()
-        self._electable_from_ms = self.now_ms + 2 * self.failure_detector.delay_ms
-        if self.role != FOLLOWER:
-            self._step_down(cause)
-
-    def on_snapshot(self, slot: Slot) -> None:
-        """Compact the votes and decisions that the durable snapshot at `slot` covers, except for a short tail."""
-        self._process_deferred_accepts()
-        first = self.first_retained_slot(slot)
-        self.runs.drop_below(first)
-        self.first_log_slot = max(self.first_log_slot, first)
-        self._truncate(first)
-
-    def on_installed(self, slot: Slot) -> None:
-        """Resume from a peer's durable snapshot at `slot`."""
-        self._process_deferred_accepts()
-        if slot > self.adu:
-            if self.role != FOLLOWER:
-                # Return the in-flight commands, whose slots will not be applied individually.
-                self._step_down("round")
-            self.adu = slot
-            self.runs.clear()
-            self.first_log_slot = slot + 1
-            self.learner.skip_to(slot + 1)
-            self._buffered_decisions.drop_below(slot + 1)
-            self._deliver_buffered()
-            self.proposer.advance(self.adu)
-        self._truncate(slot + 1)
-
-    def _truncate(self, first: Slot) -> None:
-        """Compact the votes and records below `first`, preserving the promised round."""
-        self.acceptor.truncate(first)
-        if first > 0:
-            self.outbox.persist(PromiseRecord(self.acceptor.rnd))
-            self.truncate_below(first)
-
     def on_tick(self, now_ms: int) -> None:
         """Advance the clock and run the heartbeat, election and catch-up timers."""
         self._process_deferred_accepts()
@@ -381,38 +234,117 @@ class MultiPaxos(LogReplica):
         output.is_partial = bool(self.deferred_accepts)
         return output
 
-    def status(self) -> dict[str, Any]:
-        """Return the engine's `/status` fields."""
-        return {
-            "role": self.role,
-            "round": self.round,
-            "promised_round": self.acceptor.rnd,
-            **super().status(),
-            "log": {
-                "first_slot": self.first_log_slot,
-                "buffered_slots": sum(run.count for run in self._buffered_decisions),
-                "in_flight_runs": len(self.proposer.in_flight),
-                "skipped_slots": self.proposer.gaps,
-            },
-            "corrupt_slots": [[start, stop] for start, stop in self.acceptor.corrupt_slots],
-        }
+    # Phase 1 [Paxos Made Simple, 2.2]
 
-    def check_invariants(self) -> None:
-        """Assert the invariants that hold between inputs."""
-        assert self.proposer.adu == self.adu
-        assert self.first_log_slot <= self.adu + 1
-        assert self.runs.covers(self.first_log_slot, self.adu + 1)
-        assert not self._buffered_decisions or self._buffered_decisions.first > self.adu + 1
-        assert self.learner.decided.missing(0, self.adu + 1) == []
-        assert not self.learner.tallies or self.learner.tallies.first > self.adu
-        assert self.acceptor.first <= max(self.adu, self._stored_snapshot) + 1
-        if self.role == LEADER:
-            assert self.proposer.phase1_done
-            assert self.acceptor.rnd == self.proposer.crnd
-        if not self.proposer.phase1_done:
-            assert not self.proposer.in_flight
+    def _start_phase1(self) -> None:
+        """Increase the round and send a Prepare once the local promise is durable."""
+        acceptor, settings = self.acceptor, self.settings
+        if self.disk is DiskState.FULL or acceptor.corrupt_slots:  # Corrupt votes must be repaired first.
+            return
+        self.proposer.increase_crnd(max(acceptor.rnd, self.election.leader_rnd, self._round_hint))
+        prepare: Prepare = self.proposer.prepare()
+        promise = acceptor.handle_prepare(prepare)
+        assert promise is not None
+        self.role = CANDIDATE
+        self.outbox.persist(PromiseRecord(prepare.crnd))
+        self.outbox.output.events.append(Phase1Started(prepare.crnd, prepare.slot))
+        self.outbox.send(self.peers, prepare)
+        self.outbox.when_durable(self._on_promise, promise)
+        timeout_ms = settings.phase1_ms << min(self._phase1_failures, 3)
+        self._phase1_deadline_ms = self.now_ms + timeout_ms + self._rng.randrange(timeout_ms // 4 + 1)
 
-    # Votes
+    def _on_prepare(self, prepare: Prepare) -> None:
+        """Reply to a Prepare with a durable promise or a rejection.
+
+        An acceptor may always decline to promise. This one does so while another leader is live, and when the candidate
+        is so far behind that catching up is cheaper than a large promise.
+        """
+        acceptor = self.acceptor
+        if self.disk is DiskState.FULL:
+            return
+        is_supported = self.election.should_promise(prepare.sender, self.now_ms, self.failure_detector.delay_ms)
+        is_ignored = not is_supported or self._is_far_behind(prepare.slot)
+        promise = None if is_ignored else acceptor.handle_prepare(prepare)
+        if promise is None:
+            if is_ignored or prepare.crnd <= acceptor.rnd:
+                self.outbox.send((prepare.sender,), Reject(self.node, acceptor.rnd, self.adu))
+            return
+        self._yield_to_round(prepare.crnd)
+        self.election.on_promised(self.now_ms)
+        self.outbox.persist(PromiseRecord(prepare.crnd))
+        self.outbox.send((prepare.sender,), promise)
+
+    def _is_far_behind(self, slot: Slot) -> bool:
+        """Return whether the decided slots from `slot` onward are too many or too large to list in a promise."""
+        adu, runs = self.adu, self.runs
+        if slot + self.limits.candidate_lag_slots < adu:
+            return True
+        size = 0
+        while slot <= adu and (run := runs.find(slot)) is not None:
+            slot = run.slot + run.count
+            size += len(run.body)
+            if size > self.limits.catch_up_bytes:
+                return True
+        return False
+
+    def _on_promise(self, promise: Promise) -> None:
+        """Count a promise and become the leader on a quorum."""
+        if promise.to != self.node or self.role != CANDIDATE:
+            return
+        if not all(is_valid_run(vote.vval, vote.count) for vote in promise.votes):
+            return
+        if self.proposer.handle_promise(promise) is not None:
+            self._become_leader()
+
+    def _become_leader(self) -> None:
+        proposer = self.proposer
+        self.role = LEADER
+        self._phase1_failures = 0
+        self._progress_ms = 0
+        self._resend_ms, self._is_stalled = self.settings.phase2_ms, False
+        bound_to, rnd = proposer.bound_to, proposer.crnd
+        self.outbox.output.events.append(Phase1Ended(rnd, "quorum", bound_to, proposer.noops_bound))
+        self._is_reproposing = bound_to > self.adu
+        if not self._is_reproposing:
+            self.outbox.output.events.append(ReproposalFinished(rnd))
+        self._follow(self.node, rnd)
+        self.outbox.send(self.peers, self.make_heartbeat())  # Let the peers redirect their clients immediately.
+        self._propose_queued()
+
+    def _fail_phase1(self, outcome: str) -> None:
+        self.outbox.output.events.append(Phase1Ended(self.proposer.crnd, outcome, NO_SLOT, 0))
+        self._phase1_failures += 1
+        self._become_follower()
+        self._return_commands("not-leader")
+        self.election.on_phase1_failed(self.now_ms, self.settings.delay_ms, is_preempted=outcome == "preempted")
+
+    # Phase 2 [Paxos Made Simple, 2.2 and 3]
+
+    def _propose_queued(self) -> None:
+        """Send Accepts for as many queued commands as fit in the window."""
+        accepts = self.proposer.take_accepts()
+        if self.proposer.skipped_slots:
+            for slot in self.proposer.gaps:
+                if slot > self._last_reported_gap:
+                    self._last_reported_gap = slot
+                    self.outbox.output.events.append(SlotSkipped(slot))
+        if accepts and not self._progress_ms:
+            self._progress_ms = self.now_ms
+        for accept in accepts:
+            self._propose(accept)
+
+    def _propose(self, accept: Accept) -> None:
+        """Send an Accept with the current `adu`. The local vote is deferred until the message is sent."""
+        self._announced_adu = self.adu
+        should_flush = self.thrifty_sender.propose(accept)
+        self._send_accept(self.thrifty_sender.receivers, accept)
+        if should_flush:
+            self._flush_thrifty()
+        self.deferred_accepts.append(accept)
+
+    def _send_accept(self, receivers: tuple[NodeId, ...], accept: Accept) -> None:
+        message = Accept(accept.sender, accept.slot, accept.rnd, accept.values, accept.count, self.adu)
+        self.outbox.send(receivers, message)
 
     def _on_accept(self, accept: Accept) -> None:
         stop = accept.slot + accept.count
@@ -459,7 +391,38 @@ class MultiPaxos(LogReplica):
                     self._on_accept(accept)
                 self._learn_from_accept(accept)
 
-    # Decisions
+    def _flush_thrifty(self) -> None:
+        """Send the buffered Accepts to the peers outside the thrifty quorum."""
+        deferred_peers, accepts = self.thrifty_sender.flush(self.adu)
+        for accept in accepts:
+            self._send_accept(deferred_peers, accept)
+
+    def _resend(self) -> None:
+        """Retransmit in-flight Accepts unchanged, with exponential backoff."""
+        self._progress_ms, self._is_stalled = self.now_ms, True
+        self._resend_ms = min(self._resend_ms * 2, self.settings.delay_ms)
+        size = 0
+        for accept in list(self.proposer.in_flight):
+            self._propose(accept)
+            size += len(accept.values)
+            if size > self.limits.catch_up_bytes:
+                break
+
+    # Learning [Paxos Made Simple, 2.3]
+
+    def _on_learn(self, learn: Learn) -> None:
+        self._yield_to_round(learn.rnd)  # A vote in a higher round implies another leader.
+        if learn.sender != self.node:
+            self.thrifty_sender.on_vote(learn.sender, learn.slot)
+        stop = learn.slot + learn.count
+        # Limit the start of the run, not its end. A run at adu + 1 must be handled regardless of its length.
+        if learn.slot > self.adu + self.limits.decisions_buffered or stop <= self.adu + 1:
+            return
+        if self.disk is DiskState.FULL and learn.sender != self.node:
+            return
+        decisions = self.learner.handle_learn(learn)
+        if decisions is not None:
+            self._handle_decisions(decisions)
 
     def _learn_from_accept(self, accept: Accept) -> None:
         """Give the learner an Accept's values and its piggybacked `adu`."""
@@ -487,40 +450,12 @@ class MultiPaxos(LogReplica):
             if decisions is not None:
                 self._handle_decisions(decisions)
 
-    def _on_learn(self, learn: Learn) -> None:
-        self._yield_to_round(learn.rnd)  # A vote in a higher round implies another leader.
-        if learn.sender != self.node:
-            self.thrifty_sender.on_vote(learn.sender, learn.slot)
-        stop = learn.slot + learn.count
-        # Limit the start of the run, not its end. A run at adu + 1 must be handled regardless of its length.
-        if learn.slot > self.adu + self.limits.decisions_buffered or stop <= self.adu + 1:
-            return
-        if self.disk is DiskState.FULL and learn.sender != self.node:
-            return
-        decisions = self.learner.handle_learn(learn)
-        if decisions is not None:
-            self._handle_decisions(decisions)
-
-    def _on_catch_up_reply(self, reply: CatchUpReply) -> None:
-        self.catch_up.record_peer_progress(reply.sender, reply.adu)
-        if self.disk is DiskState.FULL or not reply.count or reply.slot > self.adu + 1:
-            return
-        if not is_valid_run(reply.values, reply.count):
-            return
-        if reply.slot + reply.count > self.adu + 1 and not self._prepare_to_catch_up():
-            return
-        self._handle_decisions(self.learner.handle_decided(reply.slot, reply.count, reply.values) or ())
-        self.continue_catch_up()
-
-    def _prepare_to_catch_up(self) -> bool:
-        """Return whether fetched slots may be delivered, after stepping down if phase 2 cannot decide them.
-
-        A leader must not deliver them, even if they match its proposals. They may have been decided in a higher round,
-        and its followers would then store them only as votes that a round in between can overwrite [rule 27].
-        """
-        if self.role == LEADER and self._is_stalled:
-            self._step_down("round")
-        return self.role != LEADER
+    def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
+        """Send `adu` to `peers`, after any Accepts that thrifty replication has withheld from them."""
+        if self.role == LEADER:
+            if any(peer not in self.thrifty_sender.receivers for peer in peers):
+                self._flush_thrifty()
+            self.outbox.send(peers, Decided(self.node, self.proposer.crnd, self.adu))
 
     def _handle_decisions(self, decisions: Iterable[Decision]) -> None:
         """Deliver decisions in slot order, buffering those that follow a gap."""
@@ -556,7 +491,238 @@ class MultiPaxos(LogReplica):
             if not self.acceptor.corrupt_slots:
                 self.outbox.output.events.append(RecordRepaired(self.adu))
 
-    # Heartbeats
+    def _advance_window(self, adu_before: Slot) -> None:
+        """Update the retransmission timer after a decision and refill the window."""
+        adu = self.adu
+        if adu > adu_before:  # Decisions after a gap do not count, because the gap still needs retransmission.
+            self._progress_ms = self.now_ms if self.proposer.in_flight else 0
+            self._resend_ms, self._is_stalled = self.settings.phase2_ms, False
+        if self._is_reproposing and adu >= self.proposer.bound_to:
+            self._is_reproposing = False
+            self.proposer.promises.clear()
+            self.outbox.output.events.append(ReproposalFinished(self.proposer.crnd))
+        self._propose_queued()
+
+    def _on_catch_up_reply(self, reply: CatchUpReply) -> None:
+        self.catch_up.record_peer_progress(reply.sender, reply.adu)
+        if self.disk is DiskState.FULL or not reply.count or reply.slot > self.adu + 1:
+            return
+        if not is_valid_run(reply.values, reply.count):
+            return
+        if reply.slot + reply.count > self.adu + 1 and not self._prepare_to_catch_up():
+            return
+        self._handle_decisions(self.learner.handle_decided(reply.slot, reply.count, reply.values) or ())
+        self.continue_catch_up()
+
+    def _prepare_to_catch_up(self) -> bool:
+        """Return whether fetched slots may be delivered, after stepping down if phase 2 cannot decide them.
+
+        A leader must not deliver them, even if they match its proposals. They may have been decided in a higher round,
+        and its followers would then store them only as votes that a round in between can overwrite [rule 27].
+        """
+        if self.role == LEADER and self._is_stalled:
+            self._step_down("round")
+        return self.role != LEADER
+
+    # Stepping down
+
+    def _on_reject(self, reject: Reject) -> None:
+        """Abandon a preempted round, and remember the higher one for the next attempt."""
+        self.catch_up.record_peer_progress(reject.sender, reject.adu)
+        if reject.rnd > self.proposer.crnd:
+            self._round_hint = max(self._round_hint, reject.rnd)
+            self._yield_to_round(reject.rnd)
+
+    def _yield_to_round(self, rnd: Round) -> None:
+        """Stop leading or running phase 1 if `rnd` is higher than this node's round."""
+        if rnd <= self.proposer.crnd:
+            return
+        if self.role == LEADER:
+            self._step_down("round")
+        elif self.role == CANDIDATE:
+            self._fail_phase1("preempted")
+
+    def resign(self, cause: str) -> None:
+        """Step down and do not campaign for two failure detector timeouts."""
+        self._process_deferred_accepts()
+        self.election.electable_from_ms = self.now_ms + 2 * self.failure_detector.delay_ms
+        if self.role != FOLLOWER:
+            self._step_down(cause)
+
+    def _step_down(self, cause: str) -> None:
+        """Become a follower. This is always safe, because clients only receive results from applied slots."""
+        rnd, was_leader = self.proposer.crnd, self.role == LEADER
+        self._flush_thrifty()
+        self._become_follower()
+        self._is_reproposing = False
+        self._return_commands("disk-full" if cause == "disk-full" else "not-leader")
+        if not was_leader:
+            return
+        self.outbox.output.events.append(SteppedDown(rnd, cause))
+        if cause not in ("round", "reconfigured"):
+            self.outbox.send(self.peers, Resign(self.node, rnd))
+        if self.election.should_give_up(self.node):
+            self._lose_leader("handover" if cause in ("requested", "stopping", "reconfigured") else cause)
+            # After a preemption, the higher round may have no leader. An immediate pre-vote will find out.
+            if cause != "round":
+                self.election.postpone(self.now_ms + self.settings.phase1_ms)
+
+    def _become_follower(self) -> None:
+        self.role = FOLLOWER
+        self.proposer.reset_phase1()
+
+    def _return_commands(self, reason: str) -> None:
+        unsent, in_flight = self.proposer.depose()
+        self.outbox.output.returned.extend(ReturnedBatch(batch, False, reason) for batch in unsent)
+        self.outbox.output.returned.extend(ReturnedBatch(batch, True, reason) for batch in in_flight)
+
+    # Elections [Paxos Made Simple, 2.4]
+
+    def _start_first_election(self) -> None:
+        """Start the first election when the first tick arrives."""
+        self.election.on_leader_lost(0, self.members)
+        if self.election.should_prepare(0):
+            self._start_phase1()
+
+    def _tick_role(self) -> None:
+        """Run the timers of the current role."""
+        now_ms = self.now_ms
+        if self.role == LEADER:
+            self._tick_leader()
+        elif self.role == CANDIDATE:
+            if now_ms >= self._phase1_deadline_ms:
+                self._fail_phase1("timeout")
+        elif self.election.should_prepare(now_ms):
+            self._start_phase1()
+        else:
+            leader = self.election.leader
+            is_silent = now_ms - self.election.last_contact_ms > self.failure_detector.delay_ms
+            if is_silent and leader not in (NO_NODE, self.node) and self.election.should_give_up(leader):
+                self._replace_leader("suspect")
+            else:
+                self._campaign_if_due()
+
+    def _tick_leader(self) -> None:
+        """Run check-quorum and the slow-disk check, retransmit, and announce `adu` if no Accept has carried it."""
+        if not self.is_quorum_active() and self.election.should_step_down(Impairment.NO_QUORUM):
+            self._step_down("quorum")
+        elif self._is_disk_slower_than_peers() and self.election.should_step_down(Impairment.DISK_SLOWER_THAN_PEERS):
+            self.election.electable_from_ms = self.now_ms + 4 * self.failure_detector.delay_ms
+            self._step_down("disk-full" if self.disk is DiskState.FULL else "disk-slow")
+        elif self.proposer.in_flight and self.now_ms - self._progress_ms >= self._resend_ms:
+            self._resend()
+        else:
+            self.election.follow(self.node, self.proposer.crnd, self.now_ms)
+        if self._announced_adu < self.adu and self.role == LEADER:
+            self._announced_adu = self.adu
+            self.outbox.send(self.peers, Decided(self.node, self.proposer.crnd, self.adu))
+
+    def _follow(self, leader: NodeId, rnd: Round) -> None:
+        """Record contact from the leader of `rnd`."""
+        if self.election.follow(leader, rnd, self.now_ms):
+            self.outbox.output.events.append(LeaderChanged(leader, rnd, "round"))
+
+    def _lose_leader(self, cause: str) -> None:
+        is_behind = self.catch_up.target > self.adu + CAMPAIGN_LAG_SLOTS_MAX
+        unresponsive_ms = self.now_ms - self.election.last_contact_ms
+        self.election.on_leader_lost(self.now_ms, self.failure_detector.connected(), is_behind)
+        self.outbox.output.events.append(LeaderChanged(NO_NODE, self.election.leader_rnd, cause, unresponsive_ms))
+
+    def _replace_leader(self, cause: str) -> None:
+        self._lose_leader(cause)
+        self._reconsider_pre_vote()
+        self._campaign_if_due()
+
+    def _on_resign(self, resign: Resign) -> None:
+        """Start an election if the current leader has resigned."""
+        if resign.rnd >= self.election.leader_rnd and self.election.should_give_up(resign.sender):
+            self._replace_leader("handover")
+
+    def _campaign_if_due(self) -> None:
+        if (
+            self.role == FOLLOWER
+            and self.disk is not DiskState.FULL
+            and not self.acceptor.corrupt_slots
+            and len(self.links_up) + 1 >= self.quorum_size
+            and not self._awaits_first_leader()
+            and (pre_vote := self.election.poll_campaign(self.now_ms, self.adu)) is not None
+        ):
+            self.outbox.output.events.append(CampaignStarted())
+            self.outbox.send(self.peers, pre_vote)
+            if self.election.on_pre_vote_reply(None, self.now_ms, self.settings.delay_ms):
+                self._start_phase1()  # Single-node cluster.
+
+    def _awaits_first_leader(self) -> bool:
+        """Return whether to leave a new cluster's first election to the highest ID, which may be slower to start."""
+        return (
+            self._started_empty
+            and self.election.leader_rnd == NO_ROUND
+            and self.now_ms < self.settings.delay_ms
+            and max(self.members) in self.failure_detector.connected() - {self.node}
+        )
+
+    def _on_pre_vote(self, pre_vote: PreVote) -> None:
+        """Grant a pre-vote unless another leader is live, the candidate is too far behind or this node cannot vote."""
+        self.catch_up.record_peer_progress(pre_vote.sender, pre_vote.adu)
+        is_candidate_behind = pre_vote.adu + 1 < self.acceptor.first or self._is_far_behind(pre_vote.adu + 1)
+        can_promise = (
+            self.role == FOLLOWER
+            and not is_candidate_behind
+            and self.disk is not DiskState.FULL
+            and not self.acceptor.corrupt_slots
+        )
+        timeout_ms = self.failure_detector.delay_ms
+        granted = self.election.on_pre_vote(pre_vote, self.now_ms, timeout_ms, can_promise=can_promise)
+        reply = PreVoteReply(self.node, pre_vote.campaign_id, granted, self.leader, self.acceptor.rnd, self.adu)
+        self.outbox.send((pre_vote.sender,), reply)
+
+    def _reconsider_pre_vote(self) -> None:
+        if (pre_vote := self.election.pop_recent_denial(self.now_ms)) is not None:
+            self._on_pre_vote(pre_vote)
+
+    def _on_pre_vote_reply(self, reply: PreVoteReply) -> None:
+        """Count a pre-vote reply and start phase 1 on a majority."""
+        self.catch_up.record_peer_progress(reply.sender, reply.adu)
+        if self.role == FOLLOWER and self.election.on_pre_vote_reply(reply, self.now_ms, self.settings.delay_ms):
+            self._start_phase1()
+
+    def _update_trust(self, node: NodeId) -> None:
+        """Tell the policy whether `node` can lead: it is unsuspected and takes part in elections."""
+        lag_ms = self.disk_lag_ms if node == self.node else self.peer_lag_ms.get(node, 0)
+        is_eligible = node not in self.failure_detector.suspected and lag_ms != FULL_DISK_LAG_MS
+        if (trusted := self.election.on_eligibility(node, is_eligible)) is not None:
+            self._on_trust(trusted)
+
+    def _on_trust(self, leader: NodeId) -> None:
+        """Handle the policy's choice of a new leader, before it has won a round [Lab: trust event]."""
+        if self.election.leader != NO_NODE:
+            self._lose_leader("suspect" if leader < self.election.leader else "restore")
+        if leader == self.node:
+            if self.role == FOLLOWER and self.has_started:
+                self._start_phase1()
+        elif self.role != FOLLOWER:
+            self._step_down("round")
+
+    def set_initial_leader(self, leader: NodeId) -> None:
+        """Accept `leader` as the epoch's first leader. An election follows if it does not make contact in time."""
+        self._is_initial_leader = self.election.on_designated(leader, self.now_ms, self.settings.delay_ms)
+        self._lead_if_designated()
+
+    def _lead_if_designated(self) -> None:
+        """Lead in the lowest round, if this is the initial leader and a quorum is connected [rule 33].
+
+        Nothing needs to be persisted. The designation does not survive a restart, so the round is used only once.
+        """
+        if not self._is_initial_leader or len(self.links_up) + 1 < self.quorum_size:
+            return
+        self._is_initial_leader = False
+        if self.acceptor.rnd == self.election.leader_rnd == NO_ROUND and self.disk is not DiskState.FULL:
+            self.proposer.skip_phase1()
+            self.acceptor.rnd = self.proposer.crnd
+            self.outbox.output.events.append(Phase1Started(self.proposer.crnd, self.adu + 1))
+            self._become_leader()
+
+    # Failure detection
 
     def make_heartbeat(self) -> HeartbeatRequest:
         """Build a heartbeat with this node's progress and leadership status."""
@@ -584,329 +750,53 @@ class MultiPaxos(LogReplica):
         super().on_suspected(suspicion)
         self._update_trust(suspicion.node)
 
-    # Leadership
-
-    def _start_first_election(self) -> None:
-        """Start the first election when the first tick arrives."""
-        if self.monarchical is None:
-            self.election.on_leader_lost(0, self.members)
-        elif self.monarchical.leader == self.node:
-            self._start_phase1()
-
-    def set_initial_leader(self, leader: NodeId) -> None:
-        """Accept `leader` as the epoch's first leader. An election follows if it does not make contact in time."""
-        if self.monarchical is not None:
-            return
-        self._is_initial_leader = leader == self.node
-        if self._is_initial_leader:
+    def on_link(self, node: NodeId, state: LinkState) -> None:
+        """Handle a change in the connection to `node`."""
+        self._process_deferred_accepts()
+        super().on_link(node, state)
+        if state is LinkState.UP:
             self._lead_if_designated()
-        else:
-            self.election.yield_to_candidate(self.now_ms, self.settings.delay_ms)
+            connected = len(self.links_up) + 1
+            if connected == self.quorum_size and self.leader == NO_NODE and self.role == FOLLOWER:
+                # A quorum has just become reachable. In the first election, do not wait for suspected nodes.
+                is_first_election = self.election.leader_rnd == NO_ROUND
+                candidates = self.failure_detector.connected() if is_first_election else self.members
+                self.election.on_leader_lost(self.now_ms, candidates)
+            if node == self.election.leader:
+                self.election.link_lost = False
+            return
+        self._flush_thrifty()
+        if node != self.election.leader:
+            return
+        if state is LinkState.LOST:
+            self.election.link_lost = True
+            self._reconsider_pre_vote()
+        elif self.election.should_give_up(node):
+            self._replace_leader("suspect")
 
-    def _lead_if_designated(self) -> None:
-        """Lead in the lowest round, if this is the initial leader and a quorum is connected [rule 33].
+    # Disks and snapshots
 
-        Nothing needs to be persisted. The designation does not survive a restart, so the round is used only once.
+    def on_disk(self, state: DiskState) -> None:
+        """Update the disk state.
+
+        A node with a full disk neither votes nor proposes. It remains the leader, to serve reads, only if its peers
+        cannot replace it.
         """
-        if not self._is_initial_leader or len(self.links_up) + 1 < self.quorum_size:
+        self._process_deferred_accepts()
+        if state is self.disk:
             return
-        self._is_initial_leader = False
-        if self.acceptor.rnd == self.election.leader_rnd == NO_ROUND and self.disk is not DiskState.FULL:
-            self.proposer.skip_phase1()
-            self.acceptor.rnd = self.proposer.crnd
-            self.outbox.output.events.append(Phase1Started(self.proposer.crnd, self.adu + 1))
-            self._become_leader()
+        self.disk = state
+        # Wait for the peers' disk status before resigning, since they may share this disk or be full as well.
+        self._disk_full_grace_until_ms = self.now_ms + 2 * self.settings.heartbeat_ms
+        if state is DiskState.FULL and (self.role != LEADER or self.election.should_step_down(Impairment.DISK_FULL)):
+            self._step_down("disk-full")
 
-    def _tick_role(self) -> None:
-        """Run the timers of the current role."""
-        now_ms = self.now_ms
-        if self.role == LEADER:
-            self._tick_leader()
-        elif self.role == CANDIDATE:
-            if now_ms >= self._phase1_deadline_ms:
-                self._fail_phase1("timeout")
-        elif self.monarchical is None:
-            if self.election.leader not in (NO_NODE, self.node) and (
-                now_ms - self.election.last_contact_ms > self.failure_detector.delay_ms
-            ):
-                self._lose_leader("suspect")
-                self._reconsider_pre_vote()
-            self._campaign_if_due()
-        elif self.monarchical.leader == self.node and now_ms >= self._electable_from_ms:
-            self._start_phase1()
-
-    # Sticky policy
-
-    def _follow(self, leader: NodeId, rnd: Round) -> None:
-        """Record contact from the leader of `rnd`."""
-        if self.election.follow(leader, rnd, self.now_ms):
-            self.outbox.output.events.append(LeaderChanged(leader, rnd, "round"))
-
-    def _lose_leader(self, cause: str) -> None:
-        is_behind = self.catch_up.target > self.adu + CAMPAIGN_LAG_SLOTS_MAX
-        unresponsive_ms = self.now_ms - self.election.last_contact_ms
-        self.election.on_leader_lost(self.now_ms, self.failure_detector.connected(), is_behind)
-        self.outbox.output.events.append(LeaderChanged(NO_NODE, self.election.leader_rnd, cause, unresponsive_ms))
-
-    def _replace_leader(self, cause: str) -> None:
-        self._lose_leader(cause)
-        self._reconsider_pre_vote()
-        self._campaign_if_due()
-
-    def _reconsider_pre_vote(self) -> None:
-        if (pre_vote := self.election.pop_recent_denial(self.now_ms)) is not None:
-            self._on_pre_vote(pre_vote)
-
-    def _campaign_if_due(self) -> None:
-        if (
-            self.role == FOLLOWER
-            and self.now_ms >= self._electable_from_ms
-            and self.disk is not DiskState.FULL
-            and not self.acceptor.corrupt_slots
-            and len(self.links_up) + 1 >= self.quorum_size
-            and not self._awaits_first_leader()
-            and self.election.is_due(self.now_ms)
-        ):
-            self.outbox.output.events.append(CampaignStarted())
-            self.outbox.send(self.peers, self.election.start_campaign(self.now_ms, self.adu))
-            if self.election.record_vote():
-                self._start_phase1()  # Single-node cluster.
-
-    def _awaits_first_leader(self) -> bool:
-        """Return whether to leave a new cluster's first election to the highest ID, which may be slower to start."""
-        return (
-            self._started_empty
-            and self.election.leader_rnd == NO_ROUND
-            and self.now_ms < self.settings.delay_ms
-            and max(self.members) in self.failure_detector.connected() - {self.node}
-        )
-
-    def _on_pre_vote(self, pre_vote: PreVote) -> None:
-        """Grant a pre-vote unless another leader is live, the candidate is too far behind or this node cannot vote."""
-        self.catch_up.record_peer_progress(pre_vote.sender, pre_vote.adu)
-        has_other_leader = self.role != FOLLOWER or self._has_live_leader_other_than(pre_vote.sender)
-        is_candidate_behind = pre_vote.adu + 1 < self.acceptor.first or self._is_far_behind(pre_vote.adu + 1)
-        granted = (
-            not (has_other_leader or is_candidate_behind)
-            and self.disk is not DiskState.FULL
-            and not self.acceptor.corrupt_slots
-        )
-        if granted:
-            self.election.yield_to_candidate(self.now_ms)
-        elif self._has_live_leader_other_than(pre_vote.sender):
-            self.election.record_denial(pre_vote, self.now_ms)
-        reply = PreVoteReply(self.node, pre_vote.campaign_id, granted, self.leader, self.acceptor.rnd, self.adu)
-        self.outbox.send((pre_vote.sender,), reply)
-
-    def _on_pre_vote_reply(self, reply: PreVoteReply) -> None:
-        """Count a pre-vote reply and start phase 1 on a majority."""
-        self.catch_up.record_peer_progress(reply.sender, reply.adu)
-        if self.role != FOLLOWER or self.monarchical is not None:
-            return
-        if self.election.record_vote(reply):
-            self._start_phase1()
-        elif self.election.is_lost(len(self.members)):
-            self.election.back_off(self.now_ms, self.settings.delay_ms)
-
-    def _on_resign(self, resign: Resign) -> None:
-        """Start an election if the current leader has resigned."""
-        if (
-            self.monarchical is None
-            and resign.sender == self.election.leader
-            and resign.rnd >= self.election.leader_rnd
-        ):
-            self._replace_leader("handover")
-
-    def _on_prepare(self, prepare: Prepare) -> None:
-        """Reply to a Prepare with a durable promise or a rejection.
-
-        An acceptor may always decline to promise. This one does so while another leader is live, and when the candidate
-        is so far behind that catching up is cheaper than a large promise.
-        """
-        acceptor = self.acceptor
-        if self.disk is DiskState.FULL:
-            return
-        is_ignored = self._is_far_behind(prepare.slot) or (
-            self.monarchical is None and self._has_live_leader_other_than(prepare.sender)
-        )
-        promise = None if is_ignored else acceptor.handle_prepare(prepare)
-        if promise is None:
-            if is_ignored or prepare.crnd <= acceptor.rnd:
-                self.outbox.send((prepare.sender,), Reject(self.node, acceptor.rnd, self.adu))
-            return
-        self._yield_to_round(prepare.crnd)
-        self.election.on_promised(self.now_ms)
-        self.outbox.persist(PromiseRecord(prepare.crnd))
-        self.outbox.send((prepare.sender,), promise)
-
-    def _has_live_leader_other_than(self, candidate: NodeId) -> bool:
-        return self.election.leader != candidate and self.election.has_live_leader(
-            self.now_ms, self.failure_detector.delay_ms
-        )
-
-    def _is_far_behind(self, slot: Slot) -> bool:
-        """Return whether the decided slots from `slot` onward are too many or too large to list in a promise."""
-        adu, runs = self.adu, self.runs
-        if slot + self.limits.candidate_lag_slots < adu:
-            return True
-        size = 0
-        while slot <= adu and (run := runs.find(slot)) is not None:
-            slot = run.slot + run.count
-            size += len(run.body)
-            if size > self.limits.catch_up_bytes:
-                return True
-        return False
-
-    # Monarchical policy
-
-    def _update_trust(self, node: NodeId) -> None:
-        """Tell the monarchical detector whether `node` can lead: it is unsuspected and takes part in elections."""
-        if self.monarchical is None:
-            return
-        lag_ms = self.disk_lag_ms if node == self.node else self.peer_lag_ms.get(node, 0)
-        if node in self.failure_detector.suspected or lag_ms == FULL_DISK_LAG_MS:
-            self.monarchical.suspect(node)
-        else:
-            self.monarchical.restore(node)
-
-    def _on_trust(self, leader: NodeId) -> None:
-        """Handle a new leader from the monarchical detector, before it has won a round [Lab: trust event]."""
-        if self.election.leader != NO_NODE:
-            self._lose_leader("suspect" if leader < self.election.leader else "restore")
-        if leader == self.node:
-            if self.role == FOLLOWER and self.has_started:
-                self._start_phase1()
-        elif self.role != FOLLOWER:
-            self._step_down("round")
-
-    # Phase 1
-
-    def _start_phase1(self) -> None:
-        """Increase the round and send a Prepare once the local promise is durable."""
-        acceptor, settings = self.acceptor, self.settings
-        if self.disk is DiskState.FULL or acceptor.corrupt_slots:  # Corrupt votes must be repaired first.
-            return
-        self.proposer.increase_crnd(max(acceptor.rnd, self.election.leader_rnd, self._round_hint))
-        prepare: Prepare = self.proposer.prepare()
-        promise = acceptor.handle_prepare(prepare)
-        assert promise is not None
-        self.role = CANDIDATE
-        self.outbox.persist(PromiseRecord(prepare.crnd))
-        self.outbox.output.events.append(Phase1Started(prepare.crnd, prepare.slot))
-        self.outbox.send(self.peers, prepare)
-        self.outbox.when_durable(self._on_promise, promise)
-        timeout_ms = settings.phase1_ms << min(self._phase1_failures, 3)
-        self._phase1_deadline_ms = self.now_ms + timeout_ms + self._rng.randrange(timeout_ms // 4 + 1)
-
-    def _on_promise(self, promise: Promise) -> None:
-        """Count a promise and become the leader on a quorum."""
-        if promise.to != self.node or self.role != CANDIDATE:
-            return
-        if not all(is_valid_run(vote.vval, vote.count) for vote in promise.votes):
-            return
-        if self.proposer.handle_promise(promise) is not None:
-            self._become_leader()
-
-    def _become_leader(self) -> None:
-        proposer = self.proposer
-        self.role = LEADER
-        self._phase1_failures = 0
-        self._progress_ms = 0
-        self._resend_ms, self._is_stalled = self.settings.phase2_ms, False
-        bound_to, rnd = proposer.bound_to, proposer.crnd
-        self.outbox.output.events.append(Phase1Ended(rnd, "quorum", bound_to, proposer.noops_bound))
-        self._is_reproposing = bound_to > self.adu
-        if not self._is_reproposing:
-            self.outbox.output.events.append(ReproposalFinished(rnd))
-        self._follow(self.node, rnd)
-        self.outbox.send(self.peers, self.make_heartbeat())  # Let the peers redirect their clients immediately.
-        self._propose_queued()
-
-    def _fail_phase1(self, outcome: str) -> None:
-        settings, now_ms = self.settings, self.now_ms
-        self.outbox.output.events.append(Phase1Ended(self.proposer.crnd, outcome, NO_SLOT, 0))
-        self._phase1_failures += 1
-        self._become_follower()
-        self._return_commands("not-leader")
-        self.election.back_off(now_ms, settings.delay_ms)
-        if self.monarchical is not None:
-            self._electable_from_ms = now_ms + (self._rng.randrange(settings.phase1_ms) if outcome != "timeout" else 0)
-
-    def _become_follower(self) -> None:
-        self.role = FOLLOWER
-        self.proposer.reset_phase1()
-
-    # Phase 2
-
-    def _propose_queued(self) -> None:
-        """Send Accepts for as many queued commands as fit in the window."""
-        accepts = self.proposer.take_accepts()
-        if self.proposer.skipped_slots:
-            for slot in self.proposer.gaps:
-                if slot > self._last_reported_gap:
-                    self._last_reported_gap = slot
-                    self.outbox.output.events.append(SlotSkipped(slot))
-        if accepts and not self._progress_ms:
-            self._progress_ms = self.now_ms
-        for accept in accepts:
-            self._propose(accept)
-
-    def _propose(self, accept: Accept) -> None:
-        """Send an Accept with the current `adu`. The local vote is deferred until the message is sent."""
-        self._announced_adu = self.adu
-        should_flush = self.thrifty_sender.propose(accept)
-        self._send_accept(self.thrifty_sender.receivers, accept)
-        if should_flush:
-            self._flush_thrifty()
-        self.deferred_accepts.append(accept)
-
-    def _flush_thrifty(self) -> None:
-        """Send the buffered Accepts to the peers outside the thrifty quorum."""
-        deferred_peers, accepts = self.thrifty_sender.flush(self.adu)
-        for accept in accepts:
-            self._send_accept(deferred_peers, accept)
-
-    def _send_accept(self, receivers: tuple[NodeId, ...], accept: Accept) -> None:
-        message = Accept(accept.sender, accept.slot, accept.rnd, accept.values, accept.count, self.adu)
-        self.outbox.send(receivers, message)
-
-    def _advance_window(self, adu_before: Slot) -> None:
-        """Update the retransmission timer after a decision and refill the window."""
-        adu = self.adu
-        if adu > adu_before:  # Decisions after a gap do not count, because the gap still needs retransmission.
-            self._progress_ms = self.now_ms if self.proposer.in_flight else 0
-            self._resend_ms, self._is_stalled = self.settings.phase2_ms, False
-        if self._is_reproposing and adu >= self.proposer.bound_to:
-            self._is_reproposing = False
-            self.proposer.promises.clear()
-            self.outbox.output.events.append(ReproposalFinished(self.proposer.crnd))
-        self._propose_queued()
-
-    def _tick_leader(self) -> None:
-        """Run check-quorum and the slow-disk check, retransmit, and announce `adu` if no Accept has carried it."""
-        if not self.is_quorum_active() and self.monarchical is None:
-            self._step_down("quorum")
-        elif self.monarchical is None and self._is_disk_slower_than_peers():
-            self._electable_from_ms = self.now_ms + 4 * self.failure_detector.delay_ms
-            self._step_down("disk-full" if self.disk is DiskState.FULL else "disk-slow")
-        elif self.proposer.in_flight and self.now_ms - self._progress_ms >= self._resend_ms:
-            self._resend()
-        else:
-            self.election.follow(self.node, self.proposer.crnd, self.now_ms)
-        if self._announced_adu < self.adu and self.role == LEADER:
-            self._announced_adu = self.adu
-            self.outbox.send(self.peers, Decided(self.node, self.proposer.crnd, self.adu))
-
-    def _resend(self) -> None:
-        """Retransmit in-flight Accepts unchanged, with exponential backoff."""
-        self._progress_ms, self._is_stalled = self.now_ms, True
-        self._resend_ms = min(self._resend_ms * 2, self.settings.delay_ms)
-        size = 0
-        for accept in list(self.proposer.in_flight):
-            self._propose(accept)
-            size += len(accept.values)
-            if size > self.limits.catch_up_bytes:
-                break
+    @property
+    def disk_lag_ms(self) -> int:
+        """Age of the oldest pending write, or `FULL_DISK_LAG_MS` if the disk is full or a vote is corrupt."""
+        if self.disk is DiskState.FULL or self.acceptor.corrupt_slots:
+            return FULL_DISK_LAG_MS
+        return self.outbox.lag_ms(self.now_ms)
 
     def _is_disk_slower_than_peers(self) -> bool:
         """Return whether the local disk is slow and the peers with fast disks could form a quorum alone."""
@@ -916,43 +806,108 @@ class MultiPaxos(LogReplica):
             return False
         return self.count_fast_disks(self.peers) >= self.quorum_size
 
-    # Stepping down
+    def on_snapshot(self, slot: Slot) -> None:
+        """Compact the votes and decisions that the durable snapshot at `slot` covers, except for a short tail."""
+        self._process_deferred_accepts()
+        first = self.first_retained_slot(slot)
+        self.runs.drop_below(first)
+        self.first_log_slot = max(self.first_log_slot, first)
+        self._truncate(first)
 
-    def _on_reject(self, reject: Reject) -> None:
-        """Abandon a preempted round, and remember the higher one for the next attempt."""
-        self.catch_up.record_peer_progress(reject.sender, reject.adu)
-        if reject.rnd > self.proposer.crnd:
-            self._round_hint = max(self._round_hint, reject.rnd)
-            self._yield_to_round(reject.rnd)
+    def on_installed(self, slot: Slot) -> None:
+        """Resume from a peer's durable snapshot at `slot`."""
+        self._process_deferred_accepts()
+        if slot > self.adu:
+            if self.role != FOLLOWER:
+                # Return the in-flight commands, whose slots will not be applied individually.
+                self._step_down("round")
+            self.adu = slot
+            self.runs.clear()
+            self.first_log_slot = slot + 1
+            self.learner.skip_to(slot + 1)
+            self._buffered_decisions.drop_below(slot + 1)
+            self._deliver_buffered()
+            self.proposer.advance(self.adu)
+        self._truncate(slot + 1)
 
-    def _yield_to_round(self, rnd: Round) -> None:
-        """Stop leading or running phase 1 if `rnd` is higher than this node's round."""
-        if rnd <= self.proposer.crnd:
-            return
+    def _truncate(self, first: Slot) -> None:
+        """Compact the votes and records below `first`, preserving the promised round."""
+        self.acceptor.truncate(first)
+        if first > 0:
+            self.outbox.persist(PromiseRecord(self.acceptor.rnd))
+            self.truncate_below(first)
+
+    # Status
+
+    @property
+    def leader(self) -> NodeId:
+        """The current leader, or `NO_NODE` if none is known."""
+        return self.node if self.role == LEADER else self.election.advertised_leader
+
+    @property
+    def accepts_proposals(self) -> bool:
+        """Whether this node accepts proposals. A candidate queues them until phase 1 completes."""
+        return self.role != FOLLOWER
+
+    @property
+    def pending_count(self) -> int:
+        """The number of client commands that are queued or in flight."""
+        return self.proposer.pending_count
+
+    @property
+    def round(self) -> Round:
+        """The round that this node leads, or else the highest round that it has promised or followed."""
         if self.role == LEADER:
-            self._step_down("round")
-        elif self.role == CANDIDATE:
-            self._fail_phase1("preempted")
+            return self.proposer.crnd
+        return max(self.acceptor.rnd, self.election.leader_rnd)
 
-    def _step_down(self, cause: str) -> None:
-        """Become a follower. This is always safe, because clients only receive results from applied slots."""
-        rnd, was_leader = self.proposer.crnd, self.role == LEADER
-        self._flush_thrifty()
-        self._become_follower()
-        self._is_reproposing = False
-        self._return_commands("disk-full" if cause == "disk-full" else "not-leader")
-        if not was_leader:
-            return
-        self.outbox.output.events.append(SteppedDown(rnd, cause))
-        if cause not in ("round", "reconfigured"):
-            self.outbox.send(self.peers, Resign(self.node, rnd))
-        if self.monarchical is None and self.election.leader == self.node:
-            self._lose_leader("handover" if cause in ("requested", "stopping", "reconfigured") else cause)
-            # After a preemption, the higher round may have no leader. An immediate pre-vote will find out.
-            if cause != "round":
-                self.election.postpone(self.now_ms + self.settings.phase1_ms)
+    @property
+    def leader_claim(self) -> LeaderClaim | None:
+        """The leader's ReadIndex claim. It includes bound slots, which a previous leader may have acknowledged."""
+        if self.role != LEADER:
+            return None
+        slot = max(self.adu, self.proposer.bound_to)
+        return LeaderClaim(self.proposer.crnd, slot, self.peers, self.quorum_size - 1)
 
-    def _return_commands(self, reason: str) -> None:
-        unsent, in_flight = self.proposer.depose()
-        self.outbox.output.returned.extend(ReturnedBatch(batch, False, reason) for batch in unsent)
-        self.outbox.output.returned.extend(ReturnedBatch(batch, True, reason) for batch in in_flight)
+    @property
+    def not_ready_reason(self) -> str:
+        """The reason this node has not caught up, or "" if it has."""
+        if self.acceptor.corrupt_slots:
+            return "this node has corrupt votes and has not yet learned the decided values from its peers"
+        return super().not_ready_reason
+
+    @property
+    def unapplied_bytes(self) -> int:
+        """The total size of the votes for slots after `adu`."""
+        return sum(len(vote.vval) for vote in self.acceptor.votes.runs_after(self.adu))
+
+    def status(self) -> dict[str, Any]:
+        """Return the engine's `/status` fields."""
+        return {
+            "role": self.role,
+            "round": self.round,
+            "promised_round": self.acceptor.rnd,
+            **super().status(),
+            "log": {
+                "first_slot": self.first_log_slot,
+                "buffered_slots": sum(run.count for run in self._buffered_decisions),
+                "in_flight_runs": len(self.proposer.in_flight),
+                "skipped_slots": self.proposer.gaps,
+            },
+            "corrupt_slots": [[start, stop] for start, stop in self.acceptor.corrupt_slots],
+        }
+
+    def check_invariants(self) -> None:
+        """Assert the invariants that hold between inputs."""
+        assert self.proposer.adu == self.adu
+        assert self.first_log_slot <= self.adu + 1
+        assert self.runs.covers(self.first_log_slot, self.adu + 1)
+        assert not self._buffered_decisions or self._buffered_decisions.first > self.adu + 1
+        assert self.learner.decided.missing(0, self.adu + 1) == []
+        assert not self.learner.tallies or self.learner.tallies.first > self.adu
+        assert self.acceptor.first <= max(self.adu, self._stored_snapshot) + 1
+        if self.role == LEADER:
+            assert self.proposer.phase1_done
+            assert self.acceptor.rnd == self.proposer.crnd
+        if not self.proposer.phase1_done:
+            assert not self.proposer.in_flight

@@ -235,7 +235,7 @@ def test_l5_44_only_trusted_node_starts_phase1() -> None:
     replica.on_tick(0)
     assert not any(isinstance(message, Prepare) for message in drain(replica))
     replica.on_link(node_id(3), LinkState.REFUSED)
-    assert replica.monarchical.leader == 2
+    assert replica.election.detector.leader == 2
     assert any(isinstance(message, Prepare) for message in drain(replica))
 
 
