@@ -15,7 +15,7 @@ in `sends_after` with the number of that write. The same rule applies to a node'
 in `on_persisted`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import Any, Protocol
 
@@ -25,7 +25,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.read_index import LeaderClaim
 from paxos_twisted.consensus.records import LogRecord, Record, RecordHeader
-from paxos_twisted.protocol.command import cut_run
+from paxos_twisted.protocol.command import cut_run, is_valid_run, wrap_in_array
 
 
 class LinkState(Enum):
@@ -77,6 +77,36 @@ class Batch(msgspec.Struct, frozen=True, gc=False):
     avoid_split: bool = False
     """Whether to wait until the whole batch fits in the window. A batch larger than the window is still split."""
 
+    @classmethod
+    def from_values(cls, values: Iterable[Any]) -> "Batch":
+        """Encode values, which will take one slot each.
+
+        Args:
+            values: Anything that MessagePack can encode. None is the no-op.
+
+        Returns:
+            The batch.
+
+        Raises:
+            TypeError: A value cannot be encoded.
+        """
+        encoded = [msgspec.msgpack.encode(value) for value in values]
+        return cls(b"".join(encoded), len(encoded))
+
+    def validate(self) -> None:
+        """Check that the batch is well formed. Peers would not vote for it otherwise, which would stall the log.
+
+        Raises:
+            ValueError: The batch is empty, or `body` is not a sequence of exactly `count` MessagePack values.
+        """
+        if self.count < 1:
+            raise ValueError(f"a batch needs at least one value, but its count is {self.count}")
+        if not is_valid_run(self.body, self.count):
+            raise ValueError(
+                f"the batch of {len(self.body)} bytes does not consist of {self.count} MessagePack value(s); "
+                "create it with Batch.from_values"
+            )
+
 
 class DecidedRun(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """Commands decided for the `count` consecutive slots starting at `slot`."""
@@ -86,6 +116,14 @@ class DecidedRun(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     body: bytes
     checksum: int | None = None
     """The checksum of their effects, if a node has applied them. See `paxos_twisted.statemachine.effects`."""
+
+    def decode(self) -> list[Any]:
+        """Reverse `Batch.from_values`.
+
+        Returns:
+            The value of each slot, with None for a no-op.
+        """
+        return msgspec.msgpack.decode(wrap_in_array(self.body, self.count), type=list)
 
     def split(self, boundary: Slot) -> "tuple[DecidedRun, DecidedRun]":
         """Split the run in two.
@@ -253,6 +291,9 @@ class Engine(Protocol):
 
         Args:
             batch: The encoded commands.
+
+        Raises:
+            ValueError: The batch is malformed. The engine is unchanged.
         """
         ...
 

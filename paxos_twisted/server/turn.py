@@ -3,7 +3,8 @@
     read ready sockets  →  submit requests to the driver  →  driver.flush()  →  one write per connection
 
 A turn with a thousand requests thus produces one run of commands, one log record, one Accept per peer and one system
-call per connection. There is no batching delay: the turn ends as soon as the ready sockets have been read.
+call per connection. The turn ends as soon as the ready sockets have been read. While an earlier run is in flight,
+`ProposalQueue` may hold the commands for up to one more tick.
 """
 
 from collections.abc import Callable

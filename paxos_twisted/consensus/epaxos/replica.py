@@ -304,6 +304,7 @@ class EPaxos(BaseReplica):
 
     def on_propose(self, batch: Batch) -> None:
         """Queue a batch for proposal, or reject it if the replica is overloaded or not serving."""
+        batch.validate()
         command_leader = self.command_leader
         if self.is_serving and command_leader.pending_count + batch.count <= self.limits.proposals:
             command_leader.queue.add(batch)

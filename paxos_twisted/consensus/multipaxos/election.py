@@ -92,6 +92,10 @@ class ElectionPolicy(ABC):
 
     # Whether to campaign
 
+    @abstractmethod
+    def start(self, members: Collection[NodeId]) -> bool:
+        """Begin the first election at time 0, and return whether to start phase 1 at once."""
+
     def should_prepare(self, now_ms: int) -> bool:
         """Return whether a follower should start phase 1 without a pre-vote."""
         return False
@@ -167,6 +171,9 @@ class MonarchicalElection(ElectionPolicy):
         else:
             self.detector.suspect(node)
         return None if self.detector.leader == previous else self.detector.leader
+
+    def start(self, members: Collection[NodeId]) -> bool:
+        return self.detector.leader == self.node
 
     def should_prepare(self, now_ms: int) -> bool:
         return self.detector.leader == self.node and now_ms >= self.electable_from_ms
@@ -247,6 +254,10 @@ class StickyElection(ElectionPolicy):
         return leader == self.node
 
     # Whether to campaign
+
+    def start(self, members: Collection[NodeId]) -> bool:
+        self.on_leader_lost(0, members)
+        return False
 
     def poll_campaign(self, now_ms: int, adu: Slot) -> PreVote | None:
         return self.start_campaign(now_ms, adu) if now_ms >= self.electable_from_ms and self.is_due(now_ms) else None

@@ -81,9 +81,7 @@ class Proposer:
         This is safe if no other node does the same, because there can then be no votes in a lower round.
         """
         assert self.crnd == self.node
-        self.phase1_done = True
-        self.bound_to = self.adu
-        self._next_slot = self.adu + 1
+        self._start_phase2([])
 
     def reset_phase1(self) -> None:
         """Discard the results of phase 1."""
@@ -107,14 +105,18 @@ class Proposer:
         self.promises[promise.sender] = promise
         if len(self.promises) < self.quorum_size:
             return None
-        self.phase1_done = True
         accepts = self._bind_values()
+        self._start_phase2(accepts)
+        return accepts
+
+    def _start_phase2(self, accepts: list[Accept]) -> None:
+        """Queue the Accepts that phase 1 requires ahead of all client commands."""
+        self.phase1_done = True
         self._bound_accepts = deque(accepts)
         self.bound_to = accepts[-1].slot + accepts[-1].count - 1 if accepts else self.adu
         self._next_slot = self.bound_to + 1
         self.in_flight.clear()
         self._in_flight_bytes = 0
-        return accepts
 
     def _bind_values(self) -> list[Accept]:
         highest_votes: RunMap[Vote] = RunMap()

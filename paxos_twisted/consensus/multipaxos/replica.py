@@ -196,6 +196,7 @@ class MultiPaxos(LogReplica):
 
     def on_propose(self, batch: Batch) -> None:
         """Queue a batch if this node is a leader or candidate with capacity, and reject it otherwise."""
+        batch.validate()
         if (
             self.role != FOLLOWER
             and self.disk is not DiskState.FULL
@@ -580,8 +581,7 @@ class MultiPaxos(LogReplica):
 
     def _start_first_election(self) -> None:
         """Start the first election when the first tick arrives."""
-        self.election.on_leader_lost(0, self.members)
-        if self.election.should_prepare(0):
+        if self.election.start(self.members):
             self._start_phase1()
 
     def _tick_role(self) -> None:

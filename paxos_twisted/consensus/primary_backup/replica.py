@@ -272,6 +272,7 @@ class PrimaryBackup(LogReplica):
 
     def on_propose(self, batch: Batch) -> None:
         """Queue a batch if this node is the primary and has capacity, and reject it otherwise."""
+        batch.validate()
         primary = self.primary
         if (
             primary is not None
