@@ -34,6 +34,8 @@ from paxos_twisted.security.identity import IdentityError
 from paxos_twisted_lab.commands.command_line import directory_option, f_option
 from paxos_twisted_lab.local.cluster import CONFIG_FILE, EXITED, PAUSED, RUNNING, ClusterError, LocalCluster
 from paxos_twisted_lab.local.ports import are_free
+from paxos_twisted_lab.roles.handler_checks import check_handlers
+from paxos_twisted_lab.roles.loader import RoleError
 
 REFRESH_INTERVAL_S: Final = 0.25
 
@@ -118,15 +120,24 @@ def main() -> None:
     show_default=True,
     help="Base port for a new cluster. Node i uses this port + i if the ports are free.",
 )
+@click.option(
+    "--roles",
+    "roles_file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Python file with a custom Multi-Paxos acceptor, learner or proposer. See `paxossim skeleton`.",
+)
 @click.option("--detach", is_flag=True, help="Run in the background. `down` stops the nodes.")
 @click.option("--watch", "show_trace", is_flag=True, help="Trace peer messages, like `paxosctl watch`.")
-def up(directory: Path, detach: bool, show_trace: bool, **options: Any) -> None:
+def up(directory: Path, roles_file: Path | None, detach: bool, show_trace: bool, **options: Any) -> None:
     """Start a cluster, creating it if necessary.
 
     Data persists between runs. Without --dir, a cluster with a different application, engine or size gets its own
     directory, such as clusters/kv.
     """
     directory = _choose_directory(directory, options)
+    if roles_file is not None:
+        config_path = directory / CONFIG_FILE
+        _check_roles(roles_file, load(config_path).shared.engine if config_path.exists() else options["engine"])
     cluster = _open_or_create(directory, die_with_parent=not detach, **options)
     running = cluster.alive()
     if running:
@@ -136,6 +147,7 @@ def up(directory: Path, detach: bool, show_trace: bool, **options: Any) -> None:
         )
     _check_ports(cluster)
     console = Console(markup=False, highlight=False)
+    cluster.use_roles(roles_file)
     cluster.start()
     if detach:
         _print_when_available(cluster, console)
@@ -144,6 +156,19 @@ def up(directory: Path, detach: bool, show_trace: bool, **options: Any) -> None:
         return
     with cluster:
         _supervise(cluster, directory, console, show_trace=show_trace)
+
+
+def _check_roles(roles_file: Path, engine: str) -> None:
+    """Fail unless the custom roles pass the handler checks, since a wrong role could damage the cluster's data."""
+    if engine != "multipaxos":
+        raise click.UsageError(f"--roles requires the multipaxos engine, not {engine}.")
+    try:
+        verdicts = list(check_handlers(roles_file))
+    except RoleError as error:
+        raise click.UsageError(str(error)) from None
+    if failures := [verdict.text for verdict in verdicts if not verdict.has_passed]:
+        raise ClusterError("\n".join([f"{roles_file} is not ready to run a cluster:", *failures]))
+    click.echo(f"Using {', '.join(verdict.name for verdict in verdicts)} from {roles_file}.")
 
 
 def _check_ports(cluster: LocalCluster) -> None:

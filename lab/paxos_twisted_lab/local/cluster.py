@@ -257,6 +257,11 @@ class LocalCluster:
 
     # Process control
 
+    def use_roles(self, roles_file: Path | None) -> None:
+        """Select custom Paxos roles, or the built-in ones, for every node that any command starts from now on."""
+        with update_state(self.directory) as state:
+            state.roles_file = "" if roles_file is None else str(roles_file.absolute())
+
     def start(self, *nodes: NodeId) -> None:
         """Start the given nodes (all by default) unless they are running. Do not wait for readiness.
 
@@ -412,8 +417,8 @@ class LocalCluster:
             self._reap(node)
             fault_kind, versions_ahead = self.startup_faults.get(node, ""), self.versions_ahead.get(node, 0)
             program = (
-                ["paxos_twisted_lab.local.faulty_node", str(versions_ahead), fault_kind]
-                if fault_kind or versions_ahead
+                ["paxos_twisted_lab.local.faulty_node", str(versions_ahead), fault_kind, state.roles_file]
+                if fault_kind or versions_ahead or state.roles_file
                 else ["paxos_twisted.server"]
             )
             arguments = [*program, "--config", str(self.config_path), "--node-id", str(node)]

@@ -1,18 +1,21 @@
-"""Launcher for a node that emulates a future version or has an injected fault.
+"""Launcher for a node that emulates a future version, has an injected fault or runs custom Paxos roles.
 
-    python -m paxos_twisted_lab.local.faulty_node VERSIONS_AHEAD FAULT ARGUMENT…
+    python -m paxos_twisted_lab.local.faulty_node VERSIONS_AHEAD FAULT ROLES_FILE ARGUMENT…
 
-FAULT is a key of `INJECTORS`, or an empty string for no fault.
+FAULT is a key of `INJECTORS`. Both it and ROLES_FILE may be empty.
 """
 
 import runpy
 import sys
 import time
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any, Final
 
 from paxos_twisted_lab.faults import CLOCK_SKEW, DISK_FULL
 from paxos_twisted_lab.next_version import emulate_future_version
+from paxos_twisted_lab.roles.adapters import install
+from paxos_twisted_lab.roles.loader import RoleError, load_roles
 
 CLOCK_SKEW_S: Final = 3600
 
@@ -60,6 +63,11 @@ def main() -> None:
         emulate_future_version(versions_ahead)
     if fault_kind := sys.argv.pop(1):
         INJECTORS[fault_kind]()
+    if roles_file := sys.argv.pop(1):
+        try:
+            install(load_roles(Path(roles_file)), setattr)
+        except RoleError as error:
+            sys.exit(f"error: {error}")
     runpy.run_module("paxos_twisted.server", run_name="__main__", alter_sys=True)
 
 

@@ -24,6 +24,8 @@ class ClusterState(msgspec.Struct):
     """The most recent process of each node that has been started."""
     start_requests: list[int] = []
     """Nodes that other commands have asked the supervisor to start as its children."""
+    roles_file: str = ""
+    """The absolute path of the custom Paxos roles with which nodes start, or "" for the built-in ones."""
 
 
 def read_state(directory: Path) -> ClusterState:

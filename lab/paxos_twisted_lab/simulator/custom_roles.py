@@ -1,69 +1,120 @@
-"""Loading of user-written acceptor, learner and proposer subclasses into the Multi-Paxos engine."""
+"""Search for a short simulated run that fails with custom Paxos roles, and passes without them."""
 
-import inspect
-import re
-import runpy
-from difflib import get_close_matches
-from pathlib import Path
-from typing import Any, Final
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import redirect_stdout
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
 
-from paxos_twisted.consensus.multipaxos import replica, restore
-from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
-from paxos_twisted.consensus.multipaxos.learner import Learner
-from paxos_twisted.consensus.multipaxos.proposer import Proposer
-from paxos_twisted_lab.simulator.mutation import Mutant
+from msgspec.structs import replace
 
-ROLES: Final[dict[type, Any]] = {Acceptor: restore, Learner: replica, Proposer: replica}
-"""The replaceable role classes, each with the module that instantiates it."""
+from paxos_twisted_lab.roles.adapters import install
+from paxos_twisted_lab.roles.loader import CustomRole
+from paxos_twisted_lab.simulator.counterexample import Counterexample, record_counterexample
+from paxos_twisted_lab.simulator.invariants import ROLE_ERROR
+from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, make_mutant_plan
+from paxos_twisted_lab.simulator.shrink import FailingCase, ShrinkResult, run_small_cluster, shrink_case
+from paxos_twisted_lab.simulator.swarm import RunPlan, RunResult, make_worker_pool, run_seed
+from paxos_twisted_lab.simulator.trace import Trace
 
+SMALL_RUNS: Final = 60
+"""The number of runs of the small cluster. They come first, because their failures shrink best."""
 
-def load_custom_roles(path: Path) -> Mutant:
-    """Return a mutant that substitutes the role subclasses defined in the file at `path`.
+FULL_RUNS: Final = 60
+"""The number of runs with up to seven nodes, all kinds of faults and a liveness check."""
 
-    Raises:
-        ValueError: The file fails to run, defines no role subclass, or appears to misspell a method name.
-    """
-    try:
-        namespace = runpy.run_path(str(path), run_name=path.stem)
-    except Exception as error:  # User code can raise anything.
-        location = f", line {error.lineno}" if isinstance(error, SyntaxError) else locate_error(path, error)
-        raise ValueError(f"{path}{location}: {type(error).__name__}: {error}") from None
-    subclasses = {
-        role: subclass
-        for role in ROLES
-        for subclass in namespace.values()
-        if inspect.isclass(subclass) and issubclass(subclass, role) and subclass is not role
-    }
-    if not subclasses:
-        names = ", ".join(role.__name__ for role in ROLES)
-        raise ValueError(f"{path} has no class that inherits from {names} (paxos_twisted.consensus.multipaxos)")
-    for role, subclass in subclasses.items():
-        inherited = [
-            name for name in dir(role) if not name.startswith("_") and getattr(subclass, name) is getattr(role, name)
-        ]
-        for name in sorted(set(dir(subclass)) - set(dir(role))):
-            if not name.startswith("_") and (suggestions := get_close_matches(name, inherited, 1, 0.9)):
-                raise ValueError(
-                    f"{path}: the engine never calls {subclass.__name__}.{name}; did you mean {suggestions[0]}?"
-                )
+STRESS_PROFILES: Final = ("partial broadcast", "", "late promises", "snapshots", "partial broadcast", "crashes")
+"""The profiles of the full runs, in turn. See `make_mutant_plan`."""
 
-    def patch(set_attribute: Any) -> None:
-        for role, subclass in subclasses.items():
-            set_attribute(ROLES[role], role.__name__, subclass)
+JOBS_MAX: Final = 4
 
-    return Mutant(path.name, "", patch, caught_by=None)
+Run = Callable[..., RunResult | ShrinkResult]
+"""A function that repeats one run, given a mutant and optionally a `trace`."""
+
+_UNCHANGED: Final = Mutant("unchanged", "", lambda set_attribute: None, caught_by=None)
 
 
-def locate_error(path: Path, error: Exception) -> str:
-    """Return ", line N" for the innermost traceback frame in `path`, or "" if there is none."""
-    trace, line = error.__traceback__, 0
-    while trace is not None:
-        line = trace.tb_lineno if trace.tb_frame.f_code.co_filename == str(path) else line
-        trace = trace.tb_next
-    return f", line {line}" if line else ""
+@dataclass
+class SearchResult:
+    """The outcome of `search`."""
+
+    passed: int = 0
+    discarded: int = 0
+    """The number of runs that failed with the built-in roles too."""
+    counterexample: Counterexample | None = None
 
 
-def summarize_crash(path: Path, traceback: str) -> str:
-    """Summarize a formatted traceback by its innermost frame in `path`, or return "" if there is none."""
-    lines = re.findall(rf'File "{re.escape(str(path))}", line (\d+)', traceback)
-    return f"{path}, line {lines[-1]}: {traceback.strip().splitlines()[-1]}" if lines else ""
+def make_mutant(roles: Sequence[CustomRole]) -> Mutant:
+    """Return a mutant that substitutes `roles`."""
+    return Mutant("custom-roles", "", lambda set_attribute: install(roles, set_attribute), caught_by=None)
+
+
+def make_baseline(roles: Sequence[CustomRole]) -> Mutant:
+    """Return a mutant that runs the built-in roles through the same adapters, so that only the handlers differ."""
+    return make_mutant([role.reference for role in roles])
+
+
+def search(roles: Sequence[CustomRole]) -> SearchResult:
+    """Simulate clusters with `roles` until one fails because of them. Whatever they print is discarded."""
+    mutant, baseline, result = make_mutant(roles), make_baseline(roles), SearchResult()
+    with open(os.devnull, "w", encoding="utf-8") as devnull, redirect_stdout(devnull):
+        with apply_mutant(mutant), make_worker_pool(min(os.cpu_count() or 1, JOBS_MAX)) as pool:
+            for seed, invariant in enumerate(pool.imap(_find_violated_invariant, range(SMALL_RUNS + FULL_RUNS))):
+                if not invariant:
+                    result.passed += 1
+                elif _make_run(seed)(baseline).violation:
+                    result.discarded += 1
+                else:
+                    break
+            else:
+                return result
+        # An error already names its line, and each attempt to shrink an endless loop would have to time out.
+        run = _make_run(seed) if invariant == ROLE_ERROR else _shrink(mutant, seed)
+        if run(baseline).violation:
+            run = _make_run(seed)
+        result.counterexample = record_counterexample(partial(run, mutant), mutant)
+    return result
+
+
+def _find_violated_invariant(seed: int) -> str:
+    """Perform a run in a worker, which has inherited the custom roles. Return "" if it passes."""
+    violation = _make_run(seed)(_UNCHANGED).violation
+    return violation.invariant if violation else ""
+
+
+def _make_run(seed: int) -> Run:
+    if seed < SMALL_RUNS:
+        return partial(run_small_cluster, seed=seed, is_lenient=False)
+    return partial(_run_plan, seed=seed, plan=_make_plan(seed))
+
+
+def _make_plan(seed: int) -> RunPlan:
+    return make_mutant_plan(replace(_UNCHANGED, stress=STRESS_PROFILES[seed % len(STRESS_PROFILES)]), seed)
+
+
+def _run_plan(mutant: Mutant, seed: int, plan: RunPlan, trace: Trace | None = None) -> RunResult:
+    with apply_mutant(mutant):
+        return run_seed(seed, trace, plan)
+
+
+def _shrink(mutant: Mutant, seed: int) -> Run:
+    """Remove messages and crashes from a failing small run, or nodes, clients and faults from a full one."""
+    best = _make_run(seed)(mutant)
+    if isinstance(best, ShrinkResult):
+        case = shrink_case(mutant, FailingCase(seed, frozenset(), best, is_lenient=False))
+        return partial(_make_run(seed), excluded=case.excluded)
+    plan = _make_plan(seed)
+    for changes in _list_simplifications(plan):
+        candidate = replace(plan, **changes)
+        if candidate != plan and (run := _run_plan(mutant, seed, candidate)).violation and run.events < best.events:
+            plan, best = candidate, run
+    return partial(_run_plan, seed=seed, plan=plan)
+
+
+def _list_simplifications(plan: RunPlan) -> Iterator[dict[str, object]]:
+    yield {"nodes": 3}
+    yield {"clients": 1}
+    yield {"has_last_fault": False, "rules": ()}
+    for divisor in (2, 4, 100):
+        yield {"duration_ms": plan.duration_ms // divisor}

@@ -30,6 +30,7 @@ from paxos_twisted.protocol.client import OpBatchReply, OpReply, Redirect, Reply
 from paxos_twisted.protocol.command import HASH_CHECKPOINT_PREFIX, NOOP, Command, OpBatch, Reconfiguration
 from paxos_twisted.statemachine.table import ShardedTable
 from paxos_twisted.storage.recovery import RecoveryResult
+from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 
 RECONFIGURATION_PREFIX = msgspec.msgpack.encode(Reconfiguration(0, (), NO_SLOT))[:2]
@@ -46,6 +47,9 @@ Strength = tuple[int, ...]
 
 ROUND: Final[Subject] = ("round", None)
 """The promise to reject leaders of lower rounds or views."""
+
+ROLE_ERROR: Final = "role-error"
+"""The value of `Violation.invariant` for a custom role that failed or returned an unusable result."""
 
 _REQUEST_BATCH_TAG: Final = RequestBatch.__struct_config__.tag
 
@@ -68,6 +72,8 @@ class Violation(msgspec.Struct, frozen=True):
         """Describe any exception that ended a run."""
         if isinstance(error, InvariantError):
             return error.violation
+        if isinstance(error, RoleError):
+            return cls(ROLE_ERROR, str(error), tuple(map(str, error.slots)), error.rounds)
         return cls(
             "crash", f"A node stops on an internal error: {str(error).removesuffix('.') or type(error).__name__}."
         )

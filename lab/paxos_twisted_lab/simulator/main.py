@@ -2,13 +2,14 @@
 
 import random
 import secrets
+import shlex
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import count, islice
+from importlib import resources
 from pathlib import Path
 from string import ascii_uppercase
-from typing import Any, NoReturn
+from typing import Any
 
 import click
 
@@ -19,17 +20,18 @@ from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.observability.recording import render_player
 from paxos_twisted.observability.trace_types import TraceLine
+from paxos_twisted_lab.roles.handler_checks import check_handlers
+from paxos_twisted_lab.roles.loader import CustomRole, RoleError, load_roles
+from paxos_twisted_lab.simulator import custom_roles
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.counterexample import (
     Counterexample,
     find_counterexample,
     pack_counterexample,
-    record_counterexample,
 )
-from paxos_twisted_lab.simulator.custom_roles import load_custom_roles, summarize_crash
 from paxos_twisted_lab.simulator.gallery import CORE_RULES, build_entries, render_gallery, sort_mutants
 from paxos_twisted_lab.simulator.mutants import MUTANTS, find_failing_run
-from paxos_twisted_lab.simulator.mutation import BrokenMutantError, Mutant, apply_mutant, make_mutant_plan, run_mutated
+from paxos_twisted_lab.simulator.mutation import BrokenMutantError, apply_mutant
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, SwarmSummary, generate_plan, run_seed, run_swarm
@@ -37,9 +39,6 @@ from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
 
 EXIT_VIOLATION = 3
 """The exit code for an invariant violation or an undetected or broken mutant."""
-
-CUSTOM_ROLE_RUNS = 100
-"""The number of runs that custom roles must pass, which takes about 30 seconds."""
 
 
 def _add_config_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -63,7 +62,7 @@ EXIT_CODES = """\b
 Exit codes:
   0  no invariant was violated
   2  invalid arguments
-  3  an invariant was violated, or a mutant was not detected
+  3  an invariant was violated, a custom role is wrong, or a mutant was not detected
 """
 
 
@@ -71,6 +70,8 @@ def _make_config(engine: str, application: str, nodes: int, membership_changes: 
     config = SimConfig(engine, application, nodes, membership_changes)
     if not config.is_supported:
         raise click.UsageError(f"Application {application} requires an engine with a leader; use multipaxos.")
+    if _get_roles_file() is not None and engine != "multipaxos":
+        raise click.UsageError(f"--roles requires the multipaxos engine, not {engine}.")
     return config
 
 
@@ -87,8 +88,8 @@ def _make_config(engine: str, application: str, nodes: int, membership_changes: 
     "roles_file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help=(
-        "Python file with a custom Multi-Paxos acceptor, learner or proposer. Without a command, search for "
-        "a run in which it violates an invariant."
+        "Python file with a custom Multi-Paxos acceptor, learner or proposer. Without a command, check its "
+        "handlers one by one, and then in simulated clusters."
     ),
 )
 @click.pass_context
@@ -99,40 +100,83 @@ def cli(context: click.Context, roles_file: Path | None) -> None:
       paxossim swarm --seeds 10           run ten randomized simulations
       paxossim replay 7 --trace           print the message trace of one run
       paxossim mutants any-vrnd           disable a rule and show a counterexample
+      paxossim skeleton roles.py          start writing your own Paxos roles
+      paxossim --roles roles.py           check them
     """  # noqa: D301 - Click needs a literal backspace character.
     if roles_file is None:
         if context.invoked_subcommand is None:
             raise click.exceptions.NoArgsIsHelpError(context)
         return
+    if context.invoked_subcommand not in (None, "swarm", "replay", "scenario", "record"):
+        raise click.UsageError(f"--roles cannot be used with {context.invoked_subcommand}.")
     try:
-        mutant = load_custom_roles(roles_file)
-    except ValueError as error:
+        roles = load_roles(roles_file)
+    except RoleError as error:
         raise click.UsageError(str(error)) from None
     if context.invoked_subcommand is None:
-        _test_custom_roles(roles_file, mutant)
-    context.with_resource(apply_mutant(mutant))
+        sys.exit(0 if _check_roles(roles_file, roles) else EXIT_VIOLATION)
+    context.obj = roles
+    context.with_resource(apply_mutant(custom_roles.make_mutant(roles)))
 
 
-def _test_custom_roles(roles_file: Path, mutant: Mutant) -> NoReturn:
-    """Run simulations with custom roles, print the first violation if there is one, and exit."""
-    # Mutant runs disable parts of a plan but `replay` does not, so use only seeds whose plan is unaffected.
-    seeds = islice(
-        (seed for seed in count() if make_mutant_plan(mutant, seed) == generate_plan(seed)), CUSTOM_ROLE_RUNS
-    )
-    detection = next(filter(None, (find_failing_run(mutant, seed, 1) for seed in seeds)), None)
-    if detection is None:
-        click.echo(f"All invariants held in {CUSTOM_ROLE_RUNS} runs with {roles_file}.")
-        sys.exit(0)
-    run = detection[1]
-    if crash := summarize_crash(roles_file, run.traceback):
-        click.echo(crash)
+def _check_roles(roles_file: Path, roles: Sequence[CustomRole]) -> bool:
+    """Check custom roles handler by handler and then in the simulator, and return whether they passed."""
+    verdicts = []
+    for verdict in check_handlers(roles_file):
+        click.echo(verdict.text)
+        verdicts.append(verdict)
+    if any(verdict.has_crashed for verdict in verdicts):
+        return False
+    is_correct = all(verdict.has_passed for verdict in verdicts)
+    click.echo("\nSimulating clusters with faults..." if is_correct else "\nSimulating the effect on a cluster...")
+    search = custom_roles.search(roles)
+    if search.discarded:
+        click.echo(f"Ignored {search.discarded} failed run(s) that also fail with the built-in roles.")
+    if search.counterexample is not None:
+        _print_counterexample(search.counterexample, None)
+        replay_path = roles_file.with_name(f"{roles_file.stem}-counterexample.html")
+        try:
+            replay_path.write_text(render_player(pack_counterexample(search.counterexample)), encoding="utf-8")
+            click.echo(f"To step through this run, open {replay_path} in a browser.")
+        except OSError as error:
+            click.echo(f"Cannot write {replay_path}: {error.strerror}", err=True)
+    elif is_correct:
+        click.echo(f"✓ All invariants held in {search.passed} runs.")
+        click.echo(f"To run the bank on these roles: paxoscluster up --roles {shlex.quote(str(roles_file))}", err=True)
+        return True
     else:
-        click.echo(f"{roles_file} violates an invariant. Searching for a short counterexample...", err=True)
-        _print_counterexample(
-            find_counterexample(mutant) or record_counterexample(partial(run_mutated, mutant, run.seed), mutant), None
-        )
-    click.echo(f"To replay the original failure: paxossim --roles {roles_file} replay {run.seed} --trace", err=True)
-    sys.exit(EXIT_VIOLATION)
+        click.echo(f"It did no damage in {search.passed} runs, which do not cover every case.")
+    if not is_correct:
+        click.echo(f"\nFix {', '.join(verdict.name for verdict in verdicts if not verdict.has_passed)}; see above.")
+    return False
+
+
+def _get_roles_file() -> Path | None:
+    roles_file: Path | None = click.get_current_context().find_root().params["roles_file"]
+    return roles_file
+
+
+def _print_if_roles_are_not_at_fault(rerun: Callable[[], RunResult]) -> None:
+    """Repeat a failed run without the custom roles, if there are any, and say so if it still fails."""
+    if roles := click.get_current_context().obj:
+        with apply_mutant(custom_roles.make_baseline(roles)):
+            if rerun().error:
+                click.echo(f"This run also fails with the built-in roles, so {_get_roles_file()} is not at fault.")
+
+
+@cli.command()
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path), default="roles.py")
+def skeleton(file: Path) -> None:
+    """Write a skeleton of the three Multi-Paxos roles.
+
+    Implement the four handlers in FILE, and check them with `paxossim --roles FILE`.
+    """
+    try:
+        with file.open("xb") as output:
+            output.write(resources.files("paxos_twisted_lab.roles").joinpath("skeleton.py").read_bytes())
+    except OSError as error:
+        raise click.UsageError(f"cannot create {file}: {error.strerror}") from None
+    click.echo(f"Wrote {file}. Implement its handlers, then run: paxossim --roles {shlex.quote(str(file))}")
 
 
 @cli.command()
@@ -163,6 +207,7 @@ def swarm(
             click.echo(
                 f"seed {run.seed} FAILED: {run.error}\n    to replay: {_format_replay_command(run.seed, config)}"
             )
+            _print_if_roles_are_not_at_fault(partial(run_seed, run.seed, config=config))
         elif summary.seconds - last_report_s >= 10:
             last_report_s = summary.seconds
             click.echo(summary.format(), err=True)
@@ -217,6 +262,7 @@ def replay(  # noqa: PLR0913 - one parameter per option
     if run.violation:
         click.echo(run.traceback if run.violation.invariant == "crash" else "", err=True)
         click.echo(run.error)
+        _print_if_roles_are_not_at_fault(partial(run_seed, seed, config=config))
         sys.exit(EXIT_VIOLATION)
     click.echo("all invariants held")
 
@@ -244,6 +290,7 @@ def scenario(name: str | None, seeds: int, first_seed: int, show_trace: bool) ->
                 failed += 1
                 click.echo("\n".join(outcome.tail))
                 click.echo(f"{selected.number:>3} {selected.name}: seed {seed} FAILED: {outcome.error}")
+                _print_if_roles_are_not_at_fault(partial(run_scenario, selected, seed))
         click.echo(f"{selected.number:>3} {selected.name:38} {selected.properties}")
     verdict = f"Failed runs: {failed}" if failed else "All runs passed"
     click.echo(f"{verdict}. To record a run: paxossim record --scenario {name or 'NAME'}", err=True)
@@ -394,7 +441,7 @@ def _make_line_printer(screen: TracePrinter) -> Callable[[TraceLine], None]:
 
 def _format_replay_command(seed: int, config: SimConfig) -> str:
     """Return the command line that replays a seed with tracing."""
-    roles_file = click.get_current_context().find_root().params["roles_file"]
+    roles_file = _get_roles_file()
     program = "paxossim" if roles_file is None else f"paxossim --roles {roles_file}"
     return f"{program} replay {seed}{config.format_options()} --trace"
 

@@ -8,6 +8,7 @@ import msgspec
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
+from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster, describe
@@ -137,7 +138,7 @@ def run_scenario(definition: Scenario, seed: int | str, trace: Trace | None = No
     except OutputError:  # The trace output was closed.
         raise
     except Exception as error:  # Report any exception as a failure of this run.
-        run.error = str(error) if isinstance(error, InvariantError) else f"crash: {error!r}"
+        run.error = str(error) if isinstance(error, InvariantError | RoleError) else f"crash: {error!r}"
         run.violation = Violation.from_exception(error)
         run.traceback = traceback.format_exc()
     cluster = harness.cluster

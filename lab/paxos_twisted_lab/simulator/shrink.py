@@ -136,10 +136,10 @@ def find_minimal_case(mutant: Mutant) -> FailingCase | None:
             if (run := run_small_cluster(mutant, seed)).violation:
                 visible_failures.append(FailingCase(seed, frozenset(), run))
     failing = visible_failures or [case for case in rule_breaches if case.seed <= rule_breaches[0].seed + EXTRA_RUNS]
-    return _shrink(mutant, min(failing, key=lambda case: len(case.run.events))) if failing else None
+    return shrink_case(mutant, min(failing, key=lambda case: len(case.run.events))) if failing else None
 
 
-def _shrink(mutant: Mutant, best: FailingCase) -> FailingCase:
+def shrink_case(mutant: Mutant, best: FailingCase) -> FailingCase:
     """Remove events by delta debugging for as long as the same invariant is violated."""
     assert best.run.violation is not None
     invariant = best.run.violation.invariant

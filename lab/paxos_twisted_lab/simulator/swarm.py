@@ -19,6 +19,7 @@ from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.server.peers.faults import FaultRule
+from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -315,7 +316,7 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
     except OutputError:  # The trace output was closed.
         raise
     except Exception as error:  # Report any exception as a failure of this seed.
-        run.error = str(error) if isinstance(error, InvariantError) else f"crash: {error!r}"
+        run.error = str(error) if isinstance(error, InvariantError | RoleError) else f"crash: {error!r}"
         run.violation = Violation.from_exception(error)
         run.traceback = traceback.format_exc()
     run.recorder = cluster.env.recorder

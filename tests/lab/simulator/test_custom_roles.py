@@ -1,4 +1,4 @@
-"""Tests of `paxossim --roles`."""
+"""Tests of `paxossim --roles` and `paxossim skeleton`."""
 
 import re
 from pathlib import Path
@@ -6,67 +6,79 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos_twisted_lab.simulator import shrink
+from paxos_twisted_lab.simulator import custom_roles
+from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
+from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.main import cli
+from tests.lab.roles.mistakes import MISTAKES, write_roles
 
-pytestmark = pytest.mark.simulation
-
-DOCUMENTATION = (Path(__file__).parents[3] / "docs" / "linearizability.md").read_text()
-ACCEPTOR_SOURCE = re.search(r"```python\n(# my_acceptor\.py\n.*?)```", DOCUMENTATION, re.DOTALL)[1]  # type: ignore[index]
+pytestmark = [pytest.mark.simulation, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
 
 
-def run_paxossim(directory: Path, source: str, *args: str) -> Result:
-    """Write `source` to a roles file and run `paxossim` with it."""
-    file = directory / "roles.py"
-    file.write_text(source)
-    return CliRunner().invoke(cli, ["--roles", str(file), *args])
+def check(path: Path, *args: str) -> Result:
+    return CliRunner().invoke(cli, ["--roles", str(path), *args], catch_exceptions=False)
 
 
-@pytest.mark.parametrize(
-    ("original", "replacement"),
-    [
-        pytest.param("prepare.crnd <= self.rnd", "False", id="promises any round"),
-        pytest.param("self.votes.slice(prepare.slot, self.votes.stop)", "()", id="hides its votes"),
-    ],
-)
-def test_faulty_acceptor_produces_replayable_counterexample(
-    original: str, replacement: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(shrink, "RUNS_MAX", 0)  # Shrinking is slow, and the mutant tests cover it.
-    assert original in ACCEPTOR_SOURCE
-    result = run_paxossim(tmp_path, ACCEPTOR_SOURCE.replace(original, replacement))
-    assert result.exit_code == 3, result.output
-    violation = r"Node \d promises|The durable round of node \d drops|Slot \d+ was chosen"
-    assert re.search(rf"(Prepare|Promise): .*\n\n✗ ({violation}) ", result.output, re.DOTALL), result.output
-    replay_command = re.search(r"paxossim --roles \S+ (replay \d+) --trace", result.output)
-    assert replay_command
-    assert (
-        run_paxossim(tmp_path, ACCEPTOR_SOURCE.replace(original, replacement), *replay_command[1].split()).exit_code
-        == 3
-    )
-    assert run_paxossim(tmp_path, ACCEPTOR_SOURCE, *replay_command[1].split()).exit_code == 0, (
-        "the faulty role must not remain patched in"
-    )
+def test_skeleton_fails_until_it_is_implemented_and_is_never_overwritten(tmp_path: Path) -> None:
+    path = tmp_path / "roles.py"
+    assert CliRunner().invoke(cli, ["skeleton", str(path)]).exit_code == 0
+    result = check(path)
+    assert (result.exit_code, result.output.count("not implemented yet")) == (3, 3)
+    path.write_text("# Work")
+    assert CliRunner().invoke(cli, ["skeleton", str(path)]).exit_code == 2
+    assert path.read_text() == "# Work"
+    result = check(path)
+    assert result.exit_code == 2
+    assert "has no acceptor, proposer or learner" in result.output
+
+
+@pytest.mark.long
+def test_solution_passes_every_run(tmp_path: Path) -> None:
+    result = check(write_roles(tmp_path))
+    assert result.exit_code == 0, result.output
+    assert "All invariants held in 120 runs" in result.output
 
 
 @pytest.mark.parametrize(
-    ("source", "pattern", "code"),
+    ("name", "violation"),
     [
-        (
-            ACCEPTOR_SOURCE.replace("self.rnd = accept.rnd", "self.rnd = accept.round"),
-            r"roles.py, line \d+: AttributeError: ",
-            3,
-        ),
-        ("x = 1\nclass A(B): pass", "roles.py, line 2: NameError: name 'B' is not defined", 2),
-        (ACCEPTOR_SOURCE.replace("def handle_accept", "def handle_acept"), "did you mean handle_accept", 2),
-        ("x = (", "roles.py, line 1: SyntaxError: ", 2),
-        ("", "has no class that inherits from Acceptor, Learner, Proposer", 2),
+        ("proposer discards values", "proposes a different value"),
+        pytest.param("acceptor hides its votes", "omits its vote|proposes a different value", marks=pytest.mark.long),
+        pytest.param("learner needs no majority", "no quorum|undecided slot", marks=pytest.mark.long),
     ],
 )
-def test_broken_roles_file_reports_error_without_traceback(
-    source: str, pattern: str, code: int, tmp_path: Path
-) -> None:
-    result = run_paxossim(tmp_path, source)
-    assert result.exit_code == code
-    assert re.search(pattern, result.output), result.output
-    assert "Traceback" not in result.output
+def test_violation_has_a_short_trace_and_a_replay(name: str, violation: str, tmp_path: Path) -> None:
+    result = check(write_roles(tmp_path, *MISTAKES[name][:2]))
+    assert result.exit_code == 3
+    trace = result.output.partition("Simulating")[2]
+    assert re.search(rf"Accept: .*\n\n✗ [^\n]*({violation})", trace, re.DOTALL), result.output
+    assert len(trace.splitlines()) < 40
+    assert (tmp_path / "roles-counterexample.html").exists()
+
+
+def test_exception_that_needs_a_cluster_points_to_its_line(tmp_path: Path) -> None:
+    path = write_roles(tmp_path, "self.decided.add(learn.slot)", "self.decided.add(learn.slot); assert learn.slot != 5")
+    for arguments in ((), ("replay", "1"), ("swarm", "--seeds", "1")):
+        result = check(path, *arguments)
+        assert result.exit_code == 3
+        assert "roles.py, line 55: AssertionError" in result.output
+        assert "not at fault" not in result.output
+    assert check(write_roles(tmp_path), "replay", "1").exit_code == 0
+
+
+def test_roles_are_not_blamed_for_a_run_that_fails_anyway(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: object) -> None:
+        raise InvariantError("agreement", "a bug elsewhere")
+
+    monkeypatch.setattr(MultiPaxosInvariants, "check_decided", fail)
+    monkeypatch.setattr(custom_roles, "SMALL_RUNS", 1)
+    monkeypatch.setattr(custom_roles, "FULL_RUNS", 1)
+    result = check(write_roles(tmp_path))
+    assert result.exit_code == 0
+    assert "Ignored 2 failed run(s)" in result.output
+    assert "is not at fault" in check(write_roles(tmp_path), "replay", "1").output
+
+
+@pytest.mark.parametrize("arguments", [("swarm", "--engine", "epaxos"), ("mutants",)])
+def test_command_that_would_ignore_the_roles_is_refused(arguments: tuple[str, ...], tmp_path: Path) -> None:
+    assert check(write_roles(tmp_path), *arguments).exit_code == 2

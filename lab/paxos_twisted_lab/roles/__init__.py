@@ -1,0 +1,1 @@
+"""Multi-Paxos roles that a student has written: their skeleton, their checks and their adapters to the engine."""

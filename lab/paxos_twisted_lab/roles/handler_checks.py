@@ -1,0 +1,244 @@
+"""Checks of custom roles without a cluster: short message sequences, compared with the built-in roles.
+
+The cases go from simple to complex, and each adds one rule, so the first failure names the rule that was broken.
+"""
+
+import textwrap
+from collections.abc import Iterator, Sequence
+from contextlib import redirect_stdout
+from io import StringIO
+from pathlib import Path
+from random import Random
+from typing import Any, Final, NamedTuple
+
+from paxos_twisted.common.types import NO_SLOT, NodeId, Round, Slot
+from paxos_twisted.consensus.multipaxos import NOOP, Accept, Acceptor, Learn, Learner, Prepare, Promise, Proposer, Vote
+from paxos_twisted_lab.roles.loader import (
+    HANDLERS,
+    CustomRole,
+    RoleError,
+    abbreviate,
+    format_message,
+    get_handler_name,
+    load_roles,
+)
+
+RANDOM_CASES: Final = 200
+PRINTED_LINES_MAX: Final = 20
+
+N1, N2, N3, N4, N5 = (NodeId(node) for node in range(1, 6))
+A, B, C = b"A", b"B", b"C"
+
+PHASE_1B: Final = "Paxos Made Simple, 2.2, phase 1b"
+PHASE_2A: Final = "Paxos Made Simple, 2.2, phase 2a"
+PHASE_2B: Final = "Paxos Made Simple, 2.2, phase 2b"
+LEARNING: Final = "Paxos Made Simple, 2.3"
+MULTI_PAXOS: Final = "Paxos Made Simple, 3"
+ASSIGNMENT: Final = "the skeleton's docstrings"
+
+
+class Case(NamedTuple):
+    """A rule, its source, and the messages that test it on a new instance of a role."""
+
+    rule: str
+    source: str
+    messages: Sequence[Any]
+    node: NodeId = N1
+    nodes: int = 3
+    adu: Slot = NO_SLOT
+    crnd: Round = 7
+
+
+class Verdict(NamedTuple):
+    """The outcome for the class `name`, with a report in `text`."""
+
+    name: str
+    text: str
+    has_passed: bool = False
+    has_crashed: bool = False
+    """Whether it raised an exception or timed out, as opposed to returning a wrong result."""
+
+
+def _promise(sender: NodeId, *votes: tuple[Slot, Round, bytes], rnd: Round = 7) -> Promise:
+    return Promise(N1, sender, rnd, tuple(Vote(*vote) for vote in votes))
+
+
+_HIGHEST_VRND: Final = "In each slot, propose the value of the vote with the highest vrnd: it may have been chosen."
+_MAJORITY: Final = "A quorum is more than half of the nodes, so that any two quorums overlap."
+
+# fmt: off
+CASES: Final[dict[type, Sequence[Case]]] = {
+    Acceptor: (
+        Case("Answer a Prepare with the highest round so far by promising that round to its sender.",
+             PHASE_1B, [Prepare(N2, 0, 2), Prepare(N3, 0, 3)]),
+        Case("A new acceptor has promised nothing, so its round starts at NO_ROUND.",
+             ASSIGNMENT, [Prepare(N3, 0, 0)]),
+        Case("Remember the promised round, and ignore a Prepare whose round is not higher.",
+             PHASE_1B, [Prepare(N3, 0, 6), Prepare(N2, 0, 2), Prepare(N2, 0, 5), Prepare(N3, 0, 6)]),
+        Case("Vote for an Accept in the promised round, and report the vote in a Learn from this node.",
+             PHASE_2B, [Prepare(N2, 0, 5), Accept(N2, 0, 5, A), Accept(N2, 1, 5, B)]),
+        Case("Keep the promise: ignore an Accept whose round is lower than the promised one.",
+             PHASE_2B, [Prepare(N3, 0, 6), Accept(N2, 0, 5, A)]),
+        Case("An acceptor has one promised round, which applies to all slots.",
+             MULTI_PAXOS, [Prepare(N3, 0, 6), Accept(N2, 4, 5, A), Prepare(N2, 3, 5)]),
+        Case("Vote in any round that is not lower than the promised one, even if its Prepare never arrived.",
+             PHASE_2B, [Accept(N2, 0, 2, A), Accept(N3, 1, 6, B), Accept(N3, 0, 6, C)]),
+        Case("Answer a repeated Accept again, because the first Learn may have been lost.",
+             PHASE_2B, [Accept(N2, 0, 2, A), Accept(N2, 0, 2, A)]),
+        Case("A vote is also a promise: handle_accept must raise the acceptor's round.",
+             ASSIGNMENT, [Accept(N3, 0, 6, A), Accept(N2, 0, 5, B), Prepare(N2, 0, 5)]),
+        Case("Store each vote, and report it in every later Promise with the round in which it was cast.",
+             PHASE_1B, [Accept(N2, 1, 2, A), Prepare(N3, 0, 3), Prepare(N2, 0, 5)]),
+        Case("A new vote replaces the earlier one in its slot, and a refused Accept changes nothing.",
+             PHASE_1B, [Accept(N2, 1, 2, A), Accept(N3, 1, 6, B), Accept(N2, 1, 5, C), Prepare(N2, 0, 8)]),
+        Case("Report the votes from prepare.slot onward, including that slot itself.",
+             MULTI_PAXOS, [Accept(N2, 0, 2, A), Accept(N2, 1, 2, B), Accept(N2, 2, 2, C), Prepare(N3, 1, 3)]),
+        Case("Report all of those votes, sorted by slot, and omit the slots that have none.",
+             ASSIGNMENT, [Accept(N2, 4, 2, A), Accept(N2, 1, 2, B), Accept(N2, 2, 2, C), Prepare(N3, 0, 3)]),
+    ),
+    Proposer: (
+        Case("Return None until a majority has promised round self.crnd. Then return a list, even if it is empty.",
+             PHASE_2A, [_promise(N2), _promise(N3)]),
+        Case(_MAJORITY, PHASE_2A, [_promise(N1), _promise(N2), _promise(N3)], nodes=5),
+        Case(_MAJORITY, PHASE_2A, [_promise(N1), _promise(N2), _promise(N3)], nodes=4),
+        Case("Count each sender only once, because the network can duplicate a message.",
+             PHASE_2A, [_promise(N2), _promise(N2), _promise(N3)]),
+        Case("Ignore a Promise for any round other than self.crnd.",
+             PHASE_2A, [_promise(N2, rnd=4), _promise(N3, rnd=10), _promise(N1), _promise(N2)]),
+        Case("Return the Accepts only once. A second list could propose another value in the same slot and round.",
+             ASSIGNMENT, [_promise(N1), _promise(N2), _promise(N2), _promise(N3)]),
+        Case("Propose a reported value again, from this node and in round self.crnd, because it may have been chosen.",
+             PHASE_2A, [_promise(N2), _promise(N3, (0, 2, A))]),
+        Case("Use the votes from all promises of the quorum, and return the Accepts sorted by slot.",
+             MULTI_PAXOS, [_promise(N2, (1, 2, B)), _promise(N3, (0, 2, A))]),
+        Case(_HIGHEST_VRND, PHASE_2A, [_promise(N2, (0, 2, B)), _promise(N3, (0, 3, A))]),
+        Case(_HIGHEST_VRND, PHASE_2A, [_promise(N2, (0, 3, B), (1, 2, A)), _promise(N3, (0, 2, A), (1, 3, C))]),
+        Case(_HIGHEST_VRND, PHASE_2A, [_promise(N2, (0, 2, A)), _promise(N3, (0, 3, B)), _promise(N4, (0, 2, A))],
+             nodes=5),
+        Case("Fill each gap with NOOP. Slots are applied in order, so a gap would block the log forever.",
+             MULTI_PAXOS, [_promise(N2, (0, 2, A)), _promise(N3, (2, 2, B))]),
+        Case("Start at slot self.adu + 1, with NOOP if it has no vote.",
+             MULTI_PAXOS, [_promise(N2), _promise(N3, (3, 2, A))], adu=1),
+        Case("Ignore the votes up to and including slot self.adu, which are already decided.",
+             MULTI_PAXOS, [_promise(N2, (0, 2, A)), _promise(N3, (1, 2, B), (2, 2, C))], adu=1),
+    ),
+    Learner: (
+        Case("A value is decided as soon as a majority has voted for it, and no earlier.",
+             LEARNING, [Learn(N2, 0, 2, A), Learn(N3, 0, 2, A)]),
+        Case(_MAJORITY, LEARNING, [Learn(N1, 0, 2, A), Learn(N2, 0, 2, A), Learn(N5, 0, 2, A)], nodes=5),
+        Case(_MAJORITY, LEARNING, [Learn(N1, 0, 2, A), Learn(N2, 0, 2, A), Learn(N4, 0, 2, A)], nodes=4),
+        Case("Count each sender only once, because the network can duplicate a message.",
+             LEARNING, [Learn(N2, 0, 2, A), Learn(N2, 0, 2, A), Learn(N3, 0, 2, A)]),
+        Case("Count each slot separately. Slots can be decided in any order.",
+             MULTI_PAXOS, [Learn(N2, 0, 2, A), Learn(N3, 1, 2, B), Learn(N2, 1, 2, B), Learn(N3, 0, 2, A)]),
+        Case("Votes from different rounds do not add up, even for the same value. A higher round restarts the count.",
+             LEARNING, [Learn(N2, 0, 2, A), Learn(N3, 0, 3, A), Learn(N2, 0, 3, A)]),
+        Case("Decide the value of the round that reached the quorum.",
+             LEARNING, [Learn(N2, 0, 2, A), Learn(N3, 0, 3, B), Learn(N1, 0, 3, B)]),
+        Case("Ignore a Learn whose round is lower than the highest one seen for its slot.",
+             ASSIGNMENT, [Learn(N3, 0, 3, B), Learn(N2, 0, 2, A), Learn(N1, 0, 2, A), Learn(N1, 0, 3, B)]),
+        Case("A learner tracks the highest round of each slot separately.",
+             MULTI_PAXOS, [Learn(N2, 0, 2, A), Learn(N3, 1, 3, B), Learn(N1, 0, 2, A)]),
+        Case("Decide each slot only once, even if more votes arrive or a new leader proposes it again.",
+             ASSIGNMENT, [Learn(sender, 0, rnd, A) for rnd in (2, 3) for sender in (N1, N2, N2, N3)]),
+    ),
+}
+# fmt: on
+
+
+def check_handlers(path: Path) -> Iterator[Verdict]:
+    """Check each role in the file at `path`, up to its first failure.
+
+    Raises:
+        RoleError: The file cannot be loaded.
+    """
+    for role in _load_quietly(path).values():
+        cases = [*CASES[role.built_in], *_generate_cases(role.built_in)]
+        for case in cases:
+            if (failure := _run_case(role, case)) is not None:
+                yield _diagnose(role, case, failure)
+                break
+        else:
+            name, handlers = role.cls.__name__, " and ".join(HANDLERS[role.built_in])
+            yield Verdict(name, f"✓ {name}: {handlers} passed {len(cases)} cases.", has_passed=True)
+
+
+def _load_quietly(path: Path) -> dict[type, CustomRole]:
+    with redirect_stdout(StringIO()):
+        return {role.built_in: role for role in load_roles(path)}
+
+
+def _diagnose(role: CustomRole, case: Case, failure: Verdict) -> Verdict:
+    """Add the broken rule to a failure, unless earlier cases caused it."""
+    rule = f"{case.rule} [{case.source}]"
+    if _run_case(_load_quietly(role.path)[role.built_in], case) is None:
+        rule = (
+            "Instances must not share state, but this case fails only after others have run. Create each list, set "
+            "and dict in __init__, not as a class attribute, global variable or default argument."
+        )
+    return failure._replace(text=f"{failure.text}\n{_format_row('Rule', textwrap.wrap(rule, 100))}")
+
+
+def _run_case(role: CustomRole, case: Case) -> Verdict | None:
+    """Return a report of the first result that differs from the built-in role's, or None."""
+    name = role.cls.__name__
+    arguments = {"node": case.node, "nodes": case.nodes, "adu": case.adu}
+    attributes = {"crnd": case.crnd}
+    if role.built_in is not Proposer:
+        del arguments["adu"], attributes["crnd"]
+    if role.built_in is Acceptor:
+        del arguments["nodes"]
+    setup = f"{name}({', '.join(f'{key}={value}' for key, value in arguments.items())})"
+    rows = {"Given": [f"{setup} with crnd={case.crnd}" if attributes else setup]}
+    results = role.reference.handle(role.reference.create(*arguments.values(), **attributes), case.messages)
+    handler, has_crashed = "__init__", False
+    with redirect_stdout(StringIO()) as printed:
+        try:
+            instance = role.create(*arguments.values(), **attributes)
+            for message, expected in zip(case.messages, map(format_message, results), strict=True):
+                handler = get_handler_name(message)
+                rows |= {"Input": [format_message(message)], "Expected": [expected]}
+                (actual,) = role.handle(instance, [message])
+                if format_message(actual) != expected:
+                    rows["Actual"] = [abbreviate(actual)]
+                    break
+                rows["Given"].append(f"{format_message(message)} → {expected}")
+            else:
+                return None
+        except RoleError as error:
+            rows["Actual"], has_crashed = str(error).splitlines(), True
+    rows["Printed"] = printed.getvalue().splitlines()[-PRINTED_LINES_MAX:]
+    lines = [f"✗ {name}.{handler}", *(_format_row(label, texts) for label, texts in rows.items() if texts)]
+    return Verdict(name, "\n".join(lines), has_crashed=has_crashed)
+
+
+def _format_row(label: str, lines: Sequence[str]) -> str:
+    return f"    {label + ':':10}" + f"\n{'':14}".join(lines)
+
+
+def _generate_cases(built_in: type) -> list[Case]:
+    """Return random cases, shortest first. They combine the rules, and vary the numbers that `CASES` keeps fixed."""
+    cases = [_generate_case(built_in, Random(seed)) for seed in range(RANDOM_CASES)]
+    return sorted(cases, key=lambda case: len(case.messages))
+
+
+def _generate_case(built_in: type, rng: Random) -> Case:
+    nodes, first, lowest_rnd = rng.choice((1, 2, 3, 3, 5, 7)), rng.choice((0, 8, 998)), rng.choice((0, 1001))
+    members = [NodeId(node) for node in rng.sample(range(1, 10), nodes)]
+    slots, rounds, crnd = range(first, first + 4), range(lowest_rnd, lowest_rnd + 3), lowest_rnd + 4
+    values = {(slot, rnd): rng.choice((A, B, C, NOOP)) for slot in slots for rnd in rounds}
+    votes = {
+        node: tuple(Vote(slot, rnd := rng.choice(rounds), values[slot, rnd]) for slot in slots if rng.random() < 0.4)
+        for node in members
+    }
+    messages: list[Any] = []
+    for _ in range(rng.randint(2, 12)):
+        sender, slot, rnd = rng.choice(members), rng.choice(slots[:2]), rng.choice(rounds)
+        if built_in is Proposer:
+            messages.append(Promise(members[0], sender, crnd - (rng.random() < 0.2), votes[sender]))
+        elif built_in is Learner:
+            messages.append(Learn(sender, slot, rnd, values[slot, rnd]))
+        else:
+            messages.append(rng.choice((Prepare(sender, slot, rnd + 1), Accept(sender, slot, rnd, values[slot, rnd]))))
+    rule = "The rules hold for any node IDs, slots, rounds and cluster size, and in any order. This case is random."
+    return Case(rule, ASSIGNMENT, messages, members[0], nodes, first + rng.randint(-1, 1), crnd)

@@ -1,0 +1,71 @@
+"""Tests of the loading of custom roles and the checks of their handlers."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from paxos_twisted_lab.roles import loader
+from paxos_twisted_lab.roles.handler_checks import check_handlers
+from paxos_twisted_lab.roles.loader import RoleError, load_roles
+from tests.lab.roles.mistakes import MISTAKES, SOLUTION, write_roles
+
+
+def get_failure(path: Path) -> str:
+    (text,) = (verdict.text for verdict in check_handlers(path) if not verdict.has_passed)
+    return " ".join(text.split())
+
+
+def test_solution_passes() -> None:
+    assert [verdict.has_passed for verdict in check_handlers(SOLUTION)] == [True] * 3
+
+
+@pytest.mark.parametrize("name", MISTAKES)
+def test_mistake_is_reported_with_the_rule_that_it_breaks(name: str, tmp_path: Path) -> None:
+    correct, wrong, hint = MISTAKES[name]
+    pattern = (
+        rf"✗ {name.split(maxsplit=1)[0].title()}\.handle_\w+ Given: .+ Input: .+ Expected: .+ Actual: .+ Rule: .*{hint}"
+    )
+    assert re.match(pattern, get_failure(write_roles(tmp_path, correct, wrong)))
+
+
+def test_random_cases_catch_a_constant_node_id(tmp_path: Path) -> None:
+    assert "This case is random" in get_failure(write_roles(tmp_path, "Learn(self.node", "Learn(1"))
+
+
+@pytest.mark.parametrize(
+    ("statement", "text"),
+    [
+        ("accept.round", "AttributeError: "),
+        ("print('seen'); raise SystemExit", "SystemExit .* Printed: seen"),
+        ("while True: pass", "still running"),
+        ("import queue; queue.Queue().get()", "still running"),
+    ],
+)
+def test_failure_points_to_its_line(statement: str, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loader, "HANDLER_TIMEOUT_S", 1)
+    path = write_roles(tmp_path, "self.promised = accept.rnd", statement)
+    assert re.search(f"roles.py, line 21: {text}", get_failure(path))
+
+
+@pytest.mark.parametrize(
+    ("correct", "wrong", "text"),
+    [
+        ("class Acceptor:", "class Acceptor(Base):", "roles.py, line 6: NameError"),
+        ("class Acceptor:", "class Acceptor", "roles.py, line 6: SyntaxError"),
+        ("def handle_accept", "def handle_acept", "did you mean handle_accept"),
+        ("def handle_learn", "def count", "Learner has no method handle_learn"),
+        ("class Learner:", "class Old: handle_learn = 1\nclass Learner:", "more than one learner: Learner and Old"),
+        ("class Learner:", "", "handlers of several roles"),
+    ],
+)
+def test_unusable_file_is_rejected(correct: str, wrong: str, text: str, tmp_path: Path) -> None:
+    with pytest.raises(RoleError, match=text):
+        load_roles(write_roles(tmp_path, correct, wrong))
+
+
+def test_subset_can_be_imported_from_a_neighbor(tmp_path: Path) -> None:
+    write_roles(tmp_path, *MISTAKES["acceptor shares its votes"][:2])
+    (path := tmp_path / "main.py").write_text("from roles import Acceptor")
+    assert len(load_roles(path)) == 1
+    assert "must not share state" in get_failure(path)
