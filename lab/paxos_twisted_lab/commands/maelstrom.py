@@ -25,6 +25,7 @@ from paxos_twisted_lab.maelstrom.kafka import Kafka
 from paxos_twisted_lab.maelstrom.lin_kv import LinKv
 from paxos_twisted_lab.maelstrom.network import LATENCY_DISTRIBUTIONS
 from paxos_twisted_lab.maelstrom.plan import RunPlan
+from paxos_twisted_lab.maelstrom.services import SERVICES
 from paxos_twisted_lab.maelstrom.topology import TOPOLOGIES
 from paxos_twisted_lab.maelstrom.txn import TxnRwRegister
 from paxos_twisted_lab.maelstrom.workloads import (
@@ -159,12 +160,17 @@ def run_test(program: str, args: Sequence[str], directory: Path | None, output: 
     """
     if args:
         program = f"{shlex.quote(program) if Path(program).exists() else program} {shlex.join(args)}"
-    _run([program], _build_plan(polls_final_reads=False, **options), 1, directory, output)
+    _run([program], _build_plan(polls_final_reads=False, services=SERVICES, **options), 1, directory, output)
 
 
 @maelstrom.command(context_settings={"show_default": True})
 @click.argument("programs", nargs=-1, required=True, metavar="PROGRAM …")
 @click.option("--jobs", type=click.IntRange(1, 64), default=1, help="Number of programs to test concurrently.")
+@click.option(
+    "--services",
+    multiple=True,
+    help=f"Comma-separated services that nodes may use: {', '.join(SERVICES)} or none. Default: by workload.",
+)
 @_run_options(GRADE_DEFAULTS, "2n")
 def grade(programs: Sequence[str], jobs: int, directory: Path | None, output: str, **options: Any) -> None:
     """Test programs under each fault that applies to the workload.
@@ -181,6 +187,7 @@ def _build_plan(
     nemesis: Sequence[str],
     availability: str,
     consistency_models: Sequence[str],
+    services: Sequence[str],
     seed: int | None,
     **fields: Any,
 ) -> RunPlan:
@@ -201,6 +208,7 @@ def _build_plan(
         secrets.randbelow(2**31) if seed is None else seed,
         WorkloadOptions(_parse_choices("--consistency-models", consistency_models, workload_class.consistency_models)),
         concurrency=clients,
+        services=_parse_choices("--services", services, [*SERVICES, "none"]) or None,
         availability=1.0 if availability == "total" else float(availability),
         **fields,
     )

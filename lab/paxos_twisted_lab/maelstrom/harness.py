@@ -340,6 +340,12 @@ class Harness:
             self.failure.set_result(error)
 
     def _serve(self, name: str, handler: Callable[[str, Json], Json], message: Message, _line: bytes) -> None:
+        allowed = self.workload.services if self.plan.services is None else self.plan.services
+        if name not in allowed:
+            raise NodeProtocolError(
+                f"{message.src} used the {name} service, which this exercise does not allow "
+                f"(--services {','.join(allowed) or 'none'})"
+            )
         reply: dict[str, Any] = {**handler(message.src, message.body), "in_reply_to": message.body.get("msg_id")}
         self.network.send(name, message.src, reply)
 

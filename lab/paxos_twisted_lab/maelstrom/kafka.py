@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 from paxos_twisted.common.sanitize import quote_value
 from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, Json
 from paxos_twisted_lab.maelstrom.keys import ACTIVE_KEYS, KeyPool
+from paxos_twisted_lab.maelstrom.services import SERVICES
 from paxos_twisted_lab.maelstrom.workloads import DEFAULT_OPTIONS, QueueWorkload, Reply, WorkloadOptions
 
 REASSIGN_PROBABILITY: Final = 0.05
@@ -68,6 +69,7 @@ class Kafka(QueueWorkload):
     }
     follow_up_types = ("commit_offsets",)
     nemeses = ("none", "delay")
+    services = SERVICES
 
     def __init__(self, rng: Random, options: WorkloadOptions = DEFAULT_OPTIONS) -> None:
         super().__init__(rng, options)

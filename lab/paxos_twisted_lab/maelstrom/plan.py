@@ -24,6 +24,8 @@ class RunPlan(NamedTuple):
     latency_ms: float = 2.5
     latency_dist: str = "uniform"
     topology: str = "grid"
+    services: Sequence[str] | None = None
+    """The services that nodes may use, or None for those of the workload."""
     availability: float = 0.0
     """The fraction of requests that must succeed."""
     polls_final_reads: bool = True

@@ -13,6 +13,8 @@ from paxos_twisted_lab.maelstrom.history import Json
 
 KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, NOT_SUPPORTED = 20, 22, 10
 
+SERVICES: Final = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
+
 STALE_VERSIONS_MAX: Final = 32
 """Maximum number of writes by which a client of the sequential store may lag."""
 

@@ -50,6 +50,8 @@ class Workload(ABC):
     """Request types that Maelstrom counts as part of the preceding operation."""
     nemeses: ClassVar[Sequence[str]]
     """The nemeses that `grade` runs by default. See `paxos_twisted_lab.maelstrom.cases`."""
+    services: ClassVar[Sequence[str]] = ()
+    """The services that `grade` offers by default. No fault affects them, so others would solve the exercise."""
     has_topology: ClassVar[bool] = False
     """Whether nodes receive a `topology` message at startup."""
     has_final_reads: ClassVar[bool] = False
@@ -271,6 +273,7 @@ class GrowOnlyCounter(Workload):
     reply_fields: ClassVar = {"add": "", "read": "value"}
     nemeses = ("none", "delay", "loss", "partition")
     has_final_reads = True
+    services = ("seq-kv",)
     min_delta = 0
 
     def generate(self, client: int) -> Json:

@@ -11,6 +11,7 @@ from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted_lab.commands.maelstrom import WORKLOADS
 from paxos_twisted_lab.maelstrom.cases import CaseResult, run_case
 from paxos_twisted_lab.maelstrom.plan import RunPlan
+from paxos_twisted_lab.maelstrom.services import SERVICES
 
 NODES = Path(__file__).parent / "programs" / "basic_nodes.py"
 
@@ -24,7 +25,8 @@ async def run_node(
     command: Sequence[str] = (sys.executable, "-S", str(NODES)),
     **fields: Any,
 ) -> CaseResult:
-    plan = RunPlan(WORKLOADS[workload], ("partition",), 3, 1, rate=80, time_limit_s=1.5)._replace(**fields)
+    plan = RunPlan(WORKLOADS[workload], ("partition",), 3, 1, rate=80, time_limit_s=1.5, services=SERVICES)
+    plan = plan._replace(**fields)
     return await run_case(plan.nemeses[0], [*command, name], plan, directory / workload / name)
 
 
