@@ -160,7 +160,7 @@ def run_test(program: str, args: Sequence[str], directory: Path | None, output: 
     """
     if args:
         program = f"{shlex.quote(program) if Path(program).exists() else program} {shlex.join(args)}"
-    _run([program], _build_plan(polls_final_reads=False, services=SERVICES, **options), 1, directory, output)
+    _run([program], _build_plan(is_grading=False, services=SERVICES, **options), 1, directory, output)
 
 
 @maelstrom.command(context_settings={"show_default": True})
@@ -175,12 +175,13 @@ def run_test(program: str, args: Sequence[str], directory: Path | None, output: 
 def grade(programs: Sequence[str], jobs: int, directory: Path | None, output: str, **options: Any) -> None:
     """Test programs under each fault that applies to the workload.
 
-    A program earns one point for each test case that it passes.
+    A program earns one point for each test case that it passes. Unlike `test`, this also checks requirements of the
+    exercise that Maelstrom does not, such as replication and availability.
     """
-    _run(programs, _build_plan(**options), jobs, directory, output)
+    _run(programs, _build_plan(is_grading=True, **options), jobs, directory, output)
 
 
-def _build_plan(
+def _build_plan(  # noqa: PLR0913 - one parameter per option
     workload: str,
     nodes: int,
     concurrency: str,
@@ -189,6 +190,8 @@ def _build_plan(
     consistency_models: Sequence[str],
     services: Sequence[str],
     seed: int | None,
+    *,
+    is_grading: bool,
     **fields: Any,
 ) -> RunPlan:
     """Validate the options that Click cannot, and combine them with the remaining `fields` of the plan."""
@@ -201,15 +204,17 @@ def _build_plan(
         raise click.UsageError(f"--availability: expected total or a number from 0 to 1; got {availability}")
     if consistency_models and not workload_class.consistency_models:
         raise click.UsageError(f"--consistency-models does not apply to the {workload} workload")
+    models = _parse_choices("--consistency-models", consistency_models, workload_class.consistency_models)
     return RunPlan(
         workload_class,
         _parse_choices("--nemesis", nemesis, list(NEMESES)) or workload_class.nemeses,
         nodes,
         secrets.randbelow(2**31) if seed is None else seed,
-        WorkloadOptions(_parse_choices("--consistency-models", consistency_models, workload_class.consistency_models)),
+        WorkloadOptions(models, is_grading),
         concurrency=clients,
         services=_parse_choices("--services", services, [*SERVICES, "none"]) or None,
         availability=1.0 if availability == "total" else float(availability),
+        polls_final_reads=is_grading,
         **fields,
     )
 

@@ -277,20 +277,11 @@ class Harness:
         Raises:
             InvalidHistoryError: The nodes did not converge in time.
         """
+        # Read first, because draining commits every offset at every node, which would hide unreplicated commits.
+        if bodies := self.workload.generate_final_reads(self.calls):
+            await self._wait_final_reads(bodies)
         if isinstance(self.workload, QueueWorkload):
             await self._wait_drained(self.workload)
-        if not self.workload.has_final_reads:
-            return
-        start_s, was_correct = time.monotonic(), False
-        while self.stalls.time_left(start_s, CONVERGENCE_TIMEOUT_S) > 0:
-            if self.plan.polls_final_reads:
-                is_correct = await self._find_divergence() is None
-                if is_correct and was_correct:  # A counter can pass through the correct value.
-                    return
-                was_correct = is_correct
-            await asyncio.sleep(POLL_INTERVAL_S)
-        if error := await self._find_divergence():
-            raise self._unless_overloaded(error, start_s)
 
     def check_availability(self) -> None:
         """Check that each type of request succeeded at least once, and that the required fraction of all did.
@@ -419,34 +410,53 @@ class Harness:
                     await asyncio.sleep(ERROR_BACKOFF_S)
 
         workload.rewind()
-        consumers = {client.node: client for client in self._clients if client.node not in self.network.dead}
+        consumers = self._select_clients()
         await asyncio.gather(*map(consume, consumers.values()))
         await self._check()
         try:
-            workload.check_drained(self.calls)
+            workload.check_drained(self.calls, list(consumers))
         except InvalidHistoryError as error:
             return error
         return None
 
-    async def _find_divergence(self) -> InvalidHistoryError | None:
+    async def _wait_final_reads(self, bodies: Sequence[Json]) -> None:
+        start_s, was_correct = time.monotonic(), False
+        while self.stalls.time_left(start_s, CONVERGENCE_TIMEOUT_S) > 0:
+            if self.plan.polls_final_reads:
+                is_correct = await self._find_divergence(bodies) is None
+                if is_correct and was_correct:  # A counter can pass through the correct value.
+                    return
+                was_correct = is_correct
+            await asyncio.sleep(POLL_INTERVAL_S)
+        if error := await self._find_divergence(bodies):
+            raise self._unless_overloaded(error, start_s)
+
+    async def _find_divergence(self, bodies: Sequence[Json]) -> InvalidHistoryError | None:
         """Read every live node, and return the error if any result is not the expected final state."""
 
-        async def read(client: Client) -> Call:
+        async def read(client: Client, body: Json) -> Call:
             for _ in range(FINAL_READ_ATTEMPTS):
-                call = await client.request({"type": "read"}, self._request_timeout_s)
+                call = await client.request(body, self._request_timeout_s)
                 if call.is_ok:
                     break
             return call
 
-        readers = {client.node: client for client in self._clients if client.node not in self.network.dead}
-        final_reads = await asyncio.gather(*map(read, readers.values()))
-        if failed := [call for call in final_reads if not call.is_ok]:
-            return InvalidHistoryError(f"{failed[0].node} did not complete the final read", failed[:1])
+        final_reads: list[Call] = []
+        for body in bodies:
+            reads = await asyncio.gather(*(read(client, body) for client in self._select_clients().values()))
+            if failed := [call for call in reads if not call.is_ok]:
+                text = f"{failed[0].node} did not complete the final read; {self._describe_failures(failed[:1])}"
+                return InvalidHistoryError(text, failed[:1])
+            final_reads += reads
         try:
             self.workload.check_final_reads(self.calls, final_reads)
         except InvalidHistoryError as error:
             return error
         return None
+
+    def _select_clients(self) -> dict[str, Client]:
+        """Return one client for each live node."""
+        return {client.node: client for client in self._clients if client.node not in self.network.dead}
 
     def _describe_failures(self, calls: Sequence[Call]) -> str:
         if replies := [call.reply for call in calls if call.reply is not None]:

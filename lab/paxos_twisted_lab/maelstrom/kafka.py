@@ -1,6 +1,6 @@
 """The `kafka` workload: append-only logs with consumer offsets [Maelstrom, doc/workloads.md].
 
-The checker reports only anomalies that Maelstrom also reports. In particular:
+Unless it is grading, the checker reports only anomalies that Maelstrom also reports. In particular:
 
 - Offsets may be sparse, polls may be stale, and committed offsets are not checked.
 - Every error is indeterminate, whatever its code, and ends the client's session.
@@ -16,11 +16,14 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos_twisted.common.sanitize import quote_value
 from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, Json
-from paxos_twisted_lab.maelstrom.keys import ACTIVE_KEYS, KeyPool
+from paxos_twisted_lab.maelstrom.keys import ACTIVE_KEYS, KeyPool, batch_keys
 from paxos_twisted_lab.maelstrom.services import SERVICES
 from paxos_twisted_lab.maelstrom.workloads import DEFAULT_OPTIONS, QueueWorkload, Reply, WorkloadOptions
 
 REASSIGN_PROBABILITY: Final = 0.05
+
+NO_OFFSET: Final = (0, -1)
+"""Placeholders that programs commonly list for a key without a committed offset."""
 
 
 class SendReply(Reply):
@@ -133,8 +136,22 @@ class Kafka(QueueWorkload):
         for session in sessions:
             _check_sends(session)
             _check_polls(session, logs)
+        if self.options.is_grading:
+            _check_listed_offsets(calls, calls, tolerated=(None, *NO_OFFSET))
 
-    def check_drained(self, calls: Sequence[Call]) -> None:
+    def generate_final_reads(self, calls: Sequence[Call]) -> list[Json]:
+        """When grading, list the offset of every key that has an acknowledged commit."""
+        if not self.options.is_grading:
+            return []
+        commits = [call for call in calls if call.kind == "commit_offsets" and call.is_ok]
+        batches = batch_keys(key for call in commits for key in call.body["offsets"])
+        return [{"type": "list_committed_offsets", "keys": keys} for keys in batches]
+
+    def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:
+        """Check that every node lists a committed offset for each key."""
+        _check_listed_offsets(calls, final_reads, tolerated=())
+
+    def check_drained(self, calls: Sequence[Call], nodes: Sequence[str] = ()) -> None:
         entries = [entry for call in calls for entry in _list_entries(call)]
         polled = [entry for entry in entries if entry.call.kind == "poll"]
         seen = {(entry.key, entry.value) for entry in polled if type(entry.value) is int}
@@ -143,6 +160,33 @@ class Kafka(QueueWorkload):
                 text = f"{entry.value} was acknowledged at offset {entry.offset}, but no poll returned it"
                 later = [other for other in polled if other.key == entry.key and other.offset > entry.offset]
                 raise _make_error("lost write" if later else "unseen write", text, entry, *later[-1:])
+        for node in nodes if self.options.is_grading else ():
+            returned = {(entry.key, entry.offset) for entry in polled if entry.call.node == node}
+            for entry in entries:
+                if entry.call.kind == "send" and (entry.key, entry.offset) not in returned:
+                    text = f"{entry.value} was acknowledged at offset {entry.offset}, but {node} never returned it"
+                    raise _make_error("unreplicated write", text, entry)
+
+
+def _check_listed_offsets(calls: Sequence[Call], reads: Sequence[Call], tolerated: Sequence[int | None]) -> None:
+    """Check that each offset that `reads` list is committed in `calls` or tolerated. None stands for an omitted key.
+
+    Any commit will do, because clients also commit lower offsets, and a program may keep the highest or the latest.
+    """
+    commits: defaultdict[str, dict[int, Call]] = defaultdict(dict)
+    for call in calls:
+        if call.kind == "commit_offsets":
+            for key, offset in call.body["offsets"].items():
+                commits[key][offset] = call
+    for read in reads:
+        if read.kind == "list_committed_offsets" and read.reply is not None and read.is_ok:
+            for key in read.body["keys"]:
+                offset = read.reply["offsets"].get(key)
+                if offset not in commits[key] and offset not in tolerated:
+                    listed = "none, despite a commit" if offset is None else f"{offset}, which no client committed"
+                    text = f"wrong committed offset in log {quote_value(key)}: {read.node} listed {listed}"
+                    earlier = [call for call in commits[key].values() if call.is_ok and call.start_ns <= read.start_ns]
+                    raise InvalidHistoryError(text, [*earlier[-1:], read])
 
 
 def _list_entries(call: Call) -> list[Entry]:

@@ -1,11 +1,14 @@
 """Key and value generation for workloads whose checkers identify a write by its value."""
 
 from collections import Counter
+from collections.abc import Iterable
 from itertools import count
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 from paxos_twisted_lab.maelstrom.workloads import FIRST_VALUE
+
+Key = TypeVar("Key", int, str)
 
 ACTIVE_KEYS: Final = 4
 
@@ -19,6 +22,7 @@ class KeyPool:
     def __init__(self, rng: Random) -> None:
         self.active = list(range(ACTIVE_KEYS))
         self._rng = rng
+        self._unused_keys = count(ACTIVE_KEYS)
         self._values = count(FIRST_VALUE)
         self._write_counts: Counter[int] = Counter()
 
@@ -28,5 +32,15 @@ class KeyPool:
         self._write_counts[key] += 1
         if self._write_counts[key] == WRITES_PER_KEY:
             del self._write_counts[key]
-            self.active[self.active.index(key)] = max(self.active) + 1
+            self.active[self.active.index(key)] = next(self._unused_keys)
         return key, next(self._values)
+
+    def generate_sole_write(self) -> tuple[int, int]:
+        """Return a key that is never written again, and a unique value."""
+        return next(self._unused_keys), next(self._values)
+
+
+def batch_keys(keys: Iterable[Key]) -> list[list[Key]]:
+    """Split the distinct keys into groups that are no larger than those of ordinary requests."""
+    ordered = sorted(set(keys))
+    return [ordered[start : start + ACTIVE_KEYS] for start in range(0, len(ordered), ACTIVE_KEYS)]

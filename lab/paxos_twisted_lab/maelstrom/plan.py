@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from paxos_twisted_lab.maelstrom.workloads import DEFAULT_OPTIONS, Workload, WorkloadOptions
+from paxos_twisted_lab.maelstrom.workloads import Workload, WorkloadOptions
 
 
 class RunPlan(NamedTuple):
@@ -13,7 +13,7 @@ class RunPlan(NamedTuple):
     nemeses: Sequence[str]
     nodes: int
     seed: int
-    options: WorkloadOptions = DEFAULT_OPTIONS
+    options: WorkloadOptions = WorkloadOptions(is_grading=True)
     concurrency: int | None = None
     """The number of clients, or None for two per node."""
     rate: float = 300.0

@@ -4,6 +4,9 @@ Anomalies are named as in [Adya, Weak Consistency, 3.2]. The checker infers no m
 the transaction in a reply, draws dependencies only between acknowledged transactions, and orders two versions of a
 key only if one transaction read the first and wrote the second. Every write dependency is therefore also a read
 dependency, so a write cycle (G0) across keys is reported as G1c, which read uncommitted allows.
+
+Grading also checks each reply against the requests, and that writes reach every node. Nodes need not agree on the last
+value of a key, because neither consistency model requires convergence.
 """
 
 from collections import defaultdict
@@ -13,14 +16,18 @@ from itertools import pairwise
 from random import Random
 from typing import Any, ClassVar, Final, Literal
 
+from paxos_twisted.common.sanitize import quote_value
 from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, Json
-from paxos_twisted_lab.maelstrom.keys import KeyPool
+from paxos_twisted_lab.maelstrom.keys import KeyPool, batch_keys
 from paxos_twisted_lab.maelstrom.workloads import DEFAULT_OPTIONS, Reply, Workload, WorkloadOptions
 
 READ_UNCOMMITTED, READ_COMMITTED = "read-uncommitted", "read-committed"
 
 OPERATIONS_MAX: Final = 4
 """Maximum number of reads and writes in a transaction."""
+
+SOLE_WRITE_PROBABILITY: Final = 0.05
+"""Fraction of graded transactions that write a key of their own, which other nodes can only learn by replication."""
 
 Version = tuple[int, int]
 """A key and one of its values."""
@@ -82,6 +89,8 @@ class TxnRwRegister(Workload):
             else ["r", self.rng.choice(self._keys.active), None]
             for _ in range(self.rng.randint(1, OPERATIONS_MAX))
         ]
+        if self.options.is_grading and self.rng.random() < SOLE_WRITE_PROBABILITY:
+            operations[-1] = ["w", *self._keys.generate_sole_write()]
         return {"type": "txn", "txn": operations}
 
     def check(self, calls: Sequence[Call]) -> None:
@@ -101,6 +110,60 @@ class TxnRwRegister(Workload):
             for read in reads:
                 _check_committed(*read)
             _check_acyclic(dependencies, "circular information flow (G1c): transactions read each other's writes")
+        if self.options.is_grading:
+            _check_replies(calls)
+
+    def generate_final_reads(self, calls: Sequence[Call]) -> list[Json]:
+        """When grading, read every key that has an acknowledged write."""
+        if not self.options.is_grading:
+            return []
+        batches = batch_keys(key for call in calls if call.is_ok for key, _ in _list_writes(call))
+        return [{"type": "txn", "txn": [["r", key, None] for key in keys]} for keys in batches]
+
+    def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:
+        """Check that every node has one of the values that were written to each key."""
+        _check_replies([*calls, *final_reads])
+        writes = {key: (call, value) for call in calls if call.is_ok for key, value in _list_writes(call)}
+        for read in final_reads:
+            assert read.reply is not None
+            for _, key, result in read.reply["txn"]:
+                if result is None:
+                    write, value = writes[key]
+                    text = f"missing write: {read.node} has no value for key {key}, but {write.node} wrote {value}"
+                    raise InvalidHistoryError(text, [write, read], [value])
+
+
+def _list_writes(call: Call) -> list[Version]:
+    return [(key, value) for function, key, value in call.body["txn"] if function == "w"]
+
+
+def _check_replies(calls: Sequence[Call]) -> None:
+    """Check that replies repeat their requests, and that a write explains each value that was read."""
+    writers = {version: call for call in calls for version in _list_writes(call)}
+    for call in calls:
+        if call.reply is None or not call.is_ok:
+            continue
+        operations = call.reply["txn"] or []
+        if [[kind, key, value if kind == "w" else None] for kind, key, value in operations] != call.body["txn"]:
+            raise InvalidHistoryError(f"{call.node} replied with operations that differ from the request's", [call])
+        own_writes = {}
+        for function, key, value in operations:
+            if function == "w":
+                own_writes[key] = value
+            elif key in own_writes:
+                if value != own_writes[key]:
+                    raise _make_read_error(call, key, value, f"the same transaction had written {own_writes[key]}")
+            elif value is not None and not _has_other_writer(writers, call, key, value):
+                hint = ". Return null for a key that has no value" if value == 0 else ""
+                raise _make_read_error(call, key, value, f"no other transaction wrote that{hint}")
+
+
+def _has_other_writer(writers: dict[Any, Call], reader: Call, key: int, value: Any) -> bool:
+    return isinstance(value, int | float) and writers.get((key, value), reader) is not reader
+
+
+def _make_read_error(call: Call, key: int, value: Any, reason: str) -> InvalidHistoryError:
+    return InvalidHistoryError(f"{call.node} returned {quote_value(value)} for key {key}, but {reason}", [call])
 
 
 def _match_reads(transactions: Sequence[Transaction]) -> Iterator[Dependency]:

@@ -21,6 +21,8 @@ class WorkloadOptions(NamedTuple):
 
     consistency_models: Sequence[str] = ()
     """The models to check, out of `Workload.consistency_models`. If empty, the workload chooses."""
+    is_grading: bool = False
+    """Whether to also check the requirements of the exercise that Maelstrom does not check."""
 
 
 DEFAULT_OPTIONS: Final = WorkloadOptions()
@@ -54,8 +56,6 @@ class Workload(ABC):
     """The services that `grade` offers by default. No fault affects them, so others would solve the exercise."""
     has_topology: ClassVar[bool] = False
     """Whether nodes receive a `topology` message at startup."""
-    has_final_reads: ClassVar[bool] = False
-    """Whether the test ends by reading every node until they converge."""
     consistency_models: ClassVar[Sequence[str]] = ()
     """The values that `--consistency-models` accepts."""
     request_timeout_s: ClassVar[float] = 5.0
@@ -89,8 +89,12 @@ class Workload(ABC):
             InconclusiveError: The checker could not reach a verdict.
         """
 
+    def generate_final_reads(self, calls: Sequence[Call]) -> list[Json]:
+        """Return the requests to send to every node at the end of the test, until the nodes converge."""
+        return []
+
     def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:  # noqa: B027 - optional hook
-        """Check the final read from each live node.
+        """Check the final reads from each live node.
 
         Raises:
             InvalidHistoryError: A node has not converged to the expected state. The harness may retry.
@@ -118,8 +122,8 @@ class QueueWorkload(Workload):
         """Return how far the client lags behind the acknowledged messages, or 0 if it has caught up."""
 
     @abstractmethod
-    def check_drained(self, calls: Sequence[Call]) -> None:
-        """Check that some client consumed each acknowledged message.
+    def check_drained(self, calls: Sequence[Call], nodes: Sequence[str] = ()) -> None:
+        """Check that some client consumed each acknowledged message and, when grading, that all `nodes` returned it.
 
         Raises:
             InvalidHistoryError: A message is missing. The harness may retry.
@@ -178,7 +182,6 @@ class Broadcast(Workload):
     reply_fields: ClassVar = {"broadcast": "", "read": "messages"}
     nemeses = ("none", "delay", "loss", "partition")
     has_topology = True
-    has_final_reads = True
 
     def __init__(self, rng: Random, options: WorkloadOptions = DEFAULT_OPTIONS) -> None:
         super().__init__(rng, options)
@@ -220,6 +223,9 @@ class Broadcast(Workload):
             for call in calls
             if call.kind == self.add_type and call.is_ok and call.end_ns is not None
         ]
+
+    def generate_final_reads(self, calls: Sequence[Call]) -> list[Json]:
+        return [{"type": "read"}]
 
     def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:
         """Check that every node has every acknowledged value, and none that was never sent."""
@@ -272,7 +278,6 @@ class GrowOnlyCounter(Workload):
     description = "replicate a grow-only counter"
     reply_fields: ClassVar = {"add": "", "read": "value"}
     nemeses = ("none", "delay", "loss", "partition")
-    has_final_reads = True
     services = ("seq-kv",)
     min_delta = 0
 
@@ -290,6 +295,9 @@ class GrowOnlyCounter(Workload):
                     f"{call.node} replied to a read with {quote_value(call.reply['value'])}; expected an integer",
                     [call],
                 )
+
+    def generate_final_reads(self, calls: Sequence[Call]) -> list[Json]:
+        return [{"type": "read"}]
 
     def check_final_reads(self, calls: Sequence[Call], final_reads: Sequence[Call]) -> None:
         """Check that each final value is the sum of all acknowledged adds and some subset of indeterminate adds."""

@@ -4,9 +4,11 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, Json
 from paxos_twisted_lab.maelstrom.kafka import Kafka
+from paxos_twisted_lab.maelstrom.workloads import WorkloadOptions
 
 
 def request(kind: str, body: Json, reply: Json | None, client: int = 0) -> list[Call]:
@@ -75,3 +77,38 @@ def test_acknowledged_message_must_be_polled(calls: list[Call], pattern: str) ->
     with pytest.raises(InvalidHistoryError, match=pattern):
         Kafka(Random(1)).check_drained(SENDS + calls)
     Kafka(Random(1)).check_drained(SENDS + calls + send(None, 70) + poll(0, A, B, C))
+
+
+GRADER = Kafka(Random(1), WorkloadOptions(is_grading=True))
+COMMITS = request("commit_offsets", {"offsets": {"a": 4}}, {}) + request(
+    "commit_offsets", {"offsets": {"a": 2, "b": 6}}, None
+)
+
+
+def listing(**offsets: int) -> list[Call]:
+    return request("list_committed_offsets", {"keys": ["a"]}, {"offsets": offsets})
+
+
+def test_only_grading_requires_every_node_to_return_a_message() -> None:
+    calls = SENDS + poll(0, A, B, C) + [replace(call, node="n1") for call in poll(0, A, B)]
+    Kafka(Random(1)).check_drained(calls, ["n0", "n1"])
+    GRADER.check_drained(calls, ["n0"])
+    with pytest.raises(InvalidHistoryError, match="offset 6, but n1 never returned it"):
+        GRADER.check_drained(calls, ["n0", "n1"])
+
+
+@pytest.mark.parametrize("offset", [-999, 3, 6])
+def test_only_grading_rejects_invented_committed_offset(offset: int) -> None:
+    Kafka(Random(1)).check(COMMITS + listing(a=offset))
+    with pytest.raises(InvalidHistoryError, match=f"listed {offset}, which no client committed"):
+        GRADER.check(COMMITS + listing(a=offset))
+
+
+@pytest.mark.parametrize("stale", [listing(), listing(a=0), listing(a=-1)])
+def test_only_grading_requires_commits_to_be_listed_eventually(stale: list[Call]) -> None:
+    assert Kafka(Random(1)).generate_final_reads(COMMITS) == []
+    assert GRADER.generate_final_reads(COMMITS) == [stale[0].body]
+    GRADER.check(COMMITS + stale)
+    GRADER.check_final_reads(COMMITS, listing(a=4) + listing(a=2))
+    with pytest.raises(InvalidHistoryError, match="wrong committed offset"):
+        GRADER.check_final_reads(COMMITS, stale)
