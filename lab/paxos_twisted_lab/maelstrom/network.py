@@ -178,10 +178,13 @@ class Network:
                 self._on_error(error)
 
     def find_busiest_node(self) -> str:
-        """Return the live node that sent the most peer messages recently, which is usually the leader."""
+        """Return the live node that recently had the most peer messages and successful replies, usually the leader."""
         counts = dict.fromkeys(sorted(self.nodes), 0)
         for entry in list(self.sent)[-2000:]:
             if entry.src in counts and entry.dest in counts:
+                counts[entry.src] += 1
+                counts[entry.dest] += 1
+            elif entry.src in counts and CLIENT.fullmatch(entry.dest) and entry.body.get("type") != "error":
                 counts[entry.src] += 1
         return max(counts, key=lambda node: (node not in self.dead, counts[node]))
 

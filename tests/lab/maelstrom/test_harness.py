@@ -309,3 +309,13 @@ def test_final_read_with_unexpected_types_is_a_violation() -> None:
     counter_read = Call(1, 1, "n2", {"type": "read"}, 3, 4, {"type": "read_ok", "value": [5]})
     with pytest.raises(InvalidHistoryError, match="n2 has the final value"):
         PnCounter(Random(0)).check_final_reads([counter_read], [counter_read])
+
+
+@pytest.mark.parametrize("messages", ["n0 n2 write, n1 n2 write", "n0 c0 error, n1 c1 error, n2 c2 write_ok"])
+def test_faults_target_a_leader_that_sends_nothing_to_its_peers(messages: str) -> None:
+    net = network.Network(Random(1), lambda: 0, print)
+    net.nodes = frozenset(["n0", "n1", "n2"])
+    for src, dest, kind in map(str.split, messages.split(",")):
+        line = json.dumps({"src": src, "dest": dest, "body": {"type": kind}}).encode()
+        net.sent.append(network.SentMessage(0, src, dest, line))
+    assert net.find_busiest_node() == "n2"
