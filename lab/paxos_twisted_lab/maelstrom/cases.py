@@ -86,6 +86,16 @@ async def _kill_under_load(harness: Harness, seconds: float, *nodes: str) -> Non
     await harness.run_load(seconds, kill)
 
 
+async def _check_exercise(harness: Harness, nemesis: str) -> None:
+    """Reject programs whose history is valid only because they refuse work or avoid the network."""
+    harness.check_communication()
+    await harness.wait_serving("On a healthy network")
+    available = harness.workload.available_nodes
+    if nemesis == "partition" and (available == "all" or (available == "leader" and max_failures(harness))):
+        harness.partition(max(max_failures(harness), 1))
+        await harness.wait_serving(f"With {' and '.join(sorted(harness.network.partitioned))} partitioned")
+
+
 class Nemesis(NamedTuple):
     """A fault schedule, and its duration if the plan has no time limit."""
 
@@ -167,6 +177,8 @@ async def run_case(nemesis: str, command: Sequence[str], plan: RunPlan, director
         await NEMESES[nemesis].run(harness, plan.time_limit_s or NEMESES[nemesis].default_s)
         await harness.wait_converged()
         harness.check_availability()
+        if plan.options.is_grading:
+            await _check_exercise(harness, nemesis)
 
     def build_result(verdict: Verdict, text: str, counterexample: InvalidHistoryError | None = None) -> CaseResult:
         seconds = time.monotonic() - start_s

@@ -53,6 +53,9 @@ POLL_INTERVAL_S: Final = 0.3
 SAMPLE_SIZE_MIN: Final = 10
 """Number of requests of one type after which at least one must have succeeded."""
 
+STREAK_MIN: Final = 10
+"""Number of consecutive requests that a node must complete to count as serving clients."""
+
 MALFORMED_REPLY: Final = 13
 """The indefinite error code that the history records in place of a reply that violates its schema."""
 
@@ -307,6 +310,58 @@ class Harness:
                 raise InvalidHistoryError(text, unexplained[:1])
             raise _make_overload_error(text)
 
+    async def wait_serving(self, context: str) -> None:
+        """Wait until the workload's available nodes complete several requests in a row, including an update.
+
+        The timeout applies only when a request fails, so a slow node passes.
+
+        Args:
+            context: The opening phrase of the error message.
+
+        Raises:
+            InvalidHistoryError: Requests still failed after the recovery timeout, or the history is invalid.
+        """
+        start_s, needs_one = time.monotonic(), self.workload.available_nodes == "leader"
+        waiting = set(self.nodes) - self.network.dead - (self.network.partitioned if needs_one else set())
+
+        async def probe(client: Client) -> Call | None:
+            streak: list[Call] = []
+            while client.node in waiting:
+                streak.append(call := await self._send_request(client))
+                if not self._has_result(call):
+                    if self.stalls.time_left(start_s, RECOVERY_TIMEOUT_S) <= 0:
+                        return call
+                    streak.clear()
+                elif len(streak) >= STREAK_MIN and any(map(self.workload.is_update, streak)):
+                    waiting.difference_update(self.nodes if needs_one else [client.node])
+            return None
+
+        failed = list(filter(None, await asyncio.gather(*map(probe, self._select_clients().values()))))
+        await self._check()
+        if waiting:
+            text = (
+                f"{context}, {' and '.join(sorted(waiting))} did not complete {STREAK_MIN} requests in a row, "
+                f"including an update, within {RECOVERY_TIMEOUT_S:g} s; {self._describe_failures(failed)}"
+            )
+            raise self._unless_overloaded(InvalidHistoryError(text, failed), start_s)
+
+    def check_communication(self) -> None:
+        """Check that the nodes of a replicated workload used the network.
+
+        Raises:
+            InvalidHistoryError: The nodes acknowledged updates without sending a message.
+        """
+        has_updates = any(call.is_ok and self.workload.is_update(call) for call in self.calls)
+        if (
+            self.workload.is_replicated
+            and len(self.nodes) > 1
+            and has_updates
+            and not self.network.server_message_count
+        ):
+            raise InvalidHistoryError(
+                "no node sent a message to a peer or service. Replicate updates with messages, not through shared files"
+            )
+
     def describe_requests(self) -> str:
         """Return the number of successful requests, and the last error. A test can pass despite many errors."""
         failed = [call for call in self.calls if not self._has_result(call)]
@@ -377,7 +432,7 @@ class Harness:
                 await asyncio.sleep(next_s - time.monotonic())
             self.load_periods.append((start_s, time.monotonic()))
 
-    async def _send_request(self, client: Client) -> None:
+    async def _send_request(self, client: Client) -> Call:
         call = await client.request(self.workload.generate(client.number), self._request_timeout_s)
         self.calls.append(call)
         self.workload.on_complete(call)
@@ -387,6 +442,7 @@ class Harness:
             self._on_error(InconclusiveError(text))
         if call.reply is not None and not self._has_result(call):
             await asyncio.sleep(ERROR_BACKOFF_S)
+        return call
 
     async def _wait_drained(self, workload: QueueWorkload) -> None:
         """Require all messages to be available once the nodes have had time to converge."""
@@ -412,6 +468,7 @@ class Harness:
         workload.rewind()
         consumers = self._select_clients()
         await asyncio.gather(*map(consume, consumers.values()))
+        workload.resume()
         await self._check()
         try:
             workload.check_drained(self.calls, list(consumers))
@@ -466,6 +523,8 @@ class Harness:
         return next(filter(None, (self._clients[call.client].ignored_message for call in calls)), "there was no reply")
 
     def _has_result(self, call: Call) -> bool:
+        if self.plan.options.is_grading and call.kind == "write":  # No error is a valid result of a write.
+            return call.is_ok
         return call.is_ok or call.code in self.workload.result_codes
 
     def _was_stalled(self, call: Call) -> bool:

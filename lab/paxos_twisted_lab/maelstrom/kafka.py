@@ -118,8 +118,15 @@ class Kafka(QueueWorkload):
                 offsets = self._uncommitted.setdefault(call.client, {})
                 offsets[key] = max(offsets.get(key, 0), offset)
 
+    def is_update(self, call: Call) -> bool:
+        return call.kind == "send"
+
     def rewind(self) -> None:
         self._is_draining = True
+        self._positions.clear()
+
+    def resume(self) -> None:
+        self._is_draining = False
         self._positions.clear()
 
     def measure_backlog(self, client: int) -> int:

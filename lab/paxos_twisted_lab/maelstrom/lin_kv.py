@@ -48,6 +48,7 @@ class LinKv(Workload):
     description = "implement a linearizable key-value store"
     reply_fields: ClassVar = {"read": "value", "write": "", "cas": ""}
     nemeses = ("none", "delay", "loss", "partition", "crash")
+    available_nodes = "leader"
     result_codes = (KEY_DOES_NOT_EXIST, PRECONDITION_FAILED)
     request_timeout_s = 1.0
 

@@ -75,6 +75,7 @@ class TxnRwRegister(Workload):
     reply_fields: ClassVar = {"txn": "txn"}
     reply_schemas: ClassVar = {"txn": TxnReply}
     nemeses = ("none", "partition")
+    available_nodes = "all"
     consistency_models = (READ_UNCOMMITTED, READ_COMMITTED)
 
     def __init__(self, rng: Random, options: WorkloadOptions = DEFAULT_OPTIONS) -> None:
@@ -92,6 +93,9 @@ class TxnRwRegister(Workload):
         if self.options.is_grading and self.rng.random() < SOLE_WRITE_PROBABILITY:
             operations[-1] = ["w", *self._keys.generate_sole_write()]
         return {"type": "txn", "txn": operations}
+
+    def is_update(self, call: Call) -> bool:
+        return bool(_list_writes(call))
 
     def check(self, calls: Sequence[Call]) -> None:
         """Check that each key's version order is acyclic and, for read committed, that there is no G1 anomaly."""

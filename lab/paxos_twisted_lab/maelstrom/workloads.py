@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from random import Random
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -54,6 +54,11 @@ class Workload(ABC):
     """The nemeses that `grade` runs by default. See `paxos_twisted_lab.maelstrom.cases`."""
     services: ClassVar[Sequence[str]] = ()
     """The services that `grade` offers by default. No fault affects them, so others would solve the exercise."""
+    is_replicated: ClassVar[bool] = True
+    """Whether nodes must communicate to solve the exercise."""
+    available_nodes: ClassVar[Literal["connected", "all", "leader"]] = "connected"
+    """The nodes that must serve clients when grading: every node while the network is connected, all nodes even during
+    a partition, or one node of the majority."""
     has_topology: ClassVar[bool] = False
     """Whether nodes receive a `topology` message at startup."""
     consistency_models: ClassVar[Sequence[str]] = ()
@@ -71,6 +76,10 @@ class Workload(ABC):
 
     def on_complete(self, call: Call) -> None:  # noqa: B027 - optional hook
         """Update the generator's state after a request completes or times out."""
+
+    def is_update(self, call: Call) -> bool:
+        """Return whether a request does more than read."""
+        return call.kind != "read"
 
     def start_audit(self) -> None:  # noqa: B027 - optional hook
         """Queue reads that would reveal data lost during the fault that just ended."""
@@ -118,6 +127,10 @@ class QueueWorkload(Workload):
         """Stop producing messages, and move all clients to the beginning of every queue."""
 
     @abstractmethod
+    def resume(self) -> None:
+        """Produce messages again after `rewind`."""
+
+    @abstractmethod
     def measure_backlog(self, client: int) -> int:
         """Return how far the client lags behind the acknowledged messages, or 0 if it has caught up."""
 
@@ -137,6 +150,7 @@ class Echo(Workload):
     description = "echo each request"
     reply_fields: ClassVar = {"echo": "echo"}
     nemeses = ("none",)
+    is_replicated = False
 
     def generate(self, client: int) -> Json:
         """Return an echo request with a random payload."""
@@ -156,6 +170,8 @@ class UniqueIds(Workload):
     description = "generate globally unique IDs"
     reply_fields: ClassVar = {"generate": "id"}
     nemeses = ("none", "partition")
+    is_replicated = False
+    available_nodes = "all"
 
     def generate(self, client: int) -> Json:
         return {"type": "generate"}
