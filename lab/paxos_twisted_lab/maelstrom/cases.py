@@ -182,6 +182,8 @@ async def run_case(nemesis: str, command: Sequence[str], plan: RunPlan, director
 
     def build_result(verdict: Verdict, text: str, counterexample: InvalidHistoryError | None = None) -> CaseResult:
         seconds = time.monotonic() - start_s
+        if verdict is not Verdict.OK and not harness.failure.done():
+            text += harness.describe_exception()
         trace = () if counterexample is None else build_trace(counterexample, harness.network.sent)
         statistics = None if harness.failure.done() else collect_statistics(harness)
         recording = None

@@ -10,7 +10,7 @@ from paxos_twisted.cli.watch import NODE_COLORS
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError, describe_body, format_values
 from paxos_twisted_lab.maelstrom.network import SentMessage, trace_value
-from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED
+from paxos_twisted_lab.maelstrom.services import KEY_DOES_NOT_EXIST, PRECONDITION_FAILED, SERVICES
 
 CALLS_SHOWN: Final = 8
 MESSAGES_SHOWN: Final = 16
@@ -42,7 +42,10 @@ class TraceEntry(msgspec.Struct):
 
 
 def build_trace(counterexample: InvalidHistoryError, sent: Iterable[SentMessage]) -> list[TraceEntry]:
-    """Collect the messages that involve the counterexample's values, with times relative to its first request."""
+    """Collect the messages that involve the counterexample's values, with times relative to its first request.
+
+    If it has no values to follow, collect the nodes' exchanges with services during its requests.
+    """
     if not counterexample.calls:
         return []
     start_ns = min(call.start_ns for call in counterexample.calls)
@@ -54,15 +57,25 @@ def build_trace(counterexample: InvalidHistoryError, sent: Iterable[SentMessage]
         if call.end_ns is not None and call.reply is not None:
             entries.append(_make_entry(call.end_ns - start_ns, call.replied_by, client, call.reply))
     in_window = [message for message in sent if start_ns <= message.time_ns <= end_ns]
-    for value in counterexample.values:
-        for message in trace_value(value, in_window):
-            entry = _make_entry(message.time_ns - start_ns, message.src, message.dest, message.body)
-            entry.drop_reason = message.drop_reason
-            if message.delivered_ns is not None:
-                entry.delivered_ms = round((message.delivered_ns - start_ns) / 1e6, 1)
-            if entry not in entries:
-                entries.append(entry)
+    if counterexample.values:
+        messages = [message for value in counterexample.values for message in trace_value(value, in_window)]
+    else:
+        messages = [message for call in counterexample.calls for message in _trace_services(call, in_window)]
+    for message in messages:
+        entry = _make_entry(message.time_ns - start_ns, message.src, message.dest, message.body)
+        entry.drop_reason = message.drop_reason
+        if message.delivered_ns is not None:
+            entry.delivered_ms = round((message.delivered_ns - start_ns) / 1e6, 1)
+        if entry not in entries:
+            entries.append(entry)
     return sorted(entries, key=lambda entry: entry.ms)
+
+
+def _trace_services(call: Call, sent: Iterable[SentMessage]) -> list[SentMessage]:
+    """Return the last messages between a request's node and the services before the reply."""
+    links = [{call.node, service} for service in SERVICES]
+    during = (message for message in sent if call.start_ns <= message.time_ns <= (call.end_ns or call.start_ns))
+    return [message for message in during if {message.src, message.dest} in links][-MESSAGES_SHOWN:]
 
 
 def _make_entry(time_ns: int, src: str, dest: str, body: dict[str, Any]) -> TraceEntry:

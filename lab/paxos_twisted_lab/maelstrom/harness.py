@@ -370,6 +370,11 @@ class Harness:
             return f"{text}; {self._describe_failures(failed)}"
         return f"{text}; the others timed out" if failed else text
 
+    def describe_exception(self) -> str:
+        """Return an error message suffix if a node logged a stack trace, as a dying thread does, otherwise ""."""
+        causes = ((node, process.find_exception()) for node, process in self._processes.items())
+        return next((f". From {node}'s stderr: {cause}" for node, cause in causes if cause), "")
+
     async def close(self) -> None:
         """Kill all node processes."""
         self._sampler.cancel()

@@ -50,6 +50,9 @@ CRASH_PATTERN: Final = re.compile(
 )
 """The cause of a crash in Go, in Rust, and in Java or JavaScript. These runtimes print it before the stack trace."""
 
+TRACEBACK_PATTERN: Final = re.compile(r'^  File "(.*)", (line \d+).*\n(?:    .*\n)*(\S.*)', re.MULTILINE)
+"""The innermost file and line of a Python traceback, and its exception."""
+
 
 def parse_command(text: str) -> list[str]:
     """Convert a file name or command line to an argument list.
@@ -155,6 +158,13 @@ class NodeProcess:
             raise InconclusiveError(f"{self.node} is not keeping up with stdin: {unread >> 20} MB are buffered")
         pipe.write(line + b"\n")
 
+    def find_exception(self) -> str:
+        """Return the cause of the last stack trace on stderr, or "" if there is none."""
+        stderr = self._stderr_tail.decode(errors="replace")
+        causes = [f"{cause} ({Path(file).name}, {line})" for file, line, cause in TRACEBACK_PATTERN.findall(stderr)]
+        causes += CRASH_PATTERN.findall(stderr)
+        return _format_cause(causes[-1]) if causes else ""
+
     async def kill(self) -> None:
         """Kill the process and its process group."""
         for task in self._tasks:
@@ -202,10 +212,8 @@ class NodeProcess:
         await asyncio.wait([self._tasks[1]], timeout=1)  # Drain stderr, which may contain the cause.
         status = f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
         stderr = self._stderr_tail.decode(errors="replace").strip()
-        lines = [cause.replace("\n", " ") for cause in CRASH_PATTERN.findall(stderr)] or stderr.splitlines()
-        return f"{self.node} {status}" + (
-            f". From stderr: {escape_control_chars(lines[-1].strip()[:EXCERPT_CHARS_MAX])}" if lines else ""
-        )
+        lines = CRASH_PATTERN.findall(stderr) or stderr.splitlines()
+        return f"{self.node} {status}" + (f". From stderr: {_format_cause(lines[-1])}" if lines else "")
 
     async def _read_stderr(self, process: asyncio.subprocess.Process, log: Path) -> None:
         assert process.stderr is not None
@@ -225,6 +233,10 @@ class NodeProcess:
                         NodeProtocolError(f"{self.node} uses more than {MEMORY_BYTES_MAX >> 20:,} MB of memory")
                     )
                     return
+
+
+def _format_cause(text: str) -> str:
+    return escape_control_chars(text.replace("\n", " ").strip()[:EXCERPT_CHARS_MAX])
 
 
 def _describe_spawn_error(error: Exception, program: Path) -> str:

@@ -15,6 +15,7 @@ import pytest
 from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted_lab.maelstrom import harness, network, node_process, stalls
 from paxos_twisted_lab.maelstrom.cases import run_case
+from paxos_twisted_lab.maelstrom.diagram import build_trace
 from paxos_twisted_lab.maelstrom.history import Call, InvalidHistoryError
 from paxos_twisted_lab.maelstrom.lin_kv import LinKv
 from paxos_twisted_lab.maelstrom.network import NodeProtocolError
@@ -216,6 +217,10 @@ ECHO_LOOP = f"{INIT_REPLY}for line in sys.stdin: message = json.loads(line); b =
             "Inconclusive: the replies exceed 2 MB",
         ),
         (INIT_REPLY + "for line in sys.stdin: pass", "After startup, no request succeeded within 2 s"),
+        (
+            "import threading; t = threading.Thread(target=lambda: {}['a']); t.start(); t.join()\n" + ECHO_LOOP,
+            r"After startup, .* within 2 s.* From n0's stderr: KeyError: 'a' \(node.py, line 5\)",
+        ),
     ],
 )
 def test_misbehaving_node_gets_specific_error(
@@ -319,3 +324,11 @@ def test_faults_target_a_leader_that_sends_nothing_to_its_peers(messages: str) -
         line = json.dumps({"src": src, "dest": dest, "body": {"type": kind}}).encode()
         net.sent.append(network.SentMessage(0, src, dest, line))
     assert net.find_busiest_node() == "n2"
+
+
+def test_trace_of_a_stale_read_includes_the_service() -> None:
+    line = b'{"src": "", "dest": "", "body": {}}'
+    links = [(0, "n1", "seq-kv"), (2, "n1", "seq-kv"), (3, "n2", "seq-kv"), (3, "n1", "n2"), (4, "seq-kv", "n1")]
+    sent = [network.SentMessage(ms * 10**6, src, dest, line) for ms, src, dest in links]
+    trace = build_trace(InvalidHistoryError("stale", [read(1, 10**6, 5 * 10**6, 0)]), sent)
+    assert [entry.dest for entry in trace] == ["n1", "seq-kv", "n1", "c1"]
