@@ -27,7 +27,7 @@ async def run_node(
 ) -> CaseResult:
     plan = RunPlan(WORKLOADS[workload], ("partition",), 3, 1, rate=80, time_limit_s=1.5, services=SERVICES)
     plan = plan._replace(**fields)
-    return await run_case(plan.nemeses[0], [*command, name], plan, directory / workload / name)
+    return await run_case(plan.nemeses[0], [*command, name], plan, directory / workload / name / str(plan.seed))
 
 
 async def find_failure(directory: Path, workload: str, name: str, **fields: Any) -> CaseResult:

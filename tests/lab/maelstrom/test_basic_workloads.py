@@ -23,6 +23,7 @@ CORRECT = [
     ("g-counter", "StoredCounter"),
     ("pn-counter", "Counter"),
     ("lin-kv", "Proxy"),
+    ("txn-rw-register", "Registers"),
 ]
 
 WRONG = [
@@ -50,6 +51,11 @@ def test_correct_programs_pass(seed: int, tmp_path: Path) -> None:
         assert result.verdict is Verdict.OK, (program, result.text)
 
 
+def test_log_with_a_single_leader_passes(tmp_path: Path) -> None:
+    result = asyncio.run(run_node(tmp_path, "kafka", "Log", nemeses=["none"], availability=1))
+    assert result.verdict is Verdict.OK, result.text
+
+
 def test_wrong_programs_fail_with_an_explanation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(harness, "CONVERGENCE_TIMEOUT_S", 2.0)
     monkeypatch.setattr(stalls, "OVERLOADED_FRACTION", float("inf"))
@@ -58,6 +64,35 @@ def test_wrong_programs_fail_with_an_explanation(tmp_path: Path, monkeypatch: py
         assert result.verdict is Verdict.VIOLATION, (name, result.text)
         assert re.search(pattern, result.text), name
         assert result.trace, name
+
+
+@pytest.mark.parametrize(
+    ("workload", "name", "nemesis", "pattern"),
+    [
+        ("echo", "EchoOnce", "none", "On a healthy network, n0 and n1 and n2 did not complete"),
+        ("unique-ids", "IdsFromFirstNode", "partition", "partitioned, .* did not complete"),
+        ("broadcast", "SetInSharedFile", "none", "no node sent a message"),
+        ("g-set", "SetWithOneWriter", "none", "n1 and n2 did not complete"),
+        ("g-counter", "CounterAlwaysZero", "none", "did not complete"),
+        ("lin-kv", "Proxy", "none", "used the lin-kv service, which this exercise does not allow"),
+        ("lin-kv", "CentralStore", "partition", "With n2 partitioned, n0 and n1 did not complete"),
+        ("kafka", "LogWithLocalPolls", "none", "unreplicated write"),
+        ("kafka", "LogWithLocalCommits", "none", "wrong committed offset"),
+        ("txn-rw-register", "RegistersWithoutMerge", "none", "missing write"),
+        ("txn-rw-register", "RegistersOnFirstNode", "partition", "partitioned, .* did not complete"),
+    ],
+)
+def test_program_that_evades_the_exercise_earns_no_point(
+    workload: str, name: str, nemesis: str, pattern: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(harness, "CONVERGENCE_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(harness, "RECOVERY_TIMEOUT_S", 2.0)
+    monkeypatch.setattr(stalls, "OVERLOADED_FRACTION", float("inf"))
+    if nemesis == "partition":
+        monkeypatch.setattr(WORKLOADS[workload], "request_timeout_s", 1.0)
+    result = asyncio.run(find_failure(tmp_path, workload, name, nemeses=[nemesis], services=None))
+    assert result.verdict is Verdict.VIOLATION
+    assert re.search(pattern, result.text), result.text
 
 
 def test_total_availability_is_enforced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

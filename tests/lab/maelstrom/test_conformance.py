@@ -150,3 +150,20 @@ def test_stalls_extend_timeouts(
         monitor.measure(0, now_s)
     assert monitor.time_left(0, 10) == pytest.approx(left_s)
     assert monitor.was_overloaded(0, 10) == is_overloaded
+
+
+@pytest.mark.parametrize(
+    ("command", "is_grading", "services"),
+    [
+        ("test --bin node", False, tuple(create_services(Random(1)))),
+        ("grade node", True, None),
+        ("grade node --services lin-tso,seq-kv", True, ("lin-tso", "seq-kv")),
+    ],
+)
+def test_only_grade_is_stricter_than_maelstrom(
+    command: str, is_grading: bool, services: tuple | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plans = []
+    monkeypatch.setattr(maelstrom, "_run", lambda _programs, plan, *_: plans.append(plan))
+    CliRunner().invoke(maelstrom.maelstrom, f"{command} -w lin-kv")
+    assert [(plan.options.is_grading, plan.services) for plan in plans] == [(is_grading, services)]

@@ -261,7 +261,7 @@ def test_correct_and_buggy_stores_are_graded_in_one_run(tmp_path: Path) -> None:
     if subprocess.run(["perl", "-MJSON::PP", "-e1"], check=False, capture_output=True).returncode == 0:
         programs[str(PROGRAMS / "lost_update.pl")] = False
     options = ("-w", "lin-kv", "--nemesis", "partition", "--time-limit", 10, "--jobs", 4, "--json", "--dir", tmp_path)
-    result = run("paxoscluster", "maelstrom", "grade", *programs, *options)
+    result = run("paxoscluster", "maelstrom", "grade", *programs, *options, "--services", "lin-kv")
     assert result.returncode == 3, result.stderr
     submissions = json.loads(result.stdout)["submissions"]
     assert {submission["program"]: submission["verdict"] == "ok" for submission in submissions} == programs, (

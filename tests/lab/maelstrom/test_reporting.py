@@ -57,3 +57,8 @@ def test_commits_are_not_operations_and_final_polls_are_not_load() -> None:
     harness.network.server_message_count = 12
     statistics = collect_statistics(harness)
     assert (statistics.rate, statistics.server_msgs_per_op) == (0.5, 6)
+
+
+def test_failed_write_is_not_a_result() -> None:
+    with pytest.raises(InvalidHistoryError, match="1 of 2 requests failed"):
+        replay("lin-kv", call("write"), call("write", 20), availability=1).check_availability()

@@ -1,5 +1,6 @@
 """Correct and subtly wrong nodes for the basic workloads. Usage: basic_nodes.py CLASS."""
 
+import fcntl
 import itertools
 import json
 import os
@@ -221,6 +222,118 @@ class ProxyToSeqKv(Proxy):
 
 class ProxyToLwwKv(Proxy):
     service = "lww-kv"
+
+
+class CentralStore(Node):
+    """A store whose only copy is on n2, which replies directly to the other nodes' clients."""
+
+    def receive(self, message):
+        if message["body"]["type"] == "init" or self.name == "n2":
+            super().receive(message)
+        else:
+            print(json.dumps({**message, "dest": "n2"}), flush=True)
+
+    def read(self, body):
+        return {"value": self.state.get(body["key"])}
+
+    def write(self, body):
+        self.state[body["key"]] = body["value"]
+
+    def cas(self, body):
+        if self.state.get(body["key"]) != body["from"]:
+            return {"type": "error", "code": 22}
+        self.state[body["key"]] = body["to"]
+        return None
+
+
+class EchoOnce(Echo):
+    def echo(self, body):
+        return super().echo(body) if next(self.counter) == 1 else {"type": "error", "code": 11}
+
+
+class SetWithOneWriter(Set):
+    def add(self, body):
+        return super().add(body) if self.name == "n0" else {"type": "error", "code": 11}
+
+
+class SetInSharedFile(Node):
+    def topology(self, body):
+        pass
+
+    def broadcast(self, body):
+        with open("../values", "a") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            print(body["message"], file=file)
+
+    def read(self, _body):
+        with open("../values", "a+") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            file.seek(0)
+            return {"messages": list(map(int, file))}
+
+
+class CounterAlwaysZero(Counter):
+    """A counter that leaves the outcome of every real addition unknown."""
+
+    def add(self, body):
+        return {"type": "error", "code": 13} if body["delta"] else None
+
+
+class Registers(Node):
+    """A totally available store in which the highest value wins."""
+
+    def txn(self, body):
+        for operation in body["txn"]:
+            if operation[0] == "w":
+                self.state[str(operation[1])] = operation[2]
+            operation[2] = self.state.get(str(operation[1]))
+        return {"txn": body["txn"]}
+
+    merge, tick = Counter.merge, Counter.tick
+
+
+class RegistersWithoutMerge(Registers):
+    def merge(self, body):
+        pass
+
+
+class RegistersOnFirstNode(RegistersWithoutMerge):
+    def txn(self, body):
+        return super().txn(body) if self.name == "n0" else (yield "n0", body)
+
+
+class Log(Node):
+    """A log on n0, in which the latest commit wins and a key without commits has offset 0."""
+
+    forwarded = ("send", "poll", "commit_offsets", "list_committed_offsets")
+
+    def receive(self, message):
+        body = message["body"]
+        if body["type"] in self.forwarded and self.name != "n0":
+            print(json.dumps({**message, "dest": "n0"}), flush=True)
+        elif body["type"] == "send":
+            log = self.state.setdefault(body["key"], [])
+            log.append([len(log), body["msg"]])
+            self.reply(message, {"offset": len(log) - 1})
+        else:
+            super().receive(message)
+
+    def poll(self, body):
+        return {"msgs": {key: self.state.get(key, [])[start:] for key, start in body["offsets"].items()}}
+
+    def commit_offsets(self, body):
+        self.state.update({("commit", key): offset for key, offset in body["offsets"].items()})
+
+    def list_committed_offsets(self, body):
+        return {"offsets": {key: self.state.get(("commit", key), 0) for key in body["keys"]}}
+
+
+class LogWithLocalPolls(Log):
+    forwarded = ("send", "commit_offsets", "list_committed_offsets")
+
+
+class LogWithLocalCommits(Log):
+    forwarded = ("send", "poll")
 
 
 if __name__ == "__main__":
