@@ -14,6 +14,7 @@ interface LessonState {
   references: string[];
   tasks: [instruction: string, explanation: string][];
   completed: number;
+  is_off_track: boolean;
   violation: string;
   node_actions: [node: number, actions: string[]][];
   cluster_actions: string[];
@@ -42,11 +43,18 @@ const previouslyCompleted = signal(0); // Hides a task's explanation until its a
 const errorMessage = signal("");
 let server: ReturnType<typeof connect> | null = null;
 
-const perform = (command: string) => {
+function send(message: object): void {
   errorMessage.value = "";
   selected.value = null;
-  server!.send({ action: command });
-};
+  server!.send(message);
+}
+
+const perform = (action: string) => send({ action });
+
+function solve(): void {
+  send({ redo: true }); // Rewind first, so that the whole solution is animated.
+  send({ solve: true });
+}
 
 function open(view: string, name?: string): () => void {
   lessonState.value = null;
@@ -110,15 +118,23 @@ function Landing(props: { view: string; title: string; text: string }) {
 
 function Tasks(props: { completed: number; next: string | null }) {
   const { completed } = props,
-    { tasks } = lessonState.value!;
+    { tasks, is_off_track } = lessonState.value!;
   return (
     <>
       <ol class="tasks" aria-live="polite">
         {tasks.slice(0, completed + 1).map(([instruction, explanation], i) => (
           <li class={i < completed ? "done" : ""}>
             <b>{instruction}</b>
-            {i === completed - 1 && <span>{explanation}</span>}
-            {i === completed && <button onClick={() => server!.send({ solve: true })}>Show me</button>}
+            {i === completed - 1 && !is_off_track && <span>{explanation}</span>}
+            {i === completed && is_off_track && (
+              <>
+                <p class="fault" role="alert">
+                  The run has departed from this task. Explore further, or redo the task to continue.
+                </p>
+                <button onClick={() => send({ redo: true })}>Redo task</button>
+              </>
+            )}
+            {i === completed && <button onClick={solve}>Show me</button>}
           </li>
         ))}
       </ol>
@@ -231,7 +247,7 @@ function Sidebar(props: { view: string }) {
       <p class="visually-hidden" role="status">
         {playing.value ? "" : rec.data.events.findLast((event) => event.t >= rec.data.from!)?.text}
       </p>
-      <button class="more" onClick={() => server!.send({ start: route.value[2] })}>
+      <button class="more" onClick={() => send({ start: route.value[2] })}>
         Reset
       </button>
     </div>

@@ -163,8 +163,9 @@ class Game:
             wait
             admit
 
-        NODE is an ID or one of `leader`, `follower`, `down`, `paused` and `first` (the initial leader). MESSAGE is an
-        ID, or a pattern such as `Accept` or `Accept 3>1` that selects the oldest match.
+        NODE is an ID or a role: `leader`, `follower`, `running`, `paused`, `down`, `first` (the initial leader) or
+        `any`. MESSAGE is an ID, `any`, a type such as `Accept`, or a type with two NODEs such as `Accept leader>1`.
+        The lowest node or the oldest message that matches is selected.
 
         Raises:
             ValueError: The action is invalid, or the game has ended.
@@ -190,6 +191,14 @@ class Game:
                 self._has_crashed = True
                 raise ValueError("A node failed an internal consistency check and stopped.") from error
         self._record_replies()
+
+    def matches(self, action: str, pattern: str) -> bool:
+        """Return whether `action`, such as "kill 2", is currently a way to do `pattern`, such as "kill follower"."""
+        verb, _, target = action.partition(" ")
+        pattern_verb, _, pattern_target = pattern.partition(" ")
+        find = self._find_held if verb in ("deliver", "drop") else self._find_nodes
+        targets = find(target)
+        return action == pattern or (verb == pattern_verb and bool(targets) and targets[0] in find(pattern_target))
 
     def dispatch(self, verb: str, target: str) -> None:
         """Start an action of `perform` without waiting for its effects."""
@@ -255,19 +264,25 @@ class Game:
         self._record_event("fault" if is_partitioned else "recovery", text, node)
 
     def _resolve_node(self, target: str) -> NodeId:
+        if not (nodes := self._find_nodes(target)):
+            raise ValueError(f"no node matches {target!r}")
+        return nodes[0]
+
+    def _find_nodes(self, target: str) -> list[NodeId]:
         cluster = self.cluster
-        leader, running = cluster.leader(), [node for node in cluster.ids if cluster.nodes[node].is_running]
+        leader, up = cluster.leader(), [node for node in cluster.ids if cluster.nodes[node].is_running]
+        running = [node for node in up if not cluster.nodes[node].is_paused]
         candidates: dict[str, list[NodeId]] = {
             "leader": [] if leader is None else [leader],
             "first": [] if self._initial_leader is None else [self._initial_leader],
             "follower": [node for node in running if node != leader],
-            "paused": [node for node in running if cluster.nodes[node].is_paused],
-            "down": [node for node in cluster.ids if node not in running],
+            "running": running,
+            "paused": [node for node in up if node not in running],
+            "down": [node for node in cluster.ids if node not in up],
+            "any": list(cluster.ids),
             **{str(node): [node] for node in cluster.ids},
         }
-        if not candidates.get(target):
-            raise ValueError(f"no node matches {target!r}")
-        return candidates[target][0]
+        return candidates.get(target, [])
 
     # Manual delivery
 
@@ -279,14 +294,19 @@ class Game:
         return True
 
     def _pop_held(self, target: str) -> HeldMessage:
-        for message_id, held in self.held.items():
-            if target in (
-                str(message_id),
-                held.message.kind,
-                f"{held.message.kind} {held.message.src}>{held.message.dst}",
-            ):
-                return self.held.pop(message_id)
-        raise ValueError(f"no pending message matches {target!r}")
+        if not (message_ids := self._find_held(target)):
+            raise ValueError(f"no pending message matches {target!r}")
+        return self.held.pop(message_ids[0])
+
+    def _find_held(self, target: str) -> list[int]:
+        name, _, route = target.partition(" ")
+        src, _, dst = (route or "any>any").partition(">")
+        senders, receivers = self._find_nodes(src), self._find_nodes(dst)
+        return [
+            message_id
+            for message_id, (_, _, message) in self.held.items()
+            if name in ("any", str(message_id), message.kind) and message.src in senders and message.dst in receivers
+        ]
 
     # Virtual time
 

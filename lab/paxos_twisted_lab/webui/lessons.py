@@ -17,14 +17,20 @@ LESSONS_DIR: Final = Path(__file__).with_name("lessons")
 GAMES_DIR: Final = Path(__file__).with_name("games")
 """The directory of games: lessons whose goal is to violate an invariant, usually with one rule disabled."""
 
+CLUSTER_ACTIONS: Final = ("request all", "wait", "admit")
+"""The actions that do not apply to a particular node."""
 
-ACTIONS: Final = ("request", "request all", "kill", "pause", "partition", "wipe", "wait", "admit")
+ACTIONS: Final = ("request", "kill", "pause", "partition", "wipe", *CLUSTER_ACTIONS)
 """The actions that a lesson can enable. Restart, resume and heal are always available."""
 
 
 class TaskGoal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The conditions that must all hold for a task to be complete."""
 
+    actions: list[str] = []
+    """The actions that the player must perform, in order, as patterns for `Game.matches`."""
+    free_delivery: bool = False
+    """Whether the player may also deliver any message at any time."""
     replies: int = 0
     """The minimum number of replies since the task started."""
     delivered: str = ""
@@ -41,6 +47,11 @@ class TaskGoal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if self.event and self.event not in events:
             raise ValueError(f"unknown event {self.event!r}; choose from {', '.join(events)}")
 
+    @property
+    def is_guided(self) -> bool:
+        """Whether the goal specifies the player's actions, which makes every other action wrong."""
+        return bool(self.actions) or self.free_delivery
+
 
 class Task(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One step of a lesson."""
@@ -49,8 +60,12 @@ class Task(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     goal: TaskGoal
     explanation: str
     """The text shown when the task is complete."""
-    solution: list[str]
-    """A sequence of actions for `Game.perform` that completes the task."""
+    solution: list[str] = []
+    """A sequence of actions for `Game.perform` that completes the task. The default is the goal's actions."""
+
+    def __post_init__(self) -> None:
+        if not self.solution and not self.goal.is_guided:
+            raise ValueError("a task needs a solution, or a goal with actions or free_delivery")
 
 
 class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -98,31 +113,71 @@ class LessonAttempt:
 
     def __init__(self, lesson: Lesson) -> None:
         self.lesson = lesson
+        self._start()
+
+    def _start(self) -> None:
+        lesson = self.lesson
         self.game = Game(lesson.title, lesson.cluster, MUTANTS[lesson.rule] if lesson.rule else None)
         self.recording = self.game.get_recording()
         """The recording up to the latest action."""
         self.completed = 0
         """The number of completed tasks."""
+        self.is_off_track = False
+        """Whether the run has departed from the current task, which must then be redone."""
+        self._history: list[str] = []
         self._begin_task()
 
     def _begin_task(self) -> None:
         self._baseline = len(self.game.list_events()), len(self.recording.messages), _count_replies(self.recording)
+        self._task_start = len(self._history)
+        self._task = self.lesson.tasks[self.completed] if self.completed < len(self.lesson.tasks) else None
+        self._remaining_actions = list(self._task.goal.actions) if self._task else []
 
     def perform(self, action: str) -> None:
-        """Perform an action, and advance to the next task if it completes the current one."""
+        """Perform an action, and advance to the next task if it completes the current one.
+
+        A wrong action takes effect too, so that the player can see its consequences.
+        """
+        # Match first, because the action may change the roles.
+        is_next = bool(self._remaining_actions) and self.game.matches(action, self._remaining_actions[0])
         self.game.perform(action)
+        self._history.append(action)
         self.recording = self.game.get_recording()
-        if self.completed < len(self.lesson.tasks) and self._is_goal_met(
-            self.lesson.tasks[self.completed].goal, self.recording
-        ):
+        if self._task is None or self.is_off_track:
+            return
+        goal = self._task.goal
+        if is_next:
+            del self._remaining_actions[0]
+        elif goal.is_guided and not (goal.free_delivery and action.startswith("deliver ")):
+            self.is_off_track = True
+            return
+        if self._remaining_actions:
+            return
+        if self._is_goal_met(goal, self.recording):
             self.completed += 1
             self._begin_task()
+        elif goal.is_guided and not (goal.free_delivery and self.game.held):  # No permitted action is left.
+            self.is_off_track = True
+
+    def redo_task(self) -> None:
+        """Return to the start of the current task by replaying the earlier tasks, which is deterministic."""
+        if len(self._history) > self._task_start:
+            actions = self._history[: self._task_start]
+            self._start()
+            for action in actions:
+                self.perform(action)
 
     def solve_task(self) -> None:
-        """Perform the solution of the current task."""
-        for task in self.lesson.tasks[self.completed : self.completed + 1]:
-            for action in task.solution:
+        """Perform the solution of the current task, from the start of the task."""
+        if (task := self._task) is None:
+            return
+        self.redo_task()
+        completed = self.completed
+        for action in task.solution or task.goal.actions:
+            if self.completed == completed:
                 self.perform(action)
+        while task.goal.free_delivery and self.completed == completed:
+            self.perform("deliver any")
 
     def _is_goal_met(self, goal: TaskGoal, recording: Recording) -> bool:
         events, messages, replies = self._baseline

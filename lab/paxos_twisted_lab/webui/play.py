@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from paxos_twisted_lab.webui.lessons import Lesson, LessonAttempt
+from paxos_twisted_lab.webui.lessons import CLUSTER_ACTIONS, Lesson, LessonAttempt
 from paxos_twisted_lab.webui.server import Send, View, ViewSession
 
 GAMES_MAX: Final = 10
@@ -28,7 +28,7 @@ class LessonSession(ViewSession):
         send({"lessons": [(name, lesson.title) for name, lesson in lessons.items()]})
 
     def on_message(self, message: Any) -> None:
-        """Handle `{"start": name}`, `{"action": "kill 2"}` or `{"solve": true}`, and send the new state."""
+        """Handle `{"start": name}`, `{"action": "kill 2"}`, `{"redo": true}` or `{"solve": true}`, and send the state."""
         match message:
             case {"start": str(name)}:
                 if name not in self._lessons:
@@ -38,6 +38,8 @@ class LessonSession(ViewSession):
                 self._attempt = LessonAttempt(self._lessons[name])
             case {"action": str(action)}:
                 self._require_attempt().perform(action)
+            case {"redo": True}:
+                self._require_attempt().redo_task()
             case {"solve": True}:
                 self._require_attempt().solve_task()
             case _:
@@ -77,10 +79,11 @@ class LessonSession(ViewSession):
                 "references": lesson.references,
                 "tasks": [(task.instruction, task.explanation) for task in lesson.tasks],
                 "completed": attempt.completed,
+                "is_off_track": attempt.is_off_track,
                 "violation": game.violation,
                 "node_actions": [
                     (node, [verb for verb in game.get_actions(node) if verb in actions]) for node in game.cluster.ids
                 ],
-                "cluster_actions": [verb for verb in lesson.actions if verb in ("wait", "admit", "request all")],
+                "cluster_actions": [verb for verb in lesson.actions if verb in CLUSTER_ACTIONS],
             }
         )

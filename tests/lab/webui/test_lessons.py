@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from paxos_twisted_lab.webui.game import Game, GameConfig
-from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, Lesson, LessonAttempt, load_lessons
+from paxos_twisted_lab.webui.lessons import CLUSTER_ACTIONS, GAMES_DIR, LESSONS_DIR, Lesson, LessonAttempt, load_lessons
 from paxos_twisted_lab.webui.play import GAMES_MAX, make_lesson_view
 
 TEACHING_GUIDE = Path(__file__).parents[3] / "docs/teaching.md"
@@ -45,6 +45,92 @@ def test_game_solution_fails_with_rule_enabled(name: str) -> None:
             attempt.perform(action)
     assert not attempt.game.violation
     assert not attempt.completed
+
+
+def play(name: str, actions: list[str]) -> LessonAttempt:
+    attempt = LessonAttempt(ALL_LESSONS[name])
+    for action in actions:
+        attempt.perform(action)
+    return attempt
+
+
+def list_buttons(attempt: LessonAttempt) -> dict[str, set[str]]:
+    """Map each available action to the patterns that describe it, judging by the roles that the player sees."""
+    game, states = attempt.game, attempt.recording.states
+    first = next((state.node for state in states if state.role == "leader"), 1)
+    roles = {node: {"any"} for node in game.cluster.ids} | {state.node: {state.role, "any"} for state in states}
+    leaders = [node for node in roles if "leader" in roles[node]]
+    roles[first].add("first")
+    if len(leaders) > 1:
+        roles[first].discard("leader")
+    for names in roles.values():
+        if names.isdisjoint({"down", "paused"}):
+            names.add("running")
+    buttons = {action: {action} for action in attempt.lesson.actions if action in CLUSTER_ACTIONS}
+    for node in game.cluster.ids:
+        for verb in game.get_actions(node):
+            if verb in (*attempt.lesson.actions, "restart", "resume", "heal"):
+                buttons[f"{verb} {node}"] = {f"{verb} {role}" for role in roles[node]}
+    for number, (_, _, message) in game.held.items():
+        routes = ["", *(f" {src}>{dst}" for src in roles[message.src] for dst in roles[message.dst])]
+        for verb in ("deliver", "drop"):
+            buttons[f"{verb} {number}"] = {f"{verb} any", *(f"{verb} {message.kind}{route}" for route in routes)}
+    return buttons
+
+
+@pytest.mark.parametrize("name", load_lessons([LESSONS_DIR]))
+def test_every_button_at_every_step(name: str) -> None:
+    """A wrong button stops the lesson until the task is redone, and the lesson can be completed after a right one."""
+    attempt, history = play(name, []), list[str]()
+    for number, task in enumerate(attempt.lesson.tasks):
+        steps = list(task.goal.actions)
+        while attempt.completed == number:
+            step, buttons = steps.pop(0) if steps else "deliver any", list_buttons(attempt)
+            chosen = [button for button in buttons if step in buttons[button]][-1]  # Show me picks the first.
+            del buttons[chosen]
+            off_track = None
+            for button, patterns in buttons.items():
+                trial = play(name, [*history, button])
+                if step in patterns or (task.goal.free_delivery and "deliver any" in patterns):
+                    for action in steps if step in patterns else [step, *steps]:
+                        trial.perform(action)
+                    while task.goal.free_delivery and trial.completed == number:
+                        trial.perform("deliver any")
+                    for _ in attempt.lesson.tasks[number + 1 :]:
+                        trial.solve_task()
+                    assert trial.completed == len(attempt.lesson.tasks), (history, button)
+                else:
+                    assert (trial.completed, trial.is_off_track) == (number, True), (history, button)
+                    off_track = trial
+            assert off_track is not None
+            off_track.solve_task()
+            assert (off_track.completed, off_track.is_off_track) == (number + 1, False), history
+            history.append(chosen)
+            attempt.perform(chosen)
+
+
+def test_wrong_action_blocks_task_until_redo_restores_the_players_run() -> None:
+    first_task = ["request leader", "deliver Accept leader>2"]
+    attempt = play("04-two-phases", [*first_task, "kill follower", "restart down", "kill leader"])
+    assert attempt.completed == 1
+    attempt.redo_task()
+    assert attempt.recording == play("04-two-phases", first_task).recording
+    attempt.perform("kill leader")
+    assert attempt.completed == 2
+
+
+def test_right_actions_without_the_expected_outcome_do_not_complete_task() -> None:
+    attempt = LessonAttempt(msgspec.structs.replace(load_documented_lesson(), cluster=GameConfig(nodes=4)))
+    attempt.solve_task()
+    assert (attempt.completed, attempt.is_off_track) == (0, True)
+
+
+@pytest.mark.parametrize("name", [name for name, lesson in ALL_LESSONS.items() if lesson.rule])
+def test_game_allows_any_action_and_can_still_be_solved(name: str) -> None:
+    attempt = play(name, ["kill follower", "kill leader"])
+    assert not attempt.is_off_track
+    attempt.solve_task()
+    assert attempt.completed == 1
 
 
 def test_every_lesson_defines_terms_and_cites_a_paper() -> None:
@@ -85,6 +171,7 @@ def test_random_play_causes_no_violation(seed: int) -> None:
     ("line", "pattern"),
     [
         ("tasks: [{instruction: Nothing, goal: {bogus: 1}}]", r"`bogus` - at `\$\.tasks"),
+        ("tasks: [{instruction: A, goal: {down: 1}, explanation: B}]", "a task needs a solution"),
         ("cluster: {engine: raft}", "unknown engine 'raft'; choose from multipaxos"),
         ("cluster: {settings: {beta: 1}}", "no setting 'beta'"),
         ("rule: pb-view-without-vote", "multipaxos has no rule"),

@@ -15,27 +15,23 @@ references:
   - Lamport, Paxos Made Simple (2001), sections 2.1 and 2.2.
 tasks:
   - instruction: Send a deposit to the leader by pressing Send request next to it.
-    goal: {replies: 1}
+    goal: {actions: [request leader], replies: 1}
     explanation: >-
       The small square is your client. It received a reply once two of the three acceptors had the deposit on disk. Such
       a majority is called a quorum.
-    solution: [request leader]
   - instruction: Kill a follower, then send the leader another request.
-    goal: {down: 1, replies: 1}
+    goal: {actions: [kill follower, request leader], down: 1, replies: 1}
     explanation: >-
       The two remaining nodes still form a quorum, so the request succeeds. A cluster of 2f + 1 nodes tolerates f
       failures.
-    solution: [kill follower, request leader]
   - instruction: Kill the other follower, then send the leader another request.
-    goal: {down: 2, waiting: 1}
+    goal: {actions: [kill follower, request running], down: 2, waiting: 1}
     explanation: >-
       There is no reply. A single node cannot distinguish crashed peers from a network partition in which they keep
       accepting deposits. If it continued alone, the replicas could diverge.
-    solution: [kill follower, request leader]
   - instruction: Restart one of the nodes.
-    goal: {down: 1, waiting: 0, replies: 1}
+    goal: {actions: [restart down], down: 1, waiting: 0, replies: 1}
     explanation: >-
       The quorum is restored, and the pending request completes. Any two majorities share at least one node. This quorum
       intersection prevents two groups from deciding independently, and ensures that a new leader finds every
       acknowledged deposit.
-    solution: [restart down]

@@ -14,19 +14,16 @@ references:
   - Lamport, Paxos Made Simple (2001), sections 2.3 and 3.
 tasks:
   - instruction: Kill a follower, then send two requests.
-    goal: {down: 1, replies: 2}
+    goal: {actions: [kill follower, request running, request running], down: 1, replies: 2}
     explanation: >-
       A quorum voted for both deposits, so their slots are decided (the papers say that the values are chosen). The
       crashed node missed both, and its log is empty.
-    solution: [kill follower, request leader, request leader]
   - instruction: Restart the follower.
-    goal: {down: 0, delivered: CatchUpReply}
+    goal: {actions: [restart down], down: 0, delivered: CatchUpReply}
     explanation: >-
       In its role as a learner, the node requested the missing decisions from a peer. This is called catch-up.
-    solution: [restart down]
   - instruction: Kill the leader, then send a request to a remaining node.
-    goal: {down: 1, replies: 1}
+    goal: {actions: [kill leader, request running], down: 1, replies: 1}
     explanation: >-
       No deposit was lost. The new leader chose a higher round number, also called a ballot. A quorum, including the
       restarted node, reported its votes and promised to reject lower rounds.
-    solution: [kill leader, request leader]

@@ -15,20 +15,17 @@ references:
   - Chandra and Toueg, Unreliable Failure Detectors for Reliable Distributed Systems (1996).
 tasks:
   - instruction: Kill the leader.
-    goal: {down: 1, event: elected}
+    goal: {actions: [kill leader], down: 1, event: elected}
     explanation: >-
       The outage lasts less than 100 ms. The operating system closes a crashed process's connections, so the followers
       detected the failure immediately and elected a new leader.
-    solution: [kill leader]
   - instruction: Restart the node, then pause the new leader. A paused node does nothing, but its connections stay open.
-    goal: {down: 0, event: elected}
+    goal: {actions: [restart down, pause leader], down: 0, event: elected}
     explanation: >-
       This outage is much longer. A failure detector cannot distinguish a paused node from a slow one, so the followers
       suspected the leader only after 300 ms without a heartbeat.
-    solution: [restart down, pause leader]
   - instruction: Resume the paused node.
-    goal: {event: resumed}
+    goal: {actions: [resume paused], event: resumed}
     explanation: >-
       It sees the higher round and becomes a follower. A shorter timeout would shorten the outage, but would cause more
       false suspicions, and each needless election is an outage too.
-    solution: [resume paused]

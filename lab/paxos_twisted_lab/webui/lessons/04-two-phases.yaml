@@ -19,26 +19,22 @@ references:
   - Lamport, Fast Paxos (2006), section 2.2, for the variable names.
 tasks:
   - instruction: Send a request to the leader, and deliver one of its two Accepts.
-    goal: {waiting: 1, delivered: Accept}
+    goal: {actions: [request leader, deliver Accept], waiting: 1, delivered: Accept}
     explanation: >-
       The leader and one other acceptor have voted. That is a quorum, so the value is chosen. The leader does not know
       this yet, because the Learn has not arrived.
-    solution: [request leader, deliver Accept]
   - instruction: Kill the leader before the Learn is delivered.
-    goal: {down: 1, waiting: 1}
+    goal: {actions: [kill leader], down: 1, waiting: 1}
     explanation: Only one of the two remaining acceptors knows the chosen value. The next leader must find it.
-    solution: [kill leader]
   - instruction: A node has won the pre-vote and starts phase 1. Deliver its Prepare, then the Promise.
-    goal: {event: elected}
+    goal: {actions: [deliver Prepare, deliver Promise], event: elected}
     explanation: >-
       In phase 1, each acceptor promises the new round (rnd) and reports the round and value of its last vote (vrnd and
       vval). Because quorums intersect, the proposer sees every value that may be chosen. It must repropose the one with
       the highest vrnd.
-    solution: [deliver Prepare, deliver Promise]
   - instruction: Deliver the next Accept and the resulting Learn.
-    goal: {replies: 1}
+    goal: {actions: [deliver Accept, deliver Learn], replies: 1}
     explanation: >-
       Phase 2 is complete, and the client has its reply. Without phase 1, the new leader could have proposed a different
       value for the same slot. Another Accept is pending because the client retried, which is the topic of the next
       lesson.
-    solution: [deliver Accept, deliver Learn]

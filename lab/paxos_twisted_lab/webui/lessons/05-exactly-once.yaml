@@ -14,20 +14,17 @@ references:
   - "Ongaro, Consensus: Bridging Theory and Practice (2014), section 6.3."
 tasks:
   - instruction: Send a request to the leader, deliver one Accept, and kill the leader.
-    goal: {down: 1, waiting: 1}
+    goal: {actions: [request leader, deliver Accept, kill leader], down: 1, waiting: 1}
     explanation: >-
       A quorum has accepted the deposit, but the client has no reply. It retries the same request on the other nodes.
-    solution: [request leader, deliver Accept, kill leader]
   - instruction: Deliver messages until the client receives its reply.
-    goal: {replies: 1}
+    goal: {free_delivery: true, replies: 1}
     explanation: >-
       The new leader recovered the deposit in phase 1 and also received the retry, so the command is proposed twice, in
       slots 0 and 1.
-    solution: [deliver Prepare, deliver Promise, deliver Accept, deliver Learn]
   - instruction: Send another request, and deliver messages until it completes.
-    goal: {replies: 1}
+    goal: {actions: [request running], free_delivery: true, replies: 1}
     explanation: >-
       The balance is 30: the deposits of 10 and 20 were each applied once. Every request carries a client ID and a
       sequence number, and the replicas cache results in a session table. A duplicate returns the cached result, which
       makes retries idempotent.
-    solution: [deliver Accept, deliver Learn, request leader, deliver Accept, deliver Learn]

@@ -13,22 +13,18 @@ references:
   - Lamport, Paxos Made Simple (2001), sections 2.2 and 2.4.
 tasks:
   - instruction: Send a request to the leader, deliver nothing, and pause the leader.
-    goal: {waiting: 1, event: paused}
+    goal: {actions: [request leader, pause leader], waiting: 1, event: paused}
     explanation: >-
       Its two Accepts are still in flight. The followers stop receiving heartbeats, and one of them starts an election.
-    solution: [request leader, pause leader]
   - instruction: Deliver the Prepare to the running node, then deliver its Promise.
-    goal: {event: elected}
+    goal: {actions: [deliver Prepare any>running, deliver Promise], event: elected}
     explanation: >-
       A new leader is elected in a higher round (ballot). A quorum of acceptors has promised to reject all lower rounds.
-    solution: [deliver Prepare 2>1, deliver Promise]
   - instruction: Deliver one of the old Accepts.
-    goal: {delivered: Accept}
+    goal: {actions: [deliver Accept first>any], delivered: Accept}
     explanation: The acceptor rejects the proposal, because its round is lower than the promised round, rnd.
-    solution: [deliver Accept]
   - instruction: Resume the old leader, then deliver messages until the client receives its reply.
-    goal: {replies: 1}
+    goal: {actions: [resume first], free_delivery: true, replies: 1}
     explanation: >-
       The old leader saw the higher round and stepped down. Safety does not depend on having only one leader: a stale
       leader needs a quorum of votes, and every quorum includes an acceptor that has promised to reject it.
-    solution: [resume first, deliver Accept, deliver Accept, deliver Learn]

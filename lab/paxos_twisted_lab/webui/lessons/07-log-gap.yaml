@@ -16,18 +16,18 @@ references:
 tasks:
   - instruction: >-
       Send a request to the leader and drop both Accepts. Then send another request and deliver one of its Accepts.
-    goal: {waiting: 2, delivered: Accept}
+    goal:
+      actions: [request leader, drop Accept, drop Accept, request leader, deliver Accept]
+      waiting: 2
+      delivered: Accept
     explanation: Only the leader has voted in slot 0. A quorum has voted in slot 1, so the second deposit is chosen.
-    solution: [request leader, drop Accept, drop Accept, request leader, deliver Accept]
   - instruction: Kill the leader, then deliver the Prepare and the Promise.
-    goal: {down: 1, event: elected}
+    goal: {actions: [kill leader, deliver Prepare, deliver Promise], down: 1, event: elected}
     explanation: >-
       Phase 1 finds a vote for slot 1 but none for slot 0. Slot 1 cannot be applied until slot 0 is decided, so the new
       leader fills the gap with a no-op.
-    solution: [kill leader, deliver Prepare, deliver Promise]
   - instruction: Deliver messages until both clients receive their replies.
-    goal: {waiting: 0, replies: 2}
+    goal: {free_delivery: true, waiting: 0, replies: 2}
     explanation: >-
       Client 2's deposit was applied first, and client 1's retry took a later slot. This is linearizable, because the
       two requests were concurrent. Client 2 also retried, so its deposit is in the log twice but is applied once.
-    solution: [deliver Accept, deliver Learn, deliver Accept, deliver Learn]

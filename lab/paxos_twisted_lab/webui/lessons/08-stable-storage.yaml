@@ -13,24 +13,20 @@ references:
   - Chandra, Griesemer and Redstone, Paxos Made Live (2007), section 5.1.
 tasks:
   - instruction: Send a request to the leader. Then wipe a follower's disk and restart that node.
-    goal: {event: fenced}
+    goal: {actions: [request leader, wipe follower, restart down], event: fenced}
     explanation: >-
       Its peers fence the node, because it has lost its votes. If it were the only node shared by two quorums, a new
       leader could miss an acknowledged deposit.
-    solution: [request leader, wipe follower, restart down]
   - instruction: Kill the leader, then send a request to a remaining node.
-    goal: {down: 1, waiting: 1}
+    goal: {actions: [kill leader, request running], down: 1, waiting: 1}
     explanation: >-
       Two nodes are running, but only one may vote, so there is no quorum. The cluster gives up availability to preserve
       safety.
-    solution: [kill leader, request follower]
   - instruction: Restart the old leader.
-    goal: {down: 0, waiting: 0}
+    goal: {actions: [restart down], down: 0, waiting: 0}
     explanation: Two nodes with intact storage form a quorum again.
-    solution: [restart down]
   - instruction: Readmit the node whose disk was wiped.
-    goal: {event: new-epoch}
+    goal: {actions: [admit], event: new-epoch}
     explanation: >-
       A quorum decided a reconfiguration that adds the node as a new member. It receives the state through a snapshot
       and votes in the new epoch.
-    solution: [admit]

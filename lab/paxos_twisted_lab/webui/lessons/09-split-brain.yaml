@@ -14,19 +14,16 @@ references:
   - Liskov and Cowling, Viewstamped Replication Revisited (2012), section 4.2.
 tasks:
   - instruction: Partition the primary (the leader) from its peers. Clients can still reach it.
-    goal: {event: elected}
+    goal: {actions: [partition leader], event: elected}
     explanation: >-
       A backup suspected the primary and took over. The old primary suspects the backups and also continues. Two active
       primaries are called split brain.
-    solution: [partition leader]
-  - instruction: Send a request to each primary.
-    goal: {replies: 2}
+  - instruction: Send a request to the old primary, which is partitioned, and then one to the new primary.
+    goal: {actions: [request first, request leader], replies: 2}
     explanation: Both requests succeed, but one replica has a balance of 10 and the other 20. The correct balance is 30.
-    solution: [request first, request leader]
   - instruction: Heal the partition, then send a request to the leader.
-    goal: {replies: 1}
+    goal: {actions: [heal first, request leader], replies: 1}
     explanation: >-
       One acknowledged deposit is lost. A backup cannot distinguish a crash from a partition, so a safe view change
       requires a quorum, which at most one side can have. All three engines require one by default; this lesson uses the
       no-partitions mode.
-    solution: [heal first, request leader]

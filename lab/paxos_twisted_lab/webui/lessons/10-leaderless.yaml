@@ -17,22 +17,19 @@ references:
   - Moraru, Andersen and Kaminsky, There Is More Consensus in Egalitarian Parliaments (2013), section 4.
 tasks:
   - instruction: Send a request to any node.
-    goal: {replies: 1}
+    goal: {actions: [request running], replies: 1}
     explanation: >-
       That replica became the command leader and proposed the command in an instance, a slot in its own row of the grid.
       A fast quorum (three of five, including itself) left the dependencies (deps) and sequence number (seq) unchanged,
       so the command committed in one round trip. This is the fast path.
-    solution: [request 2]
   - instruction: Send requests to all five nodes at once.
-    goal: {replies: 5, delivered: Accept}
+    goal: {actions: [request all], replies: 5, delivered: Accept}
     explanation: >-
       The deposits interfere because they use the same account, and replicas saw them in different orders. Where the
       reported dependencies differed, the command leader needed an extra Accept round trip: the slow path. Each replica
       then derives the same execution order from the dependency graph. Click an instance marked "slow" to see which
       replica changed its dependencies.
-    solution: [request all]
   - instruction: Kill a node, then send a request to another one.
-    goal: {down: 1, replies: 1}
+    goal: {actions: [kill running, request running], down: 1, replies: 1}
     explanation: >-
       No election was needed. The remaining replicas keep serving, and the crashed node's clients fail over to them.
-    solution: [kill 1, request 2]
