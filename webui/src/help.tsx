@@ -79,7 +79,7 @@ const EPAXOS_HELP = [
   ],
   [
     "Instances",
-    "Each command leader has a row of instances, named replica.slot and counted from 0. Click one to see its messages and why it took the fast or slow path. Click a node to see only what it knows. A recording exported from a real cluster shows only how many commands each replica has applied.",
+    "Each command leader has a row of instances, named replica.slot. Replicas count from 0, except in lessons, where they have the numbers of their nodes. Click one to see its messages and why it took the fast or slow path. Click a node to see only what it knows. A recording exported from a real cluster shows only how many commands each replica has applied.",
   ],
   [
     "deps and seq",

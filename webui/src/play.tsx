@@ -33,6 +33,8 @@ const ACTION_LABELS: Record<string, string> = {
   wipe: "Wipe disk",
   wait: "Advance time",
   admit: "Readmit the node",
+  "request independent": "Deposit to different accounts",
+  "request interfering": "Deposit to the same account",
   "request all": "Send requests to all nodes",
 };
 const ANIMATION_SECONDS = 2.5; // The maximum duration of the animation after an action.

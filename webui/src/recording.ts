@@ -69,6 +69,8 @@ export interface RecordingData {
   values: string[];
   events: Event[];
   instances: InstanceChange[];
+  /** The number of the first replica in instance names. The default is 0. */
+  first_replica?: number;
   calls: Call[];
   links: [t: number, node: number, peer: number, canReceive: boolean][];
   /** Counterexamples only: the disabled rule, the failing slot and its proposals. */

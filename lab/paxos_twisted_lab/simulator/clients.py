@@ -61,6 +61,10 @@ class SimClient:
         for _ in range(self.profile.outstanding):
             self._env.scheduler.after(delay_ms + int(self._rng.random() * 5), self._send_next)
 
+    def send_now(self) -> None:
+        """Send a request without waiting for the random start delay."""
+        self._send_next()
+
     def stop(self) -> None:
         """Stop sending new requests, and let those in flight finish."""
         self._remaining = 0

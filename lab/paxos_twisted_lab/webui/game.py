@@ -105,6 +105,8 @@ class Game:
         self._held_count = 0
         self._partitioned: set[NodeId] = set()
         self._pending_clients: list[SimClient] = []
+        self._accounts: dict[int, int] = {}
+        """The account of each of the player's clients, by client index."""
         self._mutant = mutant
         with self._apply_mutant():
             self.cluster = self._start_cluster(title)
@@ -126,7 +128,9 @@ class Game:
         if self.config.manual_delivery:  # Disable retransmission, pipelining and thrifty mode.
             settings = msgspec.structs.replace(settings, phase1_ms=NEVER_MS, phase2_ms=NEVER_MS, alpha=1, thrifty=False)
         workload = Workload("bank")
-        workload.generate = lambda rand, profile, client: BankOp(DEPOSIT, ACCOUNT, 10 * (client + 1))
+        workload.generate = lambda rand, profile, client: BankOp(
+            DEPOSIT, self._accounts.get(client, ACCOUNT), 10 * (client + 1)
+        )
         cluster = SimCluster(
             "game",
             ClusterSpec(
@@ -159,13 +163,14 @@ class Game:
 
             request|kill|restart|pause|resume|partition|heal|wipe NODE
             deliver|drop MESSAGE
-            request all
+            request all|independent|interfering
             wait
             admit
 
         NODE is an ID or a role: `leader`, `follower`, `running`, `paused`, `down`, `first` (the initial leader) or
         `any`. MESSAGE is an ID, `any`, a type such as `Accept`, or a type with two NODEs such as `Accept leader>1`.
-        The lowest node or the oldest message that matches is selected.
+        The lowest node or the oldest message that matches is selected. `independent` and `interfering` send
+        concurrent deposits to the first and the last node, for different accounts or the same one.
 
         Raises:
             ValueError: The action is invalid, or the game has ended.
@@ -212,11 +217,13 @@ class Game:
                 msgspec.structs.replace(held.message, latency_ms=network.latency_ms), held.payload
             )
         elif verb == "request":
-            for node in cluster.ids if target == "all" else [self._resolve_node(target)]:
+            for node, account in self._resolve_requests(target):
                 (client,) = self._add_clients(1)
+                self._accounts[client.index] = account
                 client.prefer_node(node)
                 if not self.config.client_failover:
                     cluster.unreachable.update((client.index, other) for other in cluster.ids if other != node)
+                client.send_now()
                 self._pending_clients.append(client)
                 self._record_event(
                     "request",
@@ -262,6 +269,16 @@ class Game:
                 (network.cut if self._partitioned & {src, dst} else network.heal)(src, dst)
         text = f"Node {node} is partitioned from its peers." if is_partitioned else f"Node {node} is reconnected."
         self._record_event("fault" if is_partitioned else "recovery", text, node)
+
+    def _resolve_requests(self, target: str) -> list[tuple[NodeId, int]]:
+        """Return the node and account of each deposit that a request action sends."""
+        ids = self.cluster.ids
+        groups = {
+            "all": [(node, ACCOUNT) for node in ids],
+            "independent": [(ids[0], ACCOUNT + 1), (ids[-1], ACCOUNT + 2)],
+            "interfering": [(ids[0], ACCOUNT), (ids[-1], ACCOUNT)],
+        }
+        return groups.get(target) or [(self._resolve_node(target), ACCOUNT)]
 
     def _resolve_node(self, target: str) -> NodeId:
         if not (nodes := self._find_nodes(target)):

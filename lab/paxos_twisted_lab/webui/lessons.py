@@ -17,7 +17,7 @@ LESSONS_DIR: Final = Path(__file__).with_name("lessons")
 GAMES_DIR: Final = Path(__file__).with_name("games")
 """The directory of games: lessons whose goal is to violate an invariant, usually with one rule disabled."""
 
-CLUSTER_ACTIONS: Final = ("request all", "wait", "admit")
+CLUSTER_ACTIONS: Final = ("request all", "request independent", "request interfering", "wait", "admit")
 """The actions that do not apply to a particular node."""
 
 ACTIONS: Final = ("request", "kill", "pause", "partition", "wipe", *CLUSTER_ACTIONS)

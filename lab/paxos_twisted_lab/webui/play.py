@@ -1,5 +1,6 @@
 """The web UI's lesson and game views."""
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -14,6 +15,15 @@ def make_lesson_view(lessons: Mapping[str, Lesson]) -> View:
     """Return a session factory that offers the given lessons."""
     sessions: dict[LessonSession, None] = {}
     return lambda send: LessonSession(lessons, sessions, send)
+
+
+def _name_instances_after_nodes(recording: dict[str, Any]) -> None:
+    """Number the replicas of a packed EPaxos recording from 1, like the nodes of a lesson."""
+    recording["first_replica"] = 1
+    recording["texts"] = [
+        re.sub(r"\b\d+(?=\.\d)", lambda replica: str(int(replica[0]) + 1), text) if "instance " in text else text
+        for text in recording["texts"]
+    ]
 
 
 class LessonSession(ViewSession):
@@ -68,6 +78,8 @@ class LessonSession(ViewSession):
                 for message_id, (_, _, message) in game.held.items()
             ]
             recording |= {"held": held, "proposals": game.get_proposals()}
+        if recording["leaderless"]:
+            _name_instances_after_nodes(recording)
         if slots := game.violated_slots:
             recording["slot"] = int(slots[0])
         self._send(

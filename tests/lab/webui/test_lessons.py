@@ -78,6 +78,7 @@ def list_buttons(attempt: LessonAttempt) -> dict[str, set[str]]:
     return buttons
 
 
+@pytest.mark.stage("checks")
 @pytest.mark.parametrize("name", load_lessons([LESSONS_DIR]))
 def test_every_button_at_every_step(name: str) -> None:
     """A wrong button stops the lesson until the task is redone, and the lesson can be completed after a right one."""
@@ -131,6 +132,22 @@ def test_game_allows_any_action_and_can_still_be_solved(name: str) -> None:
     assert not attempt.is_off_track
     attempt.solve_task()
     assert attempt.completed == 1
+
+
+def test_epaxos_lesson_contrasts_two_commands_and_names_instances_after_nodes() -> None:
+    outbox = list[Any]()
+    session = make_lesson_view(ALL_LESSONS)(outbox.append)
+    for message in ({"start": "10-leaderless"}, {"solve": True}, {"solve": True}):
+        session.on_message(message)
+    independent, interfering = ("\n".join(state["recording"]["texts"]) for state in outbox[-2:])
+    assert set(re.findall(r"commits instance (.*), seq", independent)) == {"1.0, deps []", "5.0, deps []"}
+    assert "requests votes" not in independent
+    assert re.search(r"requests votes for instance (1\.1, deps .*5\.1|5\.1, deps .*1\.1)", interfering)
+
+
+def test_concurrent_deposits_start_at_the_same_time() -> None:
+    calls = play("10-leaderless", ["request all"]).recording.calls
+    assert len({call.started_ms for call in calls}) == 1
 
 
 def test_every_lesson_defines_terms_and_cites_a_paper() -> None:

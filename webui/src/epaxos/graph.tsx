@@ -1,6 +1,7 @@
 // The dependency graph of one node, as an arc diagram whose vertices are in execution order.
 import { recording } from "../state";
-import { COMMITTED, STATUSES, dependsOn, nameDeps, sliceAround, type Instance, type InstanceSpace } from "./model";
+import { COMMITTED, STATUSES, dependsOn, sliceAround, type Instance, type InstanceSpace } from "./model";
+import { nameDeps } from "./names";
 
 const VERTICES_MAX = 7;
 const WIDTH = 300,

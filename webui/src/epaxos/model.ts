@@ -55,7 +55,11 @@ export interface InstanceSpace {
 }
 
 /** Rebuild the recent instances of the latest epoch from the changes up to index `last`. */
-export function replay(changes: InstanceChange[], last: number): InstanceSpace {
+export function replay(
+  changes: InstanceChange[],
+  last: number,
+  nameInstance: (replica: number, slot: number) => string,
+): InstanceSpace {
   const recent = changes.slice(Math.max(0, last - CHANGES_REPLAYED_MAX), last + 1),
     latestEpoch = Math.max(...recent.map((change) => change.epoch));
   const instances = new Map<string, Instance>(),
@@ -67,7 +71,7 @@ export function replay(changes: InstanceChange[], last: number): InstanceSpace {
       for (const instance of instances.values()) instance.byNode.delete(node);
       continue;
     }
-    const name = `${state.replica}.${state.slot}`;
+    const name = nameInstance(state.replica, state.slot);
     if (!instances.has(name))
       instances.set(name, { name, startedAt: t, state, byNode: new Map(), minimumDeps: new Map(), ballot: 0 });
     const instance = instances.get(name)!;
@@ -85,10 +89,6 @@ export function replay(changes: InstanceChange[], last: number): InstanceSpace {
 export function getPath({ ballot, proposal }: Instance): "fast" | "slow" | "recovery" | "" {
   return ballot ? "recovery" : proposal?.step === "fast" ? "fast" : proposal?.step === "accept" ? "slow" : "";
 }
-
-/** Name the entries of a dependency vector that exceed those of `base`. */
-export const nameDeps = (deps: number[], base: number[] = []) =>
-  deps.flatMap((slot, replica) => (slot > (base[replica] ?? -1) ? [`${replica}.${slot}`] : []));
 
 /** Return whether `state` depends on `other`. A dependency includes all earlier slots of the same command leader. */
 export const dependsOn = (state: InstanceState, other: InstanceState) =>

@@ -5,6 +5,7 @@ import { getInstanceName, lastIndexAt } from "../recording";
 import { inspectedNode, playing, recording, seek, t } from "../state";
 import { DependencyGraph } from "./graph";
 import { STATUSES, getPath, replay, sliceAround, type Instance } from "./model";
+import { nameInstance } from "./names";
 import { PathDetails } from "./path";
 
 const COLUMNS = 4;
@@ -18,7 +19,7 @@ playing.subscribe((isPlaying) => {
 });
 
 const lastChange = computed(() => lastIndexAt(recording.value?.data.instances ?? [], t.value));
-const space = computed(() => replay(recording.value?.data.instances ?? [], lastChange.value));
+const space = computed(() => replay(recording.value?.data.instances ?? [], lastChange.value, nameInstance));
 
 const isSelectionVisible = computed(() => space.value.instances.has(selectedInstance.value));
 
@@ -121,8 +122,8 @@ export function EPaxosPanel() {
         </>
       ) : (
         <p class="note">
-          No instances yet. Each node proposes commands in its own row. Instances are named replica.slot, both counted
-          from 0, so the first instance of node {nodes[0]} is 0.0.
+          No instances yet. Each node proposes commands in its own row. Instances are named replica.slot, and the first
+          instance of node {nodes[0]} is {nameInstance(0, 0)}.
         </p>
       )}
     </section>

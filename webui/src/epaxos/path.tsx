@@ -1,6 +1,7 @@
 // The explanation of an instance's path, with the replies that its command leader counted.
 import { recording } from "../state";
-import { COMMITTED, STATUSES, getPath, nameDeps, type Instance } from "./model";
+import { COMMITTED, STATUSES, getPath, type Instance } from "./model";
+import { nameDeps } from "./names";
 
 const formatList = (items: unknown[]) => new Intl.ListFormat("en-GB").format(items.map(String));
 const formatNodes = (nodes: number[]) => `node${nodes.length > 1 ? "s" : ""} ${formatList(nodes)}`;
