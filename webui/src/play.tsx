@@ -199,28 +199,9 @@ function Sidebar(props: { view: string }) {
         </p>
       )}
       {!!tasks.length && <Tasks completed={completed} next={next ? link(props.view, next[0]) : null} />}
-      <Background isOpen={completed === tasks.length} />
+      {completed === tasks.length && <Background isOpen />}
       {!violation && (
         <>
-          {rec.data.held && <h3>{held.length ? "Messages in flight" : "No messages in flight"}</h3>}
-          <ol>
-            {held.map(([id, src, dst, kind, description]) => (
-              <li key={id}>
-                <span>
-                  <b class={`n${src}`}>{kind}</b> {src} → {dst}
-                  <small>{curlQuotes(description)}</small>
-                </span>
-                {["deliver", "drop"].map((action) => (
-                  <button
-                    aria-label={`${ACTION_LABELS[action]} the ${kind} from node ${src} to node ${dst}`}
-                    onClick={() => perform(`${action} ${id}`)}
-                  >
-                    {ACTION_LABELS[action]}
-                  </button>
-                ))}
-              </li>
-            ))}
-          </ol>
           <h3>Nodes</h3>
           <ol>
             {node_actions.map(([node, actions]) => (
@@ -244,8 +225,28 @@ function Sidebar(props: { view: string }) {
               {ACTION_LABELS[action]}
             </button>
           ))}
+          {rec.data.held && <h3>{held.length ? "Messages in flight" : "No messages in flight"}</h3>}
+          <ol>
+            {held.map(([id, src, dst, kind, description]) => (
+              <li key={id}>
+                <span>
+                  <b class={`n${src}`}>{kind}</b> {src} → {dst}
+                  <small>{curlQuotes(description)}</small>
+                </span>
+                {["deliver", "drop"].map((action) => (
+                  <button
+                    aria-label={`${ACTION_LABELS[action]} the ${kind} from node ${src} to node ${dst}`}
+                    onClick={() => perform(`${action} ${id}`)}
+                  >
+                    {ACTION_LABELS[action]}
+                  </button>
+                ))}
+              </li>
+            ))}
+          </ol>
         </>
       )}
+      {completed < tasks.length && <Background isOpen={false} />}
       <p class="visually-hidden" role="status">
         {playing.value ? "" : rec.data.events.findLast((event) => event.t >= rec.data.from!)?.text}
       </p>

@@ -8,6 +8,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from paxos_twisted_lab.simulator.gallery import CORE_RULES
+from paxos_twisted_lab.webui.lessons import LESSONS_DIR, load_lessons
 from tests.cluster_tools import start
 from tests.lab.webui.browser import Browser
 
@@ -108,3 +109,38 @@ def test_lesson_and_game_can_be_completed_in_browser(url: str, tmp_path: Path) -
         )
         assert "You won. Slot 0 " in read_sidebar()
         page.wait("document.querySelector('h1').innerText === 'A safety invariant is violated.'")
+
+
+@pytest.mark.requires("chromium")
+def test_tasks_and_their_controls_are_in_view_on_a_laptop(url: str, tmp_path: Path) -> None:
+    with Browser(tmp_path, 1366, 768) as page:
+        page.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
+
+        def press(label: str) -> None:
+            """Check that the current task and all controls are in view, then press a button."""
+            assert not page.run(
+                """[...document.querySelectorAll('.tasks li:last-child b, .game button')].filter(item => {
+                    const box = item.getBoundingClientRect();
+                    return item.innerText !== 'Reset' && document.elementFromPoint(box.x + 10, box.bottom - 2) !== item;
+                }).map(item => item.ariaLabel ?? item.innerText)"""
+            ), page.run("document.querySelector('.game').innerText")
+            before = page.run("page.recording.value.data.end")
+            page.run(
+                "[...document.querySelectorAll('.game button')]"
+                f".find(item => (item.ariaLabel ?? item.innerText).startsWith({label!r})).click()"
+            )
+            page.wait(f"page.recording.value.data.end !== {before}")
+
+        detours = {
+            ("04-two-phases", 1): ["Kill: node 2", "Redo task", "Kill: node 1"],
+            ("06-deposed-leader", 3): ["Resume"],
+            ("07-log-gap", 0): ["Send request: node 3"],
+        }
+        for name, lesson in load_lessons([LESSONS_DIR]).items():
+            page.open(f"{url}/lessons/{name}")
+            page.wait(f"document.querySelector('.game h2')?.innerText === {lesson.title!r}")
+            for number in range(len(lesson.tasks)):
+                for label in (*detours.get((name, number), ()), "Show me"):
+                    press(label)
+                page.wait(f"document.querySelectorAll('.tasks .done').length === {number + 1}")
+        assert page.run("document.querySelector('.epaxos .n5 button span').innerText") == "5.0"
