@@ -18,7 +18,7 @@ def make_lesson_view(lessons: Mapping[str, Lesson]) -> View:
 
 
 def _name_instances_after_nodes(recording: dict[str, Any]) -> None:
-    """Number the replicas of a packed EPaxos recording from 1, like the nodes of a lesson."""
+    """Renumber the replicas of a packed EPaxos recording from 1, like the nodes of a lesson."""
     recording["first_replica"] = 1
     recording["texts"] = [
         re.sub(r"\b\d+(?=\.\d)", lambda replica: str(int(replica[0]) + 1), text) if "instance " in text else text
@@ -38,7 +38,7 @@ class LessonSession(ViewSession):
         send({"lessons": [(name, lesson.title) for name, lesson in lessons.items()]})
 
     def on_message(self, message: Any) -> None:
-        """Handle `{"start": name}`, `{"action": "kill 2"}`, `{"redo": true}` or `{"solve": true}`, and send the state."""
+        """Handle `{"start": name}`, `{"action": "kill 2"}`, `{"redo": true}` or `{"solve": true}`, and reply."""
         match message:
             case {"start": str(name)}:
                 if name not in self._lessons:
