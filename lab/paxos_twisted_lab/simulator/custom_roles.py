@@ -13,7 +13,7 @@ from paxos_twisted_lab.roles.adapters import install
 from paxos_twisted_lab.roles.loader import CustomRole
 from paxos_twisted_lab.simulator.counterexample import Counterexample, record_counterexample
 from paxos_twisted_lab.simulator.invariants import ROLE_ERROR
-from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, make_mutant_plan
+from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, make_mutant_plan, run_mutated
 from paxos_twisted_lab.simulator.shrink import FailingCase, ShrinkResult, run_small_cluster, shrink_case
 from paxos_twisted_lab.simulator.swarm import RunPlan, RunResult, make_worker_pool, run_seed
 from paxos_twisted_lab.simulator.trace import Trace
@@ -21,7 +21,10 @@ from paxos_twisted_lab.simulator.trace import Trace
 SMALL_RUNS: Final = 60
 """The number of runs of the small cluster. They come first, because their failures shrink best."""
 
-FULL_RUNS: Final = 60
+SCENARIO_NAMES: Final = ("pipelined-gap", "leading-gap")
+"""Scenarios for the gaps that random runs repair with another election before they can block the log."""
+
+FULL_RUNS: Final = 58
 """The number of runs with up to seven nodes, all kinds of faults and a liveness check."""
 
 STRESS_PROFILES: Final = ("partial broadcast", "", "late promises", "snapshots", "partial broadcast", "crashes")
@@ -58,9 +61,10 @@ def make_baseline(roles: Sequence[CustomRole]) -> Mutant:
 def search(roles: Sequence[CustomRole]) -> SearchResult:
     """Simulate clusters with `roles` until one fails because of them. Whatever they print is discarded."""
     mutant, baseline, result = make_mutant(roles), make_baseline(roles), SearchResult()
+    seeds = range(SMALL_RUNS + FULL_RUNS + len(SCENARIO_NAMES))
     with open(os.devnull, "w", encoding="utf-8") as devnull, redirect_stdout(devnull):
         with apply_mutant(mutant), make_worker_pool(min(os.cpu_count() or 1, JOBS_MAX)) as pool:
-            for seed, invariant in enumerate(pool.imap(_find_violated_invariant, range(SMALL_RUNS + FULL_RUNS))):
+            for seed, invariant in enumerate(pool.imap(_find_violated_invariant, seeds)):
                 if not invariant:
                     result.passed += 1
                 elif _make_run(seed)(baseline).violation:
@@ -70,9 +74,10 @@ def search(roles: Sequence[CustomRole]) -> SearchResult:
             else:
                 return result
         # An error already names its line, and each attempt to shrink an endless loop would have to time out.
-        run = _make_run(seed) if invariant == ROLE_ERROR else _shrink(mutant, seed)
-        if run(baseline).violation:
-            run = _make_run(seed)
+        run = _make_run(seed)
+        if invariant != ROLE_ERROR and seed < SMALL_RUNS + FULL_RUNS:
+            shrunk = _shrink(mutant, seed)
+            run = run if shrunk(baseline).violation else shrunk
         result.counterexample = record_counterexample(partial(run, mutant), mutant)
     return result
 
@@ -86,7 +91,10 @@ def _find_violated_invariant(seed: int) -> str:
 def _make_run(seed: int) -> Run:
     if seed < SMALL_RUNS:
         return partial(run_small_cluster, seed=seed, is_lenient=False)
-    return partial(_run_plan, seed=seed, plan=_make_plan(seed))
+    if seed < SMALL_RUNS + FULL_RUNS:
+        return partial(_run_plan, seed=seed, plan=_make_plan(seed))
+    scenario = SCENARIO_NAMES[seed - SMALL_RUNS - FULL_RUNS]
+    return lambda mutant, trace=None: run_mutated(replace(mutant, scenario=scenario), 0, trace)
 
 
 def _make_plan(seed: int) -> RunPlan:

@@ -24,14 +24,17 @@ def run(command: str, exit_code: int = 0) -> str:
 def test_bank_survives_a_leader_kill_on_custom_roles(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PAXOS_TIMEOUT", "60s")
-    write_roles(tmp_path, "self.promised = accept.rnd", "self.promised = accept.rnd; print('VOTE', flush=True)")
+    record_vote = f"print(file=open(f'{tmp_path}/votes-{{self.node}}', 'a'))"
+    for node in (1, 2, 3):
+        (tmp_path / f"votes-{node}").touch()
+    write_roles(tmp_path, "self.promised = accept.rnd", f"self.promised = accept.rnd; {record_vote}")
     try:
         run("paxoscluster up --roles roles.py --detach")
         cluster = LocalCluster("clusters/local")
         leader = cluster.leader()
 
         def count_votes() -> int:
-            return cluster.log_path(leader).read_text().count("VOTE")
+            return (tmp_path / f"votes-{leader}").stat().st_size
 
         with subprocess.Popen([PROGRAMS / "bankclient", "--bench", "-n", "2000", "--history", "h.jsonl"]) as bench:
             cluster.wait_until(lambda: count_votes() > 50, 60, "no load")

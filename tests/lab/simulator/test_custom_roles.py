@@ -56,6 +56,13 @@ def test_violation_has_a_short_trace_and_a_replay(name: str, violation: str, tmp
     assert (tmp_path / "roles-counterexample.html").exists()
 
 
+@pytest.mark.parametrize(("name", "full_runs"), [("proposer leaves a gap", 0), ("learner needs no majority", 3)])
+def test_later_runs_find_violations(name: str, full_runs: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(custom_roles, "SMALL_RUNS", 0)
+    monkeypatch.setattr(custom_roles, "FULL_RUNS", full_runs)
+    assert "To step through this run" in check(write_roles(tmp_path, *MISTAKES[name][:2])).output
+
+
 def test_exception_that_needs_a_cluster_points_to_its_line(tmp_path: Path) -> None:
     path = write_roles(tmp_path, "self.decided.add(learn.slot)", "self.decided.add(learn.slot); assert learn.slot != 5")
     for arguments in ((), ("replay", "1"), ("swarm", "--seeds", "1")):
@@ -70,12 +77,12 @@ def test_roles_are_not_blamed_for_a_run_that_fails_anyway(tmp_path: Path, monkey
     def fail(*arguments: object) -> None:
         raise InvariantError("agreement", "a bug elsewhere")
 
-    monkeypatch.setattr(MultiPaxosInvariants, "check_decided", fail)
+    monkeypatch.setattr(MultiPaxosInvariants, "propose", fail)
     monkeypatch.setattr(custom_roles, "SMALL_RUNS", 1)
     monkeypatch.setattr(custom_roles, "FULL_RUNS", 1)
     result = check(write_roles(tmp_path))
     assert result.exit_code == 0
-    assert "Ignored 2 failed run(s)" in result.output
+    assert "Ignored 4 failed run(s)" in result.output
     assert "is not at fault" in check(write_roles(tmp_path), "replay", "1").output
 
 
