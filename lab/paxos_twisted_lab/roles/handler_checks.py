@@ -5,7 +5,6 @@ The cases go from simple to complex, and each adds one rule, so the first failur
 
 import textwrap
 from collections.abc import Iterator, Sequence
-from contextlib import redirect_stdout
 from io import StringIO
 from pathlib import Path
 from random import Random
@@ -21,6 +20,7 @@ from paxos_twisted_lab.roles.loader import (
     format_message,
     get_handler_name,
     load_roles,
+    redirect_output,
 )
 
 RANDOM_CASES: Final = 200
@@ -64,6 +64,7 @@ def _promise(sender: NodeId, *votes: tuple[Slot, Round, bytes], rnd: Round = 7) 
 
 
 _HIGHEST_VRND: Final = "In each slot, propose the value of the vote with the highest vrnd: it may have been chosen."
+_LONG_LOG: Final = "A Promise can report any number of votes, and each of them matters."
 _MAJORITY: Final = "A quorum is more than half of the nodes, so that any two quorums overlap."
 
 # fmt: off
@@ -91,10 +92,13 @@ CASES: Final[dict[type, Sequence[Case]]] = {
              PHASE_1B, [Accept(N2, 1, 2, A), Prepare(N3, 0, 3), Prepare(N2, 0, 5)]),
         Case("A new vote replaces the earlier one in its slot, and a refused Accept changes nothing.",
              PHASE_1B, [Accept(N2, 1, 2, A), Accept(N3, 1, 6, B), Accept(N2, 1, 5, C), Prepare(N2, 0, 8)]),
+        Case("A new vote updates vrnd even if its value is the same.",
+             PHASE_1B, [Accept(N2, 0, 2, A), Accept(N3, 0, 6, A), Prepare(N2, 0, 8)]),
         Case("Report the votes from prepare.slot onward, including that slot itself.",
              MULTI_PAXOS, [Accept(N2, 0, 2, A), Accept(N2, 1, 2, B), Accept(N2, 2, 2, C), Prepare(N3, 1, 3)]),
         Case("Report all of those votes, sorted by slot, and omit the slots that have none.",
              ASSIGNMENT, [Accept(N2, 4, 2, A), Accept(N2, 1, 2, B), Accept(N2, 2, 2, C), Prepare(N3, 0, 3)]),
+        Case(_LONG_LOG, MULTI_PAXOS, [*(Accept(N2, slot, 2, A) for slot in range(12)), Prepare(N3, 0, 3)]),
     ),
     Proposer: (
         Case("Return None until a majority has promised round self.crnd. Then return a list, even if it is empty.",
@@ -121,6 +125,9 @@ CASES: Final[dict[type, Sequence[Case]]] = {
              MULTI_PAXOS, [_promise(N2), _promise(N3, (3, 2, A))], adu=1),
         Case("Ignore the votes up to and including slot self.adu, which are already decided.",
              MULTI_PAXOS, [_promise(N2, (0, 2, A)), _promise(N3, (1, 2, B), (2, 2, C))], adu=1),
+        Case("Ignore the votes in a Promise for another round, too.",
+             ASSIGNMENT, [_promise(N1, (0, 2, A), rnd=4), _promise(N2), _promise(N3)]),
+        Case(_LONG_LOG, MULTI_PAXOS, [_promise(N2), _promise(N3, *((slot, 2, A) for slot in range(12)))]),
     ),
     Learner: (
         Case("A value is decided as soon as a majority has voted for it, and no earlier.",
@@ -164,13 +171,15 @@ def check_handlers(path: Path) -> Iterator[Verdict]:
 
 
 def _load_quietly(path: Path) -> dict[type, CustomRole]:
-    with redirect_stdout(StringIO()):
+    with redirect_output(StringIO()):
         return {role.built_in: role for role in load_roles(path)}
 
 
 def _diagnose(role: CustomRole, case: Case, failure: Verdict) -> Verdict:
     """Add the broken rule to a failure, unless earlier cases caused it."""
     rule = f"{case.rule} [{case.source}]"
+    if failure.text.startswith(f"✗ {failure.name}.__init__"):
+        rule = "Keep the constructor's parameters as they are in the skeleton. They are passed by position."
     if _run_case(_load_quietly(role.path)[role.built_in], case) is None:
         rule = (
             "Instances must not share state, but this case fails only after others have run. Create each list, set "
@@ -192,7 +201,7 @@ def _run_case(role: CustomRole, case: Case) -> Verdict | None:
     rows = {"Given": [f"{setup} with crnd={case.crnd}" if attributes else setup]}
     results = role.reference.handle(role.reference.create(*arguments.values(), **attributes), case.messages)
     handler, has_crashed = "__init__", False
-    with redirect_stdout(StringIO()) as printed:
+    with redirect_output(printed := StringIO()):
         try:
             instance = role.create(*arguments.values(), **attributes)
             for message, expected in zip(case.messages, map(format_message, results), strict=True):

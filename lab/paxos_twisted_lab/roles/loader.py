@@ -5,12 +5,13 @@ import runpy
 import signal
 import sys
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, redirect_stdout
 from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TextIO
 
 from paxos_twisted.consensus.multipaxos import (
     NOOP,
@@ -47,7 +48,7 @@ HANDLER_TIMEOUT_S: Final = 3
 IMPORT_TIMEOUT_S: Final = 15
 WATCHDOG_INTERVAL_S: Final = 0.1
 
-MESSAGE_CHARACTERS_MAX: Final = 600
+MESSAGE_CHARACTERS_MAX: Final = 800
 
 
 class RoleError(Exception):
@@ -119,14 +120,17 @@ def load_roles(path: Path) -> list[CustomRole]:
     classes = {value for value in namespace.values() if inspect.isclass(value) and value not in HANDLERS}
     roles = []
     for built_in, handlers in HANDLERS.items():
-        candidates = {cls for cls in classes if _identify_role(cls) is built_in}
+        candidates = {cls for cls in classes if hasattr(cls, handlers[0])} or {
+            cls for cls in classes if cls.__name__ == built_in.__name__ or _find_misspelling(cls, handlers[0])
+        }
         candidates -= {base for cls in candidates for base in cls.__mro__[1:]}
         if len(candidates) > 1:
             names = " and ".join(sorted(cls.__name__ for cls in candidates))
             raise RoleError(f"{path} has more than one {built_in.__name__.lower()}: {names}")
         for cls in candidates:
-            for handler in handlers:
-                _check_handler_exists(path, cls, built_in, handler)
+            if any(role.cls is cls for role in roles):
+                raise RoleError(f"{path}: {cls.__name__} has the handlers of several roles; write one class for each")
+            _check_methods(path, cls, built_in)
             roles.append(CustomRole(built_in, cls, path))
     if not roles:
         raise RoleError(f"{path} has no acceptor, proposer or learner class; to start one, run: paxossim skeleton")
@@ -141,27 +145,43 @@ def _run_file(path: Path) -> dict[str, Any]:
         return runpy.run_path(str(path), run_name="custom_roles")
     finally:
         sys.path.remove(str(directory))
+        if str(directory) not in sys.path:
+            sys.path.append(str(directory))  # A handler may import a neighbor too.
         for name in set(sys.modules) - known:
             if (directory / f"{name}.py").exists():
                 del sys.modules[name]
 
 
-def _identify_role(cls: type) -> type | None:
-    """Identify a class by its first handler or, in case that is misspelled, by its name."""
-    by_handler = [built_in for built_in, handlers in HANDLERS.items() if hasattr(cls, handlers[0])]
-    by_name = [built_in for built_in in HANDLERS if cls.__name__.endswith(built_in.__name__)]
-    if len(by_handler) > 1:
-        raise RoleError(f"{cls.__name__} has the handlers of several roles; write one class for each role")
-    return next(iter(by_handler + by_name), None)
+def _find_misspelling(cls: type, handler: str) -> str:
+    return "".join(get_close_matches(handler, set(dir(cls)) - {handler}, 1, 0.85))
 
 
-def _check_handler_exists(path: Path, cls: type, built_in: type, handler: str) -> None:
-    if getattr(cls, handler, None) not in (None, getattr(built_in, handler)):
-        return
-    if similar := get_close_matches(handler, set(dir(cls)) - set(dir(built_in)), 1, 0.85):
-        raise RoleError(f"{path}: the node never calls {cls.__name__}.{similar[0]}; did you mean {handler}?")
-    if not hasattr(cls, handler):
-        raise RoleError(f"{path}: {cls.__name__} has no method {handler}")
+def _check_methods(path: Path, cls: type, built_in: type) -> None:
+    """Raise `RoleError` if a handler is missing, or if the class has a method that it wrongly expects to be called."""
+    overridden = {name for name in dir(built_in) if getattr(cls, name, None) not in (None, getattr(built_in, name))}
+    for handler in set(HANDLERS[built_in]) - overridden:
+        if similar := _find_misspelling(cls, handler):
+            raise RoleError(f"{path}: the node never calls {cls.__name__}.{similar}; did you mean {handler}?")
+        if not hasattr(cls, handler):
+            raise RoleError(f"{path}: {cls.__name__} has no method {handler}")
+    ignored = [name for name in overridden - set(HANDLERS[built_in]) if not name.startswith("_")]
+    if ignored and issubclass(cls, built_in):
+        raise RoleError(f"{path}: the node never calls {cls.__name__}.{min(ignored)}; only handlers can be replaced")
+
+
+@contextmanager
+def redirect_output(stream: TextIO) -> Iterator[None]:
+    """Send what custom roles print to `stream`, and make `breakpoint()` fail, since its prompt would be invisible."""
+
+    def refuse(*_arguments: Any, **_options: Any) -> None:
+        raise RuntimeError("remove this breakpoint, or run: paxossim --roles FILE replay 1")
+
+    previous_hook, sys.breakpointhook = sys.breakpointhook, refuse
+    try:
+        with redirect_stdout(stream):
+            yield
+    finally:
+        sys.breakpointhook = previous_hook
 
 
 def get_handler_name(message: Any) -> str:

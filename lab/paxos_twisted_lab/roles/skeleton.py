@@ -15,8 +15,9 @@ Messages can be lost, duplicated and reordered. They are immutable, and have the
     Learn(sender, slot, rnd, values)    "I have voted for this value in `slot`, in round `rnd`."
     Decision(value, slot)               "This value is decided in `slot`."
 
-Node IDs, slots and rounds are integers from 0 upward, and `NO_ROUND` is -1. Despite its name, `values` always holds a
-single value. Values are opaque bytes. `NOOP` is the value that does nothing.
+`sender` and `to` are node IDs, which need not be consecutive or less than the number of nodes. Slots and rounds count
+from 0 without limit, and `NO_ROUND` is -1. Despite its name, `values` always holds a single value. Values are opaque
+bytes. `NOOP` is the value that does nothing.
 """
 
 from paxos_twisted.consensus.multipaxos import NO_ROUND, NOOP, Accept, Decision, Learn, Prepare, Promise, Vote
@@ -29,7 +30,7 @@ class Acceptor:
         self.node = node
 
     def handle_prepare(self, prepare: Prepare) -> Promise | None:
-        """Promise `prepare.crnd` if it is higher than the round of every Prepare and Accept so far.
+        """Promise `prepare.crnd` to its sender if it is higher than the round of every Prepare and Accept so far.
 
         The Promise lists the last vote of each slot from `prepare.slot` onward, sorted by slot. It omits slots that
         have no vote.
@@ -49,6 +50,7 @@ class Proposer:
 
     def __init__(self, node: int, nodes: int, adu: int) -> None:
         self.node = node
+        self.nodes = nodes
         self.adu = adu  # "All decided up to": this slot and all earlier ones are decided. It is -1 if none is.
         self.crnd = node  # The node sets this to the round of its Prepare before it delivers any Promise.
 
@@ -67,6 +69,7 @@ class Learner:
 
     def __init__(self, node: int, nodes: int) -> None:
         self.node = node
+        self.nodes = nodes
 
     def handle_learn(self, learn: Learn) -> Decision | None:
         """Decide a slot once a quorum of distinct senders has voted in it in the same round.

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import redirect_stdout
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -10,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos_twisted_lab.roles.adapters import install
-from paxos_twisted_lab.roles.loader import CustomRole
+from paxos_twisted_lab.roles.loader import CustomRole, redirect_output
 from paxos_twisted_lab.simulator.counterexample import Counterexample, record_counterexample
 from paxos_twisted_lab.simulator.invariants import ROLE_ERROR
 from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, make_mutant_plan, run_mutated
@@ -62,7 +61,7 @@ def search(roles: Sequence[CustomRole]) -> SearchResult:
     """Simulate clusters with `roles` until one fails because of them. Whatever they print is discarded."""
     mutant, baseline, result = make_mutant(roles), make_baseline(roles), SearchResult()
     seeds = range(SMALL_RUNS + FULL_RUNS + len(SCENARIO_NAMES))
-    with open(os.devnull, "w", encoding="utf-8") as devnull, redirect_stdout(devnull):
+    with open(os.devnull, "w", encoding="utf-8") as devnull, redirect_output(devnull):
         with apply_mutant(mutant), make_worker_pool(min(os.cpu_count() or 1, JOBS_MAX)) as pool:
             for seed, invariant in enumerate(pool.imap(_find_violated_invariant, seeds)):
                 if not invariant:

@@ -21,7 +21,7 @@ from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.observability.recording import render_player
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted_lab.roles.handler_checks import check_handlers
-from paxos_twisted_lab.roles.loader import CustomRole, RoleError, load_roles
+from paxos_twisted_lab.roles.loader import HANDLERS, CustomRole, RoleError, load_roles
 from paxos_twisted_lab.simulator import custom_roles
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.counterexample import (
@@ -125,6 +125,9 @@ def _check_roles(roles_file: Path, roles: Sequence[CustomRole]) -> bool:
     for verdict in check_handlers(roles_file):
         click.echo(verdict.text)
         verdicts.append(verdict)
+    for built_in in HANDLERS:
+        if all(role.built_in is not built_in for role in roles):
+            click.echo(f"- {built_in.__name__}: not in {roles_file}, so the built-in one is used.")
     if any(verdict.has_crashed for verdict in verdicts):
         return False
     is_correct = all(verdict.has_passed for verdict in verdicts)

@@ -20,6 +20,7 @@ MISTAKES = {
     "acceptor keeps its round on a vote": Mistake("self.promised = accept.rnd", "pass", "must raise the acceptor's"),
     "acceptor hides its votes": Mistake("prepare.crnd, votes)", "prepare.crnd, [])", "Store each vote"),
     "acceptor omits the first slot": Mistake("slot >= prepare.slot", "slot > prepare.slot", "including that slot"),
+    "acceptor reports only some votes": Mistake("prepare.crnd, votes)", "prepare.crnd, votes[:3])", "any number of"),
     "acceptor shares its votes": Mistake("        self.accepted = {}", "    accepted = {}", "must not share state"),
     "proposer counts a sender twice": Mistake(" or promise.sender in self.senders", "", "each sender only once"),
     "proposer counts other rounds": Mistake("promise.rnd != self.crnd or ", "", "any round other than self.crnd"),

@@ -38,6 +38,7 @@ def test_random_cases_catch_a_constant_node_id(tmp_path: Path) -> None:
     [
         ("accept.round", "AttributeError: "),
         ("print('seen'); raise SystemExit", "SystemExit .* Printed: seen"),
+        ("breakpoint()", "RuntimeError: remove this breakpoint"),
         ("while True: pass", "still running"),
         ("import queue; queue.Queue().get()", "still running"),
     ],
@@ -56,6 +57,12 @@ def test_failure_points_to_its_line(statement: str, text: str, tmp_path: Path, m
         ("def handle_accept", "def handle_acept", "did you mean handle_accept"),
         ("def handle_learn", "def count", "Learner has no method handle_learn"),
         ("class Learner:", "class Old: handle_learn = 1\nclass Learner:", "more than one learner: Learner and Old"),
+        ("class Learner:", "class Impl: handleLearn = 1\ndef unused():", "did you mean handle_learn"),
+        (
+            "class Proposer:",
+            "import paxos_twisted.consensus.multipaxos as m\nclass Proposer(m.Proposer):\n    prepare = 1",
+            "never calls Proposer.prepare",
+        ),
         ("class Learner:", "", "handlers of several roles"),
     ],
 )
@@ -69,3 +76,14 @@ def test_subset_can_be_imported_from_a_neighbor(tmp_path: Path) -> None:
     (path := tmp_path / "main.py").write_text("from roles import Acceptor")
     assert len(load_roles(path)) == 1
     assert "must not share state" in get_failure(path)
+
+
+def test_helper_classes_and_late_imports_are_allowed(tmp_path: Path) -> None:
+    (tmp_path / "late_neighbor.py").touch()
+    path = write_roles(tmp_path, "self.promised = accept.rnd", "self.promised = accept.rnd; import late_neighbor")
+    path.write_text(f"{path.read_text()}class SlotLearner: pass")
+    assert [verdict.has_passed for verdict in check_handlers(path)] == [True] * 3
+
+
+def test_constructor_error_cites_no_rule_of_paxos(tmp_path: Path) -> None:
+    assert "Rule: Keep the constructor's" in get_failure(write_roles(tmp_path, "node, nodes):", "nodes):"))
