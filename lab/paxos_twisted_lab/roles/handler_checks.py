@@ -93,7 +93,7 @@ CASES: Final[dict[type, Sequence[Case]]] = {
         Case("A new vote replaces the earlier one in its slot, and a refused Accept changes nothing.",
              PHASE_1B, [Accept(N2, 1, 2, A), Accept(N3, 1, 6, B), Accept(N2, 1, 5, C), Prepare(N2, 0, 8)]),
         Case("A new vote updates vrnd even if its value is the same.",
-             PHASE_1B, [Accept(N2, 0, 2, A), Accept(N3, 0, 6, A), Prepare(N2, 0, 8)]),
+             PHASE_1B, [Accept(N2, 1, 2, A), Accept(N3, 1, 6, A), Prepare(N2, 0, 8)]),
         Case("Report the votes from prepare.slot onward, including that slot itself.",
              MULTI_PAXOS, [Accept(N2, 0, 2, A), Accept(N2, 1, 2, B), Accept(N2, 2, 2, C), Prepare(N3, 1, 3)]),
         Case("Report all of those votes, sorted by slot, and omit the slots that have none.",
