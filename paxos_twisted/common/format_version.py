@@ -23,7 +23,7 @@ OLDEST_FORMAT: Final = 6
 """Oldest format that this release can read."""
 
 LATEST_FORMAT: Final = 7
-"""Format of newly created clusters. Format 7 changed only the etcd application."""
+"""Format of newly created clusters. Format 7 changed the etcd application, and when followers ask for decisions."""
 
 
 def describe_incompatibility(format_version: int) -> str:

@@ -158,6 +158,9 @@ class BaseReplica:
 
     # Proposals
 
+    def prefer_receivers(self, peers: tuple[NodeId, ...]) -> None:
+        """Do nothing. This matters only to a leader that withholds proposals from some peers."""
+
     def reject_batch(self, batch: Batch) -> None:
         """Return a batch to the driver without proposing it."""
         reason = (
@@ -181,6 +184,11 @@ class BaseReplica:
         """Count the unsuspected `nodes` whose disk lag is at most a quarter of the slow-disk threshold."""
         limit, connected = self.settings.disk_slow_ms, self.failure_detector.connected()
         return sum(node in connected and self.peer_lag_ms.get(node, limit) <= limit // 4 for node in nodes)
+
+    @property
+    def has_output(self) -> bool:
+        """True, because an engine may leave any of its work to `take_output`."""
+        return True
 
     def take_output(self, *, urgent_only: bool = False) -> Output:
         """Return and clear the pending output."""

@@ -397,6 +397,14 @@ class Engine(Protocol):
         """
         ...
 
+    def prefer_receivers(self, peers: tuple[NodeId, ...]) -> None:
+        """Do not withhold the next proposal from certain peers, if this node leads.
+
+        Args:
+            peers: The followers whose clients will wait for it.
+        """
+        ...
+
     def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
         """Send the latest decisions now instead of at the next tick, if this node leads.
 
@@ -434,6 +442,11 @@ class Engine(Protocol):
         Args:
             slot: The last slot that the snapshot covers.
         """
+        ...
+
+    @property
+    def has_output(self) -> bool:
+        """Whether `take_output` may have anything to do."""
         ...
 
     def take_output(self, *, urgent_only: bool = False) -> Output:

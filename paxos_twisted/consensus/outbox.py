@@ -78,6 +78,12 @@ class Outbox:
         """Return the age of the oldest pending write, or 0 if there is none."""
         return now_ms - self._pending_writes[0][1] if self._pending_writes else 0
 
+    @property
+    def has_output(self) -> bool:
+        """Whether there is output to take, or a `when_durable` callback to run."""
+        callbacks = self._durable_callbacks
+        return not self.output.is_empty() or (bool(callbacks) and callbacks[0][0] <= self.durable_write_no)
+
     def take(self, now_ms: int) -> Output:
         """Return and clear the pending output."""
         output = self.output

@@ -6,6 +6,8 @@ affects latency only, never safety.
 """
 
 from collections import deque
+from collections.abc import Iterable
+from itertools import islice
 from typing import Final, NamedTuple
 
 from paxos_twisted.common.types import NodeId
@@ -87,12 +89,24 @@ class RttEstimator:
         """Return the peers that answer probes and have a full window of samples, fastest first."""
         return [peer for peer in self.ranking if peer in self._ranges]
 
+    def is_among_fastest(self, peer: NodeId) -> bool:
+        """Return whether the peer has answered one of the last two probes, and no other is clearly faster."""
+        return (
+            peer in self._ranges
+            and self._ranges[peer].low_ms <= self._compute_limit_ms(self._ranges)
+            and any(peer not in probe.awaited_peers for probe in islice(reversed(self._probes.values()), 2))
+        )
+
+    def _compute_limit_ms(self, peers: Iterable[NodeId]) -> float:
+        """Return the RTT above which a peer is clearly slower than the fastest of `peers`."""
+        return min(self._ranges[peer].high_ms for peer in peers) * (1 + MARGIN_RATIO) + MARGIN_MS
+
     def _update_ranking(self) -> None:
         """Fill each position with the first remaining peer that is not clearly slower than another one."""
         ranges, remaining, ranking = self._ranges, self.measured_peers(), list(self.ranking)
         for position, incumbent in enumerate(self.ranking):
             if incumbent in ranges:  # Unmeasured peers keep their positions.
-                limit_ms = min(ranges[peer].high_ms for peer in remaining) * (1 + MARGIN_RATIO) + MARGIN_MS
+                limit_ms = self._compute_limit_ms(remaining)
                 ranking[position] = next((peer for peer in remaining if ranges[peer].low_ms <= limit_ms), remaining[0])
                 remaining.remove(ranking[position])
         if tuple(ranking) != self.ranking:

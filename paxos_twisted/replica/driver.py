@@ -8,6 +8,7 @@ The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twi
 """
 
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, get_args
 
 import msgspec
@@ -42,7 +43,7 @@ from paxos_twisted.protocol.forwarding import ExpediteDecisions, ForwardedRun, F
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.divergence import DivergenceDetector, hash_executed_set
-from paxos_twisted.replica.expediter import DecisionExpediter
+from paxos_twisted.replica.expediter import PROMPT_FORWARDING_FORMAT, DecisionExpediter
 from paxos_twisted.replica.flow_control import FlowControl, LoadSample
 from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
@@ -122,6 +123,8 @@ class Driver:
         self.is_ordered = recovered.partial_order_engine is None
         """Whether all replicas apply commands in the same total order."""
         self.now_ms = 0
+        self.commit_latency_s = inf
+        """The time that this node's latest run took to be decided."""
         self._last_tick_round = self.engine.round
         self.applied_hooks = [] if observers.on_applied is None else [observers.on_applied]
         """Observers that receive the first slot and the commands of each applied run."""
@@ -175,6 +178,8 @@ class Driver:
         elif handler is None:
             self.engine.on_clock(self._clock())
             self.engine.on_message(src, message)
+            if not self.engine.has_output:
+                return
         else:
             handler(message)
         self.host.flush_soon()
@@ -195,13 +200,15 @@ class Driver:
 
     def forward(self, body: Run, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
         """Send commands of one user, or a single `OpBatch`, to the leader instead of redirecting their clients."""
-        self.expediter.request()
+        if self.state.application.format < PROMPT_FORWARDING_FORMAT:
+            self.expediter.request()
         self.forwarder.submit(body, commands, cost)
         self.host.flush_soon()
 
     def on_forwarded(self, run: ForwardedRun, is_draining: bool = False) -> None:
         """Handle a follower's run that has passed admission control."""
         self._forward_receiver.on_admitted(run, is_serving=self.accepts_commands and not is_draining)
+        self.expediter.on_forwarded(run.sender, self.proposal_queue.pending_count)
 
     def on_reads(self, batch: ReadBatch) -> None:
         """Handle reads that bypass the log."""
@@ -214,15 +221,19 @@ class Driver:
 
     def on_persisted(self, write_no: int) -> None:
         """Release the messages and callbacks that were waiting for writes up to `write_no`."""
+        needs_flush = True
         if self.writes.on_persisted(write_no):
             if self.writes.release(self.join_guard):
                 self.host.flush_io(is_write_awaited=False)
             self.engine.on_persisted(self.writes.durable_engine_write_no)
+            needs_flush = self.engine.has_output
         for action in self.writes.pop_ready_callbacks():
+            needs_flush = True
             action()
             if self.snapshots.receiver.is_ready_to_install:
                 self._install_snapshot()
-        self.host.flush_soon()
+        if needs_flush:
+            self.host.flush_soon()
 
     def on_tick(self, now_ms: int) -> None:
         """Advance timers to the monotonic time `now_ms`. The host calls this every `TICK_MS`."""
@@ -330,6 +341,11 @@ class Driver:
         return self._flow_control.compute_budget(self._sample_load())
 
     @property
+    def inflight_cost(self) -> int:
+        """The total cost of the requests that were admitted but not yet executed."""
+        return self._flow_control.compute_inflight_cost(self._sample_load())
+
+    @property
     def is_throttled(self) -> bool:
         """Whether backpressure currently restricts admission to cheap requests."""
         return self._flow_control.is_throttled(self._sample_load())
@@ -338,6 +354,11 @@ class Driver:
     def is_busy(self) -> bool:
         """Whether replies are delayed by load."""
         return self._flow_control.is_busy(self._sample_load())
+
+    @property
+    def has_free_space(self) -> bool:
+        """Whether the local disk has free space beyond its reserves."""
+        return self._progress.has_free_space
 
     @property
     def status(self) -> ReplicaStatus:
@@ -470,10 +491,12 @@ class Driver:
             return
         self._verifier.start()
         self.apply_queue.begin_turn()
+        expediter = self.expediter
+        if expediter.peers:
+            self.engine.prefer_receivers(expediter.peers)
         self.proposal_queue.flush()
         if self.forwarder.pending_cost:
             self.forwarder.flush()
-        expediter = self.expediter
         if self._subscriptions is not None and self._subscriptions.has_subscribers:
             expediter.request()
         if expediter.peers:
@@ -515,8 +538,9 @@ class Driver:
                 apply_queue.add(run, None)
                 continue
             apply_queue.add(run, decoded[0])
+            self.commit_latency_s = self._clock() - decoded[1]
             if metrics is not None:
-                metrics.on_commit(self._clock() - decoded[1])
+                metrics.on_commit(self.commit_latency_s)
         if output.decided:
             self._recorder.on_decided()
             if self._is_stopping:

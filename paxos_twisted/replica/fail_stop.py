@@ -38,6 +38,16 @@ class FailStopDriver:
         return self.driver.admission_budget
 
     @property
+    def inflight_cost(self) -> int:
+        """The total cost of the requests that were admitted but not yet executed."""
+        return self.driver.inflight_cost
+
+    @property
+    def commit_latency_s(self) -> float:
+        """The time that this node's latest run took to be decided, or infinity if it has proposed none."""
+        return self.driver.commit_latency_s
+
+    @property
     def is_throttled(self) -> bool:
         """Whether backpressure currently restricts admission to cheap requests."""
         return self.driver.is_throttled

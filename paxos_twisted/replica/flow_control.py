@@ -68,6 +68,13 @@ class FlowControl:
         self._tick_cost += cost
         self._costs.append((self._admitted_count, cost))
 
+    def compute_inflight_cost(self, load: LoadSample) -> int:
+        """Return the total cost of the requests that were admitted but not yet executed."""
+        applied, costs = self._admitted_count - load.pending_count, self._costs
+        while costs and costs[0][0] <= applied:
+            self._inflight_cost -= costs.popleft()[1]
+        return self._inflight_cost + load.read_cost + load.forwarded_cost
+
     def compute_budget(self, load: LoadSample) -> int:
         """Return the remaining cost budget for new requests.
 
@@ -81,10 +88,7 @@ class FlowControl:
             or (is_throttled and load.snapshot_excess_bytes >= CHEAP_RESERVE_BYTES)
         ):
             return -CHEAP_RESERVE_COST
-        applied, costs = self._admitted_count - load.pending_count, self._costs
-        while costs and costs[0][0] <= applied:
-            self._inflight_cost -= costs.popleft()[1]
-        budget = self._max_cost - self._inflight_cost - load.read_cost - load.forwarded_cost
+        budget = self._max_cost - self.compute_inflight_cost(load)
         if is_throttled and self._now_ms < self._throttled_until_ms:
             share = ceil(limits.throttled_cost_per_tick * self._max_cost / limits.inflight_cost)
             budget = min(budget, share - self._tick_cost - CHEAP_RESERVE_COST)

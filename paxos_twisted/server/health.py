@@ -11,8 +11,8 @@ from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.server.assemble import NodeComponents
 
-RTT_SAMPLE_INTERVAL_S: Final = 1.0
-"""Time between samples of the kernel's round-trip estimates for peer links."""
+SAMPLE_INTERVAL_S: Final = 1.0
+"""Time between samples of the cluster time, and of the kernel's round-trip estimates for peer links."""
 
 log = Logger()
 
@@ -22,7 +22,7 @@ class HealthMonitor:
 
     def __init__(self, metrics: Metrics, now_s: float) -> None:
         self._metrics = metrics
-        self._last_tick_s = self._next_rtt_sample_s = now_s
+        self._last_tick_s = self._next_rtt_sample_s = self._next_time_sample_s = now_s
         self._has_free_space = True
         self._driver: Driver | None = None
 
@@ -51,14 +51,16 @@ class HealthMonitor:
         self._metrics.heartbeat_lateness.observe(max(now_s - self._last_tick_s - TICK_MS / 1000, 0.0))
         self._last_tick_s = now_s
         identity = components.links.local_node.identity
-        if identity is not None and (time_ms := components.cluster_clock.get_agreed_time_ms()) is not None:
+        is_due = now_s >= self._next_time_sample_s
+        if identity is not None and is_due and (time_ms := components.cluster_clock.get_agreed_time_ms()) is not None:
+            self._next_time_sample_s = now_s + SAMPLE_INTERVAL_S
             identity.record_cluster_time(time_ms)
         if now_s >= self._next_rtt_sample_s:
-            self._next_rtt_sample_s = now_s + RTT_SAMPLE_INTERVAL_S
+            self._next_rtt_sample_s = now_s + SAMPLE_INTERVAL_S
             for peer, link in components.links.links.items():
                 if (rtt_ms := link.rtt_ms()) is not None:
                     self._metrics.peer_rtt[str(peer)].observe(rtt_ms / 1000)
-        if components.driver.status.has_free_space is not self._has_free_space:
-            self._has_free_space = components.driver.status.has_free_space
+        if components.driver.has_free_space is not self._has_free_space:
+            self._has_free_space = components.driver.has_free_space
             status = "recovered" if self._has_free_space else "is low; rejecting writes that grow the state"
             log.warn("free disk space {status}", status=status)

@@ -51,10 +51,10 @@ class PeerService(Service):
 
     def on_tick(self, components: NodeComponents) -> None:
         """Stop serving if another cluster with the same name takes precedence, to prevent split brain."""
-        status, clients = components.driver.status, components.clients
+        join_guard, clients = components.driver.join_guard, components.clients
         conflict = (
-            components.links.conflicting_cluster(bootstrapped_empty=not extract_backup_digest(status.storage_id))
-            if status.is_participating
+            components.links.conflicting_cluster(bootstrapped_empty=not extract_backup_digest(join_guard.storage_id))
+            if join_guard.is_participating
             else ""
         )
         if conflict and conflict != clients.availability.cluster_conflict:

@@ -3,6 +3,7 @@
 from typing import Final
 
 from paxos_twisted.replica.join_guard import JoinState
+from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.peers.manager import PeerManager
@@ -21,28 +22,37 @@ def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) ->
         return lifecycle.failure or "the node is shutting down"
     if components is None:
         return "the node is recovering its log"
-    status, links = components.driver.status, components.links
+    driver, links = components.driver, components.links
     if components.clients.availability.is_draining:
         return components.clients.availability.cluster_conflict or "membership change in progress"
+    if driver.not_ready_reason or _get_rejection(links):
+        return _explain(driver.status, links)
+    # A native read has its own staleness bound, but etcd's watches and serializable reads have none.
+    if components.clients.application.name == "etcd" and not driver.reads.is_fresh(STALENESS_MS_MAX):
+        return "the node has not caught up with the leader"
+    return None
+
+
+def _get_rejection(links: PeerManager) -> str:
+    """Return a handshake rejection if no link is up, and "" otherwise."""
+    return "" if any(link.is_up for link in links.links.values()) else next(iter(links.rejections()), "")
+
+
+def _explain(status: ReplicaStatus, links: PeerManager) -> str:
+    """Return the most fundamental reason that the node is not ready."""
     if status.join_state is JoinState.FENCED:
         return status.not_ready_reason
     if status.disk_problem:  # It can also keep the node from completing handshakes.
         return status.disk_problem
-    rejections = links.rejections()
-    if rejections and not any(link.is_up for link in links.links.values()):
-        return rejections[0]
+    if rejection := _get_rejection(links):
+        return rejection
     if not status.is_participating:
         return f"{status.not_ready_reason}{_format_link_errors(links)}"
     peer_count, connected_count = len(links.links), len(status.established_peers)
-    if status.not_ready_reason and connected_count + 1 <= (peer_count + 1) // 2:
+    if connected_count + 1 <= (peer_count + 1) // 2:
         reason = f"no quorum: connected to {connected_count} of {peer_count} peers"
         return f"{reason}{_format_link_errors(links)}"
-    if status.not_ready_reason:
-        return status.not_ready_reason
-    # A native read has its own staleness bound, but etcd's watches and serializable reads have none.
-    if components.clients.application.name == "etcd" and not components.driver.reads.is_fresh(STALENESS_MS_MAX):
-        return "the node has not caught up with the leader"
-    return None
+    return status.not_ready_reason
 
 
 def _format_link_errors(links: PeerManager) -> str:

@@ -19,6 +19,7 @@ from paxos_twisted.common.process import tune_garbage_collection
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, LinkState
 from paxos_twisted.consensus.events import Event
+from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.learner import ReconfigurationConfig
@@ -107,7 +108,9 @@ class ReplicaService(Service):
         self._fetcher = PeerFetcher(
             self.node, factory.file_config.shared, partial(make_peer_client, factory.network.identity)
         )
-        self._tick_loop = LoopingCall(self._on_tick)
+        self._seen_metadata: NodeMetadata | None = None
+        # Every tick ends a turn, even between epochs, so that the request pause can time out.
+        self._tick_loop = LoopingCall(self._turn.run_and_flush, self._on_tick)
         self._tick_loop.clock = reactor
 
     def load(self, recovered: RecoveryResult) -> None:
@@ -166,13 +169,14 @@ class ReplicaService(Service):
         assert self.reconfigurator is not None
         now_ms = self.monotonic_ms()
         self.inputs.on_tick(now_ms)
-        self.flush_soon()  # Keep turns running between epochs, so that the request pause can time out.
         if not self._lifecycle.is_terminating:
             if (hello := self.components.links.take_newer_hello()) is not None:
                 self.reconfigurator.on_peer_epoch(hello.epoch, Peer(hello.sender, hello.http))
             self.reconfigurator.on_tick(now_ms, has_epoch_mismatch=self.components.links.has_epoch_mismatch)
             self._run_reconfigurator()
-        self._storage.record_join_times(self.components.driver.status.metadata)
+        if (metadata := self.components.driver.join_guard.metadata) is not self._seen_metadata:
+            self._seen_metadata = metadata
+            self._storage.record_join_times(metadata)
         for observer in self._observers:
             observer.on_tick(self.components)
 

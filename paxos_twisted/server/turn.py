@@ -66,6 +66,15 @@ class TurnScheduler:
             self._scheduled = True
             self._clock.callLater(0, self._end_turn)
 
+    def run_and_flush(self, action: Callable[[], None]) -> None:
+        """Call `action` from a timer and end the turn, without the extra reactor iteration of `schedule_flush`."""
+        was_scheduled, self._scheduled = self._scheduled, True
+        try:
+            action()
+        finally:
+            if not was_scheduled:
+                self._end_turn()
+
     def schedule_write(self, connection: BufferedWriter) -> None:
         """Write the connection's output after the flush. Call this once, when its buffer becomes non-empty."""
         self._pending_writers.append(connection)

@@ -897,3 +897,19 @@ def test_no_checksum_is_taken_of_an_executed_set_that_cannot_be_described() -> N
     assert driver.state.applied == 0
     has_checksum = [any(type(r) is ReplayChecksum for r in h.records) for h in (host, cluster.hosts[MEMBERS[1]])]
     assert has_checksum == [False, True]
+
+
+def test_only_the_deciding_vote_schedules_a_flush() -> None:
+    cluster, leader, host = start_cluster()
+    body, command = make_command(1)
+    leader.on_requests(body, [command])
+    leader.flush()
+    accept, host.flush_requested = cluster.messages[-1][2], False
+    leader.on_persisted(host.pending[-1])
+    flushes = [host.flush_requested]
+    for peer in set(MEMBERS) - {leader.node}:
+        leader.on_message(peer, Learn(peer, accept.slot, accept.rnd))
+        flushes.append(host.flush_requested)
+        leader.flush()
+        host.flush_requested = False
+    assert flushes == [False, True, False]

@@ -122,3 +122,13 @@ def test_stop_during_flush_suppresses_writes() -> None:
     turn.flush = turn.stop
     clock.advance(0)
     assert calls == []
+
+
+def test_timer_ends_its_turn_without_another_reactor_iteration() -> None:
+    clock, turn, calls = make_scheduler()
+    turn.run_and_flush(turn.schedule_flush)
+    assert (calls, clock.getDelayedCalls()) == (["flush", "after"], [])
+    turn.schedule_flush()
+    turn.run_and_flush(turn.schedule_flush)
+    clock.advance(0)
+    assert calls == ["flush", "after"] * 2

@@ -34,6 +34,7 @@ class FailureDetector:
     def __init__(self, node: NodeId, members: Iterable[NodeId], delay_ms: int, delta_ms: int) -> None:
         self.node = node
         self.peers = tuple(sorted(member for member in members if member != node))
+        self._members = frozenset((node, *self.peers))
         self.delay_ms = delay_ms
         self.delta_ms = delta_ms
         self._initial_delay_ms = delay_ms
@@ -85,4 +86,4 @@ class FailureDetector:
 
     def connected(self) -> frozenset[NodeId]:
         """Return the unsuspected nodes, including this one."""
-        return frozenset(node for node in self.peers if node not in self.suspected) | {self.node}
+        return self._members - self.suspected

@@ -149,7 +149,7 @@ class MultiPaxos(LogReplica):
         self._round_hint: Round = NO_ROUND
         self._is_initial_leader = False
         self._started_empty = restored.acceptor.rnd == NO_ROUND and restored.adu == NO_SLOT
-        self._announced_adu = NO_SLOT
+        self._announced_adus: dict[NodeId, Slot] = {}  # The last `adu` that this leader has sent to each peer.
         self._last_reported_gap = NO_SLOT
 
     # Input and output
@@ -215,7 +215,7 @@ class MultiPaxos(LogReplica):
         self.advance_time(now_ms)
         is_heartbeat_due = self.poll_heartbeat_timer()
         # Flush before a heartbeat, which would otherwise make the deferred peers think that they are lagging.
-        if self.thrifty_sender.poll_flush(self.adu) or is_heartbeat_due:
+        if self.role == LEADER and (self.thrifty_sender.poll_flush(self.adu) or is_heartbeat_due):
             self._flush_thrifty()
         if is_heartbeat_due:
             self.outbox.send(self.peers, self.make_heartbeat())
@@ -225,6 +225,11 @@ class MultiPaxos(LogReplica):
         self._unapplied_bytes_bound = self.unapplied_bytes
         self.update_readiness(self.failure_detector.connected(), self.quorum_size - 1)
         self.persist_adu_if_idle()
+
+    @property
+    def has_output(self) -> bool:
+        """Whether `take_output` has anything to do. For example, a vote that completes no quorum has no effect."""
+        return bool(self.deferred_accepts) or self.outbox.has_output
 
     def take_output(self, *, urgent_only: bool = False) -> Output:
         """Return and clear the pending output. With `urgent_only`, leave deferred Accepts for the next call."""
@@ -310,6 +315,7 @@ class MultiPaxos(LogReplica):
             self.outbox.output.events.append(ReproposalFinished(rnd))
         self._follow(self.node, rnd)
         self.outbox.send(self.peers, self.make_heartbeat())  # Let the peers redirect their clients immediately.
+        self._announced_adus = dict.fromkeys(self.peers, self.adu)
         self._propose_queued()
 
     def _fail_phase1(self, outcome: str) -> None:
@@ -336,7 +342,6 @@ class MultiPaxos(LogReplica):
 
     def _propose(self, accept: Accept) -> None:
         """Send an Accept with the current `adu`. The local vote is deferred until the message is sent."""
-        self._announced_adu = self.adu
         should_flush = self.thrifty_sender.propose(accept)
         self._send_accept(self.thrifty_sender.receivers, accept)
         if should_flush:
@@ -346,6 +351,8 @@ class MultiPaxos(LogReplica):
     def _send_accept(self, receivers: tuple[NodeId, ...], accept: Accept) -> None:
         message = Accept(accept.sender, accept.slot, accept.rnd, accept.values, accept.count, self.adu)
         self.outbox.send(receivers, message)
+        for peer in receivers:
+            self._announced_adus[peer] = self.adu
 
     def _on_accept(self, accept: Accept) -> None:
         stop = accept.slot + accept.count
@@ -395,6 +402,12 @@ class MultiPaxos(LogReplica):
     def _flush_thrifty(self) -> None:
         """Send the buffered Accepts to the peers outside the thrifty quorum."""
         deferred_peers, accepts = self.thrifty_sender.flush(self.adu)
+        for accept in accepts:
+            self._send_accept(deferred_peers, accept)
+
+    def prefer_receivers(self, peers: tuple[NodeId, ...]) -> None:
+        """Include `peers` in the thrifty quorum."""
+        deferred_peers, accepts = self.thrifty_sender.include(peers, self.adu)
         for accept in accepts:
             self._send_accept(deferred_peers, accept)
 
@@ -452,11 +465,14 @@ class MultiPaxos(LogReplica):
                 self._handle_decisions(decisions)
 
     def announce_decisions(self, peers: tuple[NodeId, ...]) -> None:
-        """Send `adu` to `peers`, after any Accepts that thrifty replication has withheld from them."""
-        if self.role == LEADER:
-            if any(peer not in self.thrifty_sender.receivers for peer in peers):
-                self._flush_thrifty()
-            self.outbox.send(peers, Decided(self.node, self.proposer.crnd, self.adu))
+        """Send `adu` to those of `peers` that lack it, with any Accepts that thrifty replication has withheld."""
+        if self.role != LEADER:
+            return
+        if not set(peers).issubset(self.thrifty_sender.up_to_date_peers):
+            self._flush_thrifty()
+        if uninformed := {peer: self.adu for peer in peers if self._announced_adus[peer] < self.adu}:
+            self._announced_adus |= uninformed
+            self.outbox.send(tuple(uninformed), Decided(self.node, self.proposer.crnd, self.adu))
 
     def _handle_decisions(self, decisions: Iterable[Decision]) -> None:
         """Deliver decisions in slot order, buffering those that follow a gap."""
@@ -613,9 +629,7 @@ class MultiPaxos(LogReplica):
             self._resend()
         else:
             self.election.follow(self.node, self.proposer.crnd, self.now_ms)
-        if self._announced_adu < self.adu and self.role == LEADER:
-            self._announced_adu = self.adu
-            self.outbox.send(self.peers, Decided(self.node, self.proposer.crnd, self.adu))
+        self.announce_decisions(self.thrifty_sender.up_to_date_peers)
 
     def _follow(self, leader: NodeId, rnd: Round) -> None:
         """Record contact from the leader of `rnd`."""
@@ -641,6 +655,7 @@ class MultiPaxos(LogReplica):
     def _campaign_if_due(self) -> None:
         if (
             self.role == FOLLOWER
+            and self.election.leader == NO_NODE
             and self.disk is not DiskState.FULL
             and not self.acceptor.corrupt_slots
             and len(self.links_up) + 1 >= self.quorum_size

@@ -13,7 +13,8 @@ replies take longer than a tick, all peers receive every Accept immediately. Saf
 receivers.
 
 The first run after each flush is a probe for the `RttEstimator`, so the ranking includes the peers' disk latency. Until
-enough peers are measured, the first ones to reply form the quorum.
+enough peers are measured, the first ones to reply form the quorum. A peer whose clients wait for a run needs its
+Accept anyway, so it takes the place of another receiver unless it is clearly slower.
 
 The term comes from Moraru et al., "There Is More Consensus in Egalitarian Parliaments" (SOSP 2013), where the other
 peers are contacted only after a timeout.
@@ -83,6 +84,23 @@ class ThriftySender:
         if len(quorum) == self.required_peers < len(self.peers) and all(peer in voters for peer in quorum):
             self.receivers = tuple(quorum)
             self.probe_slot = NO_SLOT
+
+    @property
+    def up_to_date_peers(self) -> tuple[NodeId, ...]:
+        """The peers from which no Accept is withheld."""
+        return self.receivers if self._buffered else self.peers
+
+    def include(self, peers: tuple[NodeId, ...], adu: Slot) -> tuple[tuple[NodeId, ...], list[Accept]]:
+        """Make `peers` receivers. If that takes a flush, return its result."""
+        others = [peer for peer in self.receivers if peer not in peers]
+        if len(others) + len(peers) == len(self.receivers):
+            return (), []
+        missing = self.required_peers - sum(map(self._rtt.is_among_fastest, peers))
+        receivers = (*others[: max(missing, 0)], *peers)
+        flushed = self.flush(adu)
+        if len(receivers) < len(self.peers):
+            self.receivers = receivers
+        return flushed
 
     def poll_flush(self, adu: Slot) -> bool:
         """Count a tick and return whether a flush is due.

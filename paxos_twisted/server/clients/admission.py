@@ -6,6 +6,7 @@ read ready sockets  →  admit_pending()  →  one batch to the driver
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from math import inf
 from typing import Any, Final
 
 from twisted.internet.interfaces import IReactorTime
@@ -25,7 +26,7 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.command import Command, OpBatch
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.server.clients.availability import Availability
-from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame
+from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame, UsageTracker
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
     EncodedOpBatch,
@@ -97,6 +98,7 @@ class AdmissionController:
         self._read_batches: dict[int, ClientReadBatch] = {}  # This turn's reads, by maximum staleness.
         self._has_full_read_batch = False
         self._queue = FairQueue()
+        self._usage = UsageTracker()
         self._last_read_turn = -1  # The clock is read once per turn, for the first frame.
         self.arrival_time = 0.0
         """The arrival time of the frames read in this turn."""
@@ -129,6 +131,11 @@ class AdmissionController:
         if pause is not None and (pause[0]() or self._clock.seconds() >= pause[1]):
             self._pause = None
         return self._pause is not None
+
+    @property
+    def is_limiting_users(self) -> bool:
+        """Whether heavy users' requests may be waiting for the sake of light users."""
+        return bool(self._usage.heavy_users and self._queue.frames)
 
     @property
     def queued_frames(self) -> Mapping[QueueSource, Sequence[QueuedFrame]]:
@@ -184,26 +191,29 @@ class AdmissionController:
         This runs before and after each flush. A separate per-turn budget bounds the total work, because splitting
         frames and rejecting requests use CPU without consuming the driver's budget.
         """
-        queue, request_sink = self._queue, self._request_sink
+        queue, request_sink, usage = self._queue, self._request_sink, self._usage
         if self._budget_turn != self._turn.turn_count:
             self._budget_turn, self._turn_budget = self._turn.turn_count, self._limits.inflight_cost
         while self._incoming or queue.frames:
             budget = (
                 -CHEAP_RESERVE_COST if self._pause is not None and self.is_paused else request_sink.admission_budget
             )
-            if queue.frames or budget <= 0 or self._turn_budget <= 0:
+            usage.update(self._turn.now, request_sink.commit_latency_s)
+            heavy_budget = usage.inflight_cost_max - request_sink.inflight_cost if usage.heavy_users else inf
+            if queue.frames or budget <= 0 or heavy_budget <= 0 or self._turn_budget <= 0:
                 self._enqueue_incoming()
             if self._turn_budget <= 0:
                 self._turn.schedule_flush()
                 return
-            if budget <= -CHEAP_RESERVE_COST:
+            if budget <= -CHEAP_RESERVE_COST or (heavy_budget <= 0 and queue.next_user_id in usage.heavy_users):
                 return
             cheap_only = budget <= 0
             if cheap_only and request_sink.is_throttled:
                 queue.prioritize_cheap(CHEAP_REQUEST_COST_MAX)
             if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
                 return
-            self._admit_batch(min(budget + CHEAP_RESERVE_COST * cheap_only, BATCH_COST_MAX), cheap_only=cheap_only)
+            batch_cost = min(budget + CHEAP_RESERVE_COST * cheap_only, BATCH_COST_MAX, max(heavy_budget, 1))
+            self._admit_batch(batch_cost, cheap_only=cheap_only)
 
     def _enqueue_incoming(self) -> None:
         """Move new frames to the fair queue, with an estimated cost."""
@@ -214,7 +224,7 @@ class AdmissionController:
                 estimated_cost = payload.cost
             self._queue.add(source, QueuedFrame(payload, received_at, estimated_cost))
 
-    def _admit_batch(self, budget: int, *, cheap_only: bool) -> None:
+    def _admit_batch(self, budget: float, *, cheap_only: bool) -> None:
         """Take requests up to a total cost of about `budget`, and pass them to the driver as one batch."""
         incoming, queue, queued_frames, pending = self._incoming, self._queue, self._queue.frames, self._pending
         bodies: list[bytes] = []
@@ -237,6 +247,7 @@ class AdmissionController:
             if type(source) is PeerSource:
                 assert isinstance(payload, ForwardedRun)
                 forwarded_cost += payload.cost
+                self._usage.costs[source.user_id] += payload.cost
                 self._request_sink.on_forwarded(payload, is_draining=self.availability.is_draining)
                 continue
             if source.is_closed:
@@ -258,6 +269,7 @@ class AdmissionController:
                     self._forward(source, request, received_at)
                 else:
                     total_cost += request.cost
+                    self._usage.costs[source.user_id] += request.cost
                     if isinstance(request, ReadRun):
                         self._admit_reads(source, request, received_at)
                     elif self.availability.is_draining:

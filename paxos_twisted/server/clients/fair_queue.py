@@ -13,14 +13,58 @@ frames at once, so a flow can remain active in the model after its last frame ha
 
 All connections of a user form one flow: with ten queued connections, each frame counts ten times its cost. Each
 operator connection is a separate flow, because without TLS every client is the operator.
+
+The queue orders only the requests that wait. `UsageTracker` bounds the work that is already in flight when a light
+user's request arrives.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Sized
 from heapq import heapify, heappop, heappush
-from typing import NamedTuple
+from math import inf
+from typing import Final, NamedTuple
 
 from paxos_twisted.server.clients.interfaces import QueueSource
+
+USAGE_WINDOW_S: Final = 0.1
+"""The period over which users' costs are compared. Its result applies to the next period."""
+
+HEAVY_RATIO: Final = 4
+"""A user is light if another one has been admitted more than this many times as much."""
+
+SHARE_COST_MIN: Final = 16
+"""The cost in flight per active user, while there are light users."""
+
+SHARE_COST_PER_S: Final = 4000
+"""The share per second of commit latency, if that is more. Small runs do not speed up a slow disk or network."""
+
+
+class UsageTracker:
+    """Comparison of the users' recent costs, which limits heavy users for as long as light ones are active.
+
+    Smaller runs cost throughput, so the limit does not apply to a single user, or to users of similar weight.
+    """
+
+    def __init__(self) -> None:
+        self.costs: defaultdict[int, int] = defaultdict(int)
+        """The cost admitted in the current period, by user ID."""
+        self.heavy_users: frozenset[int] = frozenset()
+        self.inflight_cost_max = inf
+        """The total cost in flight at which `heavy_users` must wait."""
+        self._period_end_s = -inf
+        self._min_latency_s = inf
+
+    def update(self, now_s: float, commit_latency_s: float) -> None:
+        """Record the latest commit latency, and start a new period if it is due."""
+        self._min_latency_s = min(self._min_latency_s, commit_latency_s)
+        if now_s < self._period_end_s:
+            return
+        highest = max(self.costs.values(), default=0)
+        heavy_users = frozenset(user for user, cost in self.costs.items() if cost * HEAVY_RATIO >= highest)
+        self.heavy_users = heavy_users if len(heavy_users) < len(self.costs) else frozenset()
+        self.inflight_cost_max = len(self.costs) * max(SHARE_COST_MIN, SHARE_COST_PER_S * self._min_latency_s)
+        self.costs.clear()
+        self._period_end_s, self._min_latency_s = now_s + USAGE_WINDOW_S, inf
 
 
 class QueuedFrame(NamedTuple):
@@ -77,6 +121,11 @@ class FairQueue:
         while self._heap and self._heap[0][2] not in self.frames:
             heappop(self._heap)
         return self.frames[self._heap[0][2]][0].cost if self._heap else 0
+
+    @property
+    def next_user_id(self) -> int | None:
+        """The user of the next frame, or None if the queue is empty."""
+        return self._heap[0][2].user_id if self.next_cost else None
 
     def prioritize_cheap(self, cost_max: int) -> None:
         """Move connections whose next frame costs at most `cost_max` ahead of an expensive frame at the front."""

@@ -129,6 +129,16 @@ class RequestSink(Protocol):
         ...
 
     @property
+    def inflight_cost(self) -> int:
+        """The total cost of the requests that were admitted but not yet executed."""
+        ...
+
+    @property
+    def commit_latency_s(self) -> float:
+        """The time that this node's latest run took to be decided, or infinity if it has proposed none."""
+        ...
+
+    @property
     def is_throttled(self) -> bool:
         """Whether expensive requests are blocked by backpressure, so that cheap ones may overtake them."""
         ...

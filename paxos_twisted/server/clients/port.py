@@ -307,7 +307,7 @@ class ClientPort:
         is_progressing = has_replied or (has_written and bool(self.admission.queued_frames))
         self._last_progress_count = self.pending.progress_count
         self._last_durable_write_no = request_sink.durable_write_no
-        if not is_progressing or not request_sink.is_busy:
+        if not is_progressing or not (request_sink.is_busy or self.admission.is_limiting_users):
             return
         awaiting_reply = self.pending.find_waiting(now, KEEPALIVE_INTERVAL_S / 2)
         for stream in dict.fromkeys((*self.admission.queued_frames, *awaiting_reply)):

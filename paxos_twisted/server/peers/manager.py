@@ -222,7 +222,7 @@ class PeerManager:
         for node, link in self.links.items():
             if link.rejection_code == "forced-recovery":
                 return f"rejected by node {node}: {link.rejection}"
-        if not bootstrapped_empty or self.local_node.epoch:
+        if not bootstrapped_empty or self.local_node.epoch or self._unknown_peer[0] == NO_NODE:
             return ""
         if self.has_epoch_mismatch or 2 * sum(link.is_up for link in self.links.values()) < len(self.links):
             return ""  # This node has only missed a membership change.

@@ -218,3 +218,32 @@ def test_adjacent_accepts_are_merged_up_to_size_limit() -> None:
         (3, 3, b"\x03\x04\x05"),
         (6, 1, b"\x06"),
     ]
+
+
+def test_each_peer_is_told_of_a_decision_once() -> None:
+    leader = LeaderHarness(3)
+    leader.propose()
+    leader.vote(1, 0)
+    leader.engine.announce_decisions((NodeId(1),))
+    leader.tick()
+    leader.engine.announce_decisions(leader.peers)
+    assert [nodes for nodes, message in leader.drain_sends() if isinstance(message, Decided)] == [(1,), (2,)]
+
+
+@pytest.mark.parametrize(("delay_ms", "missed_probes", "receivers"), [(0, 1, (2,)), (5, 1, (1, 2)), (0, 2, (1, 2))])
+def test_waiting_peer_replaces_a_receiver_unless_it_is_slow_or_silent(
+    delay_ms: int, missed_probes: int, receivers: tuple[int, ...]
+) -> None:
+    rtt = RttEstimator((1, 2))
+    sender = ThriftySender((1, 2), 1, 1000, rtt)
+    for slot in range(WINDOW_SAMPLES + missed_probes):
+        sender.flush(slot - 1)
+        sender.propose(Accept(LEADER, slot, 9, b"\x01"))
+        sender.on_vote(1, slot)
+        rtt.clock_ms += delay_ms
+        if slot < WINDOW_SAMPLES:
+            sender.on_vote(2, slot)
+    sender.propose(withheld := Accept(LEADER, 99, 9, b"\x01"))
+    assert sender.include((1,), 0) == ((), [])
+    assert sender.include((2,), 0) == ((2,), [withheld])
+    assert sender.receivers == receivers

@@ -15,6 +15,7 @@ from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.server.clients.admission import SPLIT_COST, AdmissionController
 from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.codec import RequestCodec
+from paxos_twisted.server.clients.fair_queue import USAGE_WINDOW_S
 from paxos_twisted.server.clients.interfaces import CommandRun, ReadRun, Request
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.protocol import ClientProtocol, Login
@@ -192,3 +193,41 @@ def test_forwarded_runs_wait_for_the_budget_and_are_queued_fairly() -> None:
     pipeline.sink.is_congested = False
     pipeline.admission.admit_pending()
     assert [run.user_id for _, run in pipeline.sink.submitted] == [1, 2, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("counts", "commit_latency_s", "admitted"),
+    [
+        pytest.param({1: 100, 2: 1}, 0.001, 32, id="a light user"),
+        pytest.param({1: 100, 3: 100, 2: 1}, 0.001, 48, id="two heavy users"),
+        pytest.param({1: 100, 2: 1}, 0.05, 200, id="a slow network"),
+        pytest.param({1: 100, 2: 50}, 0.001, 200, id="similar users"),
+        pytest.param({1: 100}, 0.001, 200, id="a single user"),
+    ],
+)
+def test_work_ahead_of_a_light_user_is_bounded(counts: dict[int, int], commit_latency_s: float, admitted: int) -> None:
+    pipeline = Pipeline()
+    sink, admission = pipeline.sink, pipeline.admission
+    sink.commit_latency_s = commit_latency_s
+
+    def on_forwarded(run: ForwardedRun, *, is_draining: bool) -> None:
+        sink.inflight_cost += run.cost
+
+    def submit(user_id: int, count: int, cost: int = 1) -> int:
+        for _ in range(count):
+            admission.enqueue_forwarded(ForwardedRun(NodeId(2), 0, user_id, b"body", 1, cost))
+        admission.admit_pending()
+        return sink.inflight_cost
+
+    sink.on_forwarded = on_forwarded
+    for user_id, count in counts.items():
+        submit(user_id, count)
+    sink.inflight_cost = 0
+    pipeline.turn.now += USAGE_WINDOW_S
+    assert submit(1, 100, cost=2) == admitted
+    assert admission.is_limiting_users == (admitted < 200)
+    assert submit(2, 1) == admitted + 1
+    for _ in range(2):
+        pipeline.turn.now += USAGE_WINDOW_S
+        admission.admit_pending()
+    assert sink.inflight_cost == 201, "the limit ends when the light user has left"
