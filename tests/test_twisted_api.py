@@ -1,8 +1,6 @@
-"""Checks that the repository uses only Twisted's public API, and loads its TLS layer only when needed."""
+"""Checks that the repository uses only Twisted's public API."""
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -60,8 +58,3 @@ def test_no_private_twisted_name_is_used(twisted_names: set[str]) -> None:
         if "twisted" in source and (names := find_private_uses(source, forbidden))
     }
     assert not uses
-
-
-def test_programs_start_without_importing_pyopenssl() -> None:
-    code = "import sys, paxos_twisted.cli.main, paxos_twisted_client.cli.main; sys.exit('OpenSSL' in sys.modules)"
-    subprocess.run([sys.executable, "-c", code], check=True)

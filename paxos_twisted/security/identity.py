@@ -83,7 +83,7 @@ ANONYMOUS: Final = Principal("", "client", "without a certificate")
 
 
 class Certificate(NamedTuple):
-    """The fields of a certificate that verification uses, independent of the TLS library."""
+    """The fields of a certificate that verification uses."""
 
     uris: tuple[str, ...]
     """The URIs among the subject alternative names."""
@@ -93,19 +93,10 @@ class Certificate(NamedTuple):
 
     @classmethod
     def from_ssl(cls, connection: ssl.SSLSocket | ssl.SSLObject) -> "Certificate":
-        """Read the peer's certificate from a standard library connection that has completed its handshake."""
+        """Read the peer's certificate from a connection that has completed its handshake."""
         fields: Any = connection.getpeercert()
         uris = tuple(value for kind, value in fields.get("subjectAltName", ()) if kind == "URI")
         return cls(uris, int(fields["serialNumber"], 16), ssl.cert_time_to_seconds(fields["notAfter"]))
-
-
-@dataclass(frozen=True, repr=False)  # Keep the key out of logs.
-class PemBundle:
-    """The contents of an identity's files, for any TLS library. A token user has only `ca`."""
-
-    ca: bytes
-    certificate: bytes = b""
-    key: bytes = b""
 
 
 class TrustAnchor(NamedTuple):
@@ -125,16 +116,17 @@ class Credentials:
     principal: Principal
     expires_s: float
     """Expiry time of the certificate in Unix seconds."""
-    pem: PemBundle
     client_context: ssl.SSLContext
-    """Context for standard library clients. It is built at load time, because `ssl` reads keys only from files."""
+    """Context for outbound connections. Contexts are built at load time, because `ssl` reads keys only from files."""
     anchors: tuple[TrustAnchor, ...]
     revoked: frozenset[str] = frozenset()
     """The `Principal.name` of each node whose certificate is revoked."""
     token: str = ""
     """The contents of `file`, if it is a token file."""
     server_context: ssl.SSLContext | None = None
-    """Context for a standard library server whose clients need not have a certificate. A token user has none."""
+    """Context for inbound connections, whose clients need not have a certificate. A token user has none."""
+    etcd_context: ssl.SSLContext | None = None
+    """Like `server_context`, but for the etcd port, which alone uses ALPN and accepts TLS 1.2."""
 
     @property
     def expiry_warning(self) -> str:
@@ -237,8 +229,7 @@ def format_date(time_s: float) -> str:
 
 
 def describe_tls_error(reason: str) -> str:
-    """Explain an OpenSSL error reason, given as a mnemonic (`HTTP_REQUEST`) or as text (`http request`)."""
-    reason = reason.upper().replace(" ", "_")
+    """Explain an OpenSSL error reason, such as `HTTP_REQUEST`."""
     if reason == "CERTIFICATE_VERIFY_FAILED":
         return "the remote certificate has an unknown CA: it belongs to another cluster, or ca.crt is outdated"
     if "UNKNOWN_CA" in reason or ("CERTIFICATE" in reason and "ALERT" in reason):
@@ -502,10 +493,12 @@ def load_credentials(file: Path) -> Credentials:
     if is_token_user:
         _check_unchanged(file, file_stats)
         anonymous = ANONYMOUS._replace(cluster=anchors[0].trust_domain)
-        return Credentials(file, anonymous, math.inf, PemBundle(ca_pem), client_context, anchors, revoked, token)
-    server_context = _make_context(ssl.PROTOCOL_TLS_SERVER, ca_pem)
+        return Credentials(file, anonymous, math.inf, client_context, anchors, revoked, token)
+    server_context, etcd_context = _make_server_context(ca_pem), _make_server_context(ca_pem)
+    etcd_context.minimum_version = ssl.TLSVersion.TLSv1_2  # Early 3.5 releases of etcd's Go client lack TLS 1.3.
+    etcd_context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
     try:
-        for context in client_context, server_context:
+        for context in client_context, server_context, etcd_context:
             context.load_cert_chain(file, key, password=b"")  # The empty password prevents an interactive prompt.
     except ssl.SSLError as error:
         is_mismatch = error.reason == "KEY_VALUES_MISMATCH"
@@ -522,20 +515,13 @@ def load_credentials(file: Path) -> Credentials:
     if principal is None:
         raise IdentityError(f"{file} identifies neither a node nor a user of a cluster")
     _check_unchanged(file, file_stats)
-    pem = PemBundle(ca_pem, contents[file], contents[key])
-    server_context.verify_mode = ssl.CERT_OPTIONAL
-    # Only the etcd port uses this context. Early 3.5 releases of etcd's Go client do not offer TLS 1.3.
-    server_context.minimum_version = ssl.TLSVersion.TLSv1_2
-    server_context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
-    server_context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
-    server_context.num_tickets = 0  # A resumed session could outlive a change of certificates.
     return Credentials(
-        file, principal, certificate.expires_s, pem, client_context, anchors, revoked, server_context=server_context
+        file, principal, certificate.expires_s, client_context, anchors, revoked, token, server_context, etcd_context
     )
 
 
 def _check_unchanged(file: Path, file_stats: list[tuple[int, ...] | None]) -> None:
-    """Check that the contents that were read are the ones that `ssl` has validated."""
+    """Check that all contexts have loaded the same files."""
     if _stat_files(file)[:3] != file_stats[:3]:  # The revocation file is read only once.
         raise IdentityError(f"{file}, its key or its CA changed while being loaded; try again")
 
@@ -548,6 +534,14 @@ def _make_context(protocol: int, ca_pem: bytes) -> ssl.SSLContext:
     context.verify_flags |= VERIFY_FLAGS
     context.set_ecdh_curve("prime256v1")  # OpenSSL 3.0's default makes handshakes two to three times slower.
     context.load_verify_locations(cadata=ca_pem.decode("ascii"))
+    return context
+
+
+def _make_server_context(ca_pem: bytes) -> ssl.SSLContext:
+    context = _make_context(ssl.PROTOCOL_TLS_SERVER, ca_pem)
+    context.verify_mode = ssl.CERT_OPTIONAL  # A client may present a token instead.
+    context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+    context.num_tickets = 0  # A resumed session could outlive a change of certificates.
     return context
 
 

@@ -1,11 +1,7 @@
-"""Mutual authentication on top of `twisted.protocols.tls`.
+"""Mutually authenticated TLS for Twisted, on the standard library's `ssl`.
 
-Twisted and OpenSSL perform the handshake and the encryption, and check the CA's signature. This module adds the check
-of the peer's name, expiry and revocation (see `paxos_twisted.security.identity`), and limits the rate of handshakes.
-
-The contexts have no Python callbacks, unlike those of `CertificateOptions` and `optionsForClientTLS`. A cffi callback
-needs writable, executable memory, which the systemd unit's `MemoryDenyWriteExecute` setting forbids. pyOpenSSL
-cannot select an ALPN protocol without a callback, so the port that needs ALPN uses the standard library's `ssl`.
+OpenSSL performs the handshake and the encryption, and checks the CA's signature. This module adds the check of the
+peer's name, expiry and revocation (see `paxos_twisted.security.identity`), and limits the rate of handshakes.
 """
 # mypy: disallow-untyped-calls=False
 # twisted.protocols and Failure are mostly unannotated.
@@ -14,47 +10,30 @@ import ssl
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final
 
 import msgspec
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from OpenSSL import SSL, crypto
 from twisted.internet.error import ConnectionAborted
-from twisted.internet.interfaces import (
-    IAddress,
-    IHandshakeListener,
-    IOpenSSLClientConnectionCreator,
-    IOpenSSLServerConnectionCreator,
-    IReactorTime,
-)
-from twisted.internet.protocol import Protocol, connectionDone
+from twisted.internet.interfaces import IAddress, IReactorTime
+from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
-from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
-from zope.interface import implementer
 
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
-from paxos_twisted.security.identity import (
-    ANONYMOUS,
-    VERIFY_FLAGS,
-    Certificate,
-    Identity,
-    PemBundle,
-    TlsError,
-    describe_tls_error,
-)
+from paxos_twisted.security.identity import ANONYMOUS, Certificate, Identity, TlsError, describe_tls_error
 from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
 
 HANDSHAKE_RECORD_TYPE: Final = b"\x16"
 """First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""
 
-INPUT_CHUNK_BYTES: Final = 16_384
-"""Maximum input to pass to OpenSSL at once. Its buffer never shrinks, and the memory budget does not cover it."""
+RECORD_BYTES_MAX: Final = 16_384
+"""Maximum plaintext in a TLS record, and the most data to pass to OpenSSL at once.
+
+Its buffers never shrink, and the memory budget does not cover them.
+"""
 
 UNAUTHENTICATED_OVERHEAD_BYTES_MAX: Final = 20 * 1024
 """Limit on the input other than application data from an unauthenticated client, including an incomplete record.
@@ -64,162 +43,6 @@ Without it, every read could consist of thousands of key updates, and occupy the
 
 HANDSHAKE_STEPS_PER_TURN: Final = 4
 """Maximum number of handshake steps per reactor turn. Each takes up to 1 ms and precedes authentication."""
-
-
-@lru_cache(maxsize=16)
-def _make_context(pem: PemBundle) -> SSL.Context:
-    """Build a context for either side. Servers must present a certificate; clients may use a token instead."""
-    context = SSL.Context(SSL.TLS_METHOD)
-    context.set_min_proto_version(SSL.TLS1_3_VERSION)
-    context.set_verify(SSL.VERIFY_PEER)
-    context.set_tmp_ecdh(SECP256R1())  # The group that `Credentials.client_context` uses.
-    context.set_options(SSL.OP_NO_TICKET)  # A resumed session could outlive a change of certificates.
-    context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
-    context.set_mode(SSL.MODE_RELEASE_BUFFERS)
-    store = context.get_cert_store()
-    assert store is not None
-    store.set_flags(VERIFY_FLAGS)
-    for authority in x509.load_pem_x509_certificates(pem.ca):
-        store.add_cert(crypto.X509.from_cryptography(authority))
-    if pem.certificate:
-        leaf, *intermediates = x509.load_pem_x509_certificates(pem.certificate)
-        context.use_certificate(leaf)
-        for intermediate in intermediates:
-            context.add_extra_chain_cert(intermediate)
-        key: Any = load_pem_private_key(pem.key, None)
-        context.use_privatekey(key)
-    return context
-
-
-@implementer(IOpenSSLClientConnectionCreator, IOpenSSLServerConnectionCreator)
-class _ConnectionCreator:
-    """Creator of OpenSSL connections that use an identity's current credentials."""
-
-    def __init__(self, identity: Identity) -> None:
-        self._identity = identity
-
-    def clientConnectionForTLS(self, tlsProtocol: TLSMemoryBIOProtocol) -> SSL.Connection:
-        return SSL.Connection(_make_context(self._identity.credentials.pem))
-
-    serverConnectionForTLS = clientConnectionForTLS
-
-
-@implementer(IHandshakeListener)
-class _PlaintextBuffer(Protocol):
-    """The protocol above Twisted's TLS layer, which holds decrypted data until the peer has been verified."""
-
-    def __init__(self) -> None:
-        self.chunks: list[bytes] = []
-        self.is_handshake_complete = False
-        self.error = ""
-
-    def handshakeCompleted(self) -> None:
-        self.is_handshake_complete = True
-
-    def dataReceived(self, data: bytes) -> None:
-        self.chunks.append(data)
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if type(reason.value) is SSL.Error:
-            _library, _function, text = reason.value.args[0][0]
-            self.error = describe_tls_error(text)
-            reason.cleanFailure()  # Break the reference cycle through the traceback.
-
-
-def _read_peer_certificate(connection: SSL.Connection) -> Certificate | None:
-    try:
-        certificate = connection.get_peer_certificate(as_cryptography=True)
-        if certificate is None:
-            return None
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound, x509.UnsupportedGeneralNameType) as error:
-        raise AuthenticationError("the certificate identifies neither a node nor a user") from error
-    uris = tuple(names.get_values_for_type(x509.UniformResourceIdentifier))
-    return Certificate(uris, certificate.serial_number, certificate.not_valid_after_utc.timestamp())
-
-
-class _TwistedLayer(TLSMemoryBIOProtocol):
-    """Twisted's TLS layer. Output is already coalesced, so its buffering subclass would only add a timer per write."""
-
-    def is_write_stalled(self) -> bool:
-        return bool(self.getHandle().want_read())
-
-    def read_peer_certificate(self) -> Certificate | None:
-        return _read_peer_certificate(self.getHandle())
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        # Otherwise Twisted builds a Failure for the missing close_notify, whose traceback keeps the OpenSSL state
-        # alive until the cyclic GC runs. Both frames and HTTP detect truncation by themselves.
-        self.getHandle().set_shutdown(SSL.SENT_SHUTDOWN | SSL.RECEIVED_SHUTDOWN)
-        super().connectionLost(reason)
-
-
-class _StandardLibraryLayer(Protocol):
-    """A server-side replacement for `_TwistedLayer` that is based on `ssl`."""
-
-    transport: Any
-
-    def __init__(self, context: ssl.SSLContext, plaintext: _PlaintextBuffer) -> None:
-        self._context = context
-        self._plaintext = plaintext
-        self._is_closed = self._has_write_failed = False
-
-    def connectionMade(self) -> None:
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._session = self._context.wrap_bio(self._incoming, self._outgoing, server_side=True)
-
-    def is_write_stalled(self) -> bool:
-        return self._has_write_failed
-
-    def read_peer_certificate(self) -> Certificate | None:
-        return Certificate.from_ssl(self._session) if self._session.getpeercert(binary_form=True) else None
-
-    def dataReceived(self, data: bytes) -> None:
-        if self._is_closed:
-            return
-        self._incoming.write(data)
-        try:
-            if not self._plaintext.is_handshake_complete:
-                self._session.do_handshake()
-                self._plaintext.handshakeCompleted()
-            while self._incoming.pending and not self._is_closed:
-                if record := self._session.read(INPUT_CHUNK_BYTES):  # No record is larger.
-                    self._plaintext.dataReceived(record)
-                else:
-                    self.loseConnection()
-        except ssl.SSLWantReadError:
-            pass
-        except ssl.SSLError as error:
-            self._is_closed, self._plaintext.error = True, describe_tls_error(error.reason or "unknown error")
-        if self._outgoing.pending:
-            self.transport.write(self._outgoing.read())
-        if self._is_closed:
-            self.transport.loseConnection()
-
-    def write(self, data: bytes) -> None:
-        if self._is_closed:
-            return
-        records = []
-        try:
-            for offset in range(0, len(data), INPUT_CHUNK_BYTES):  # The output buffer never shrinks either.
-                self._session.write(data[offset : offset + INPUT_CHUNK_BYTES])
-                records.append(self._outgoing.read())
-        except ssl.SSLError:
-            self._has_write_failed = True
-        self.transport.write(b"".join(records))
-
-    def writeSequence(self, data: Iterable[bytes]) -> None:
-        self.write(b"".join(data))
-
-    def loseConnection(self) -> None:
-        """Send close_notify."""
-        self._is_closed = True
-        with suppress(ssl.SSLError):
-            self._session.unwrap()
-        self.transport.write(self._outgoing.read())
-
-
-_TlsLayer = _TwistedLayer | _StandardLibraryLayer
 
 
 class TlsProtocol(ProtocolWrapper):
@@ -237,8 +60,8 @@ class TlsProtocol(ProtocolWrapper):
         super().__init__(factory, protocol)
         self.principal: Principal | None = None
         """The verified peer, `ANONYMOUS` if it sent no certificate, or None without a completed handshake."""
-        self._plaintext = _PlaintextBuffer()
-        self._tls: _TlsLayer = factory.make_layer(self._plaintext)
+        self._session: Any = None  # An `ssl.SSLObject`, from the start of the handshake until the connection is lost.
+        self._is_handshake_complete = False
         self._pending_writes: list[bytes] = []
         self._is_closing = False
         self._error = ""
@@ -247,13 +70,12 @@ class TlsProtocol(ProtocolWrapper):
 
     def write(self, data: bytes) -> None:
         """Encrypt and send data, or buffer it until the peer has been verified."""
+        if self._is_closing:
+            return
         if self.principal is None:
             self._pending_writes.append(data)
         else:
-            self._tls.write(data)
-            # Twisted would buffer all further output without backpressure until the peer completes its message.
-            if data and not self._is_closing and self._tls.is_write_stalled():
-                self._abort("the peer sent an incomplete TLS handshake message")
+            self._send(data)
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
         self.write(b"".join(data))
@@ -270,12 +92,29 @@ class TlsProtocol(ProtocolWrapper):
 
     def _shut_down(self) -> bool:
         """Send close_notify, or abort the connection and return False if the handshake is incomplete."""
-        self._is_closing = True
-        if not self._plaintext.is_handshake_complete:
+        was_closing, self._is_closing = self._is_closing, True
+        if not self._is_handshake_complete:
             self.transport.abortConnection()
             return False
-        self._tls.loseConnection()
+        if not was_closing:
+            with suppress(ssl.SSLError):
+                self._session.unwrap()
+            self.transport.write(self._outgoing.read())
         return True
+
+    def _send(self, data: bytes) -> None:
+        try:
+            if len(data) > RECORD_BYTES_MAX:
+                view, records = memoryview(data), []
+                for offset in range(0, len(data), RECORD_BYTES_MAX):
+                    self._session.write(view[offset : offset + RECORD_BYTES_MAX])
+                    records.append(self._outgoing.read())
+                self.transport.write(b"".join(records))
+            elif data:
+                self._session.write(data)
+                self.transport.write(self._outgoing.read())
+        except ssl.SSLError:  # Waiting for the rest of the message would mean buffering output without backpressure.
+            self._abort("the peer sent an incomplete TLS handshake message")
 
     def _abort(self, error: str) -> None:
         self._is_closing, self._error = True, error
@@ -284,38 +123,71 @@ class TlsProtocol(ProtocolWrapper):
     # Called by the transport
 
     def connectionMade(self) -> None:
-        self._tls.makeConnection(self.transport)
+        self._create_session(server_side=False)
+        with suppress(ssl.SSLWantReadError):
+            self._session.do_handshake()
+        self.transport.write(self._outgoing.read())
 
     def dataReceived(self, data: bytes) -> None:
         """Decrypt one read, and deliver all of its records in one call."""
-        if self._is_closing:
-            return
-        self._decrypt(data)
-        if self.principal is None and self._plaintext.is_handshake_complete:
-            self._verify_peer()
-        chunks, self._plaintext.chunks = self._plaintext.chunks, []
-        if chunks and self.principal is not None:
-            self.wrappedProtocol.dataReceived(b"".join(chunks))
+        if plaintext := self._decrypt(data):
+            self.wrappedProtocol.dataReceived(plaintext)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._is_closing = True
-        if self._tls.connected:
-            self._tls.connectionLost(reason)
-        error = self._error or self._plaintext.error
-        super().connectionLost(Failure(TlsError(error)) if error else reason)
+        """Free the TLS state. A missing close_notify is no error, because both frames and HTTP detect truncation."""
+        if self._session is not None:
+            del self._incoming, self._outgoing  # The wrapped protocol may keep this object alive.
+        self._is_closing, self._session = True, None
+        super().connectionLost(Failure(TlsError(self._error)) if self._error else reason)
 
-    def _decrypt(self, data: bytes) -> None:
-        for offset in range(0, len(data), INPUT_CHUNK_BYTES):
-            self._tls.dataReceived(data[offset : offset + INPUT_CHUNK_BYTES])
+    def _create_session(self, *, server_side: bool) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._session = self.factory.get_context().wrap_bio(self._incoming, self._outgoing, server_side)
+
+    def _decrypt(self, data: bytes) -> bytes:
+        """Process input, and return the application data of the records that it completes."""
+        if self._is_closing:
+            return b""
+        if len(data) > RECORD_BYTES_MAX:
+            offsets = range(0, len(data), RECORD_BYTES_MAX)
+            return b"".join([self._decrypt(data[offset : offset + RECORD_BYTES_MAX]) for offset in offsets])
+        incoming, outgoing, records = self._incoming, self._outgoing, []
+        incoming.write(data)
+        try:
+            if self.principal is None:
+                self._session.do_handshake()
+                self._is_handshake_complete = True
+                self._verify_peer()  # Before any further record, which could make the certificate unavailable.
+            while incoming.pending and not self._is_closing:
+                if record := self._session.read(RECORD_BYTES_MAX):
+                    records.append(record)
+                else:  # The peer sent close_notify.
+                    self._shut_down()
+                    self.transport.loseConnection()
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            self._is_closing, self._error = True, describe_tls_error(error.reason or "unknown error")
+            self.transport.write(outgoing.read())  # The alert.
+            self.transport.loseConnection()
+        if outgoing.pending:
+            self.transport.write(outgoing.read())
+        return b"".join(records)
+
+    def _read_certificate(self) -> Certificate | None:
+        try:
+            return Certificate.from_ssl(self._session) if self._session.getpeercert(binary_form=True) else None
+        except ValueError as error:
+            raise AuthenticationError("the certificate identifies neither a node nor a user") from error
 
     def _verify_peer(self) -> None:
         try:
-            self.principal = self.factory.verify(self._tls.read_peer_certificate())
+            self.principal = self.factory.verify(self._read_certificate())
         except AuthenticationError as error:
             self._error = str(error)
             self._reject_peer()
             return
-        self._tls.writeSequence(self._pending_writes)
+        self._send(b"".join(self._pending_writes))
         self._pending_writes.clear()
 
     def _reject_peer(self) -> None:
@@ -341,30 +213,30 @@ class _ServerProtocol(TlsProtocol):
 
     def dataReceived(self, data: bytes) -> None:
         if self.principal is not None or self._is_closing:
-            super().dataReceived(data)
+            is_limited = self.principal is ANONYMOUS and not self._is_authenticated
+            if plaintext := self._decrypt_with_limit(data) if is_limited else self._decrypt(data):
+                self.wrappedProtocol.dataReceived(plaintext)
         elif self._is_plaintext:
             self.wrappedProtocol.dataReceived(data)
-        elif self._tls.connected or data.startswith(HANDSHAKE_RECORD_TYPE):
-            if not self._tls.connected:
-                self._tls.makeConnection(self.transport)
+        elif self._session is not None or data.startswith(HANDSHAKE_RECORD_TYPE):
+            if self._session is None:
+                self._create_session(server_side=True)
             self.factory.scheduler.run_step(self.transport, partial(super().dataReceived, data))
         else:
             self._on_plaintext(data)
 
-    def _decrypt(self, data: bytes) -> None:
-        """Decrypt input, and abort the connection if an unauthenticated client exceeds its overhead limit."""
-        if self.principal is not ANONYMOUS or self._is_authenticated:
-            super()._decrypt(data)
-            return
-        chunks = self._plaintext.chunks
-        while data and self._overhead_bytes_left:
-            size, count = min(len(data), self._overhead_bytes_left), len(chunks)
-            super()._decrypt(data[:size])
-            self._overhead_bytes_left -= size - sum(map(len, chunks[count:]))
+    def _decrypt_with_limit(self, data: bytes) -> bytes:
+        """Decrypt an unauthenticated client's input, and abort the connection if it exceeds the overhead limit."""
+        chunks = []
+        while data and not self._is_closing:
+            if not self._overhead_bytes_left:
+                self._abort("the peer sent too many empty or tiny TLS records")
+                return b""
+            size = min(len(data), self._overhead_bytes_left)
+            chunks.append(self._decrypt(data[:size]))
+            self._overhead_bytes_left -= size - len(chunks[-1])
             data = data[size:]
-        if data:
-            chunks.clear()
-            self._abort("the peer sent too many empty or tiny TLS records")
+        return b"".join(chunks)
 
     def _on_plaintext(self, data: bytes) -> None:
         if self.factory.allows_plaintext:
@@ -383,7 +255,7 @@ class _ServerProtocol(TlsProtocol):
             super().write(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        is_probe = self._is_plaintext or not (self._tls.connected or reason.check(ConnectionAborted))
+        is_probe = self._is_plaintext or (self._session is None and not reason.check(ConnectionAborted))
         self._on_close(self.principal, is_probe)
         super().connectionLost(reason)
 
@@ -392,7 +264,7 @@ class _ServerProtocol(TlsProtocol):
 
     def _reject_peer(self) -> None:
         """Send the reason and half-close, because a close with unread input would reset the connection."""
-        self._tls.write(self.factory.encode_rejection(self._error))
+        self._send(self.factory.encode_rejection(self._error))
         self.loseWriteConnection()
 
 
@@ -451,7 +323,6 @@ class TlsServerFactory(WrappingFactory[Any]):
         self, factory: Any, identity: Identity, scheduler: TlsScheduler, plaintext_rejection: bytes = b""
     ) -> None:
         super().__init__(factory)
-        self.tls_factory = TLSMemoryBIOFactory(_ConnectionCreator(identity), False, factory, scheduler.clock)
         self.scheduler = scheduler
         self.plaintext_rejection = plaintext_rejection
         self._identity = identity
@@ -464,8 +335,11 @@ class TlsServerFactory(WrappingFactory[Any]):
             return None
         return _ServerProtocol(self, protocol, partial(limiter.record_close, host, self.scheduler.clock.seconds()))
 
-    def make_layer(self, plaintext: _PlaintextBuffer) -> _TlsLayer:
-        return _TwistedLayer(self.tls_factory, plaintext)
+    def get_context(self) -> ssl.SSLContext:
+        """Return the context for a new connection, which has the current credentials."""
+        context = self._identity.credentials.server_context
+        assert context is not None
+        return context
 
     def verify(self, certificate: Certificate | None) -> Principal:
         """Return the client's principal, or raise `AuthenticationError`."""
@@ -501,11 +375,11 @@ class AlpnServerFactory(TlsServerFactory):
         super().__init__(factory, identity, scheduler, _encode_http_rejection("this port requires TLS; use https://"))
         self._alpn_protocols = protocols
 
-    def make_layer(self, plaintext: _PlaintextBuffer) -> _TlsLayer:
-        context = self._identity.credentials.server_context
+    def get_context(self) -> ssl.SSLContext:
+        context = self._identity.credentials.etcd_context
         assert context is not None
         context.set_alpn_protocols(self._alpn_protocols)
-        return _StandardLibraryLayer(context, plaintext)
+        return context
 
     def encode_rejection(self, reason: str) -> bytes:
         return _encode_http_rejection(reason)
@@ -522,21 +396,20 @@ class TlsClientFactory(WrappingFactory[Any]):
     Args:
         factory: The wrapped factory.
         identity: The local TLS identity.
-        clock: The reactor's clock.
         node: The node ID that the server's certificate must have, or None to accept any node of the cluster.
     """
 
     noisy = False
     protocol = TlsProtocol
 
-    def __init__(self, factory: Any, identity: Identity, clock: IReactorTime, node: int | None = None) -> None:
+    def __init__(self, factory: Any, identity: Identity, node: int | None = None) -> None:
         super().__init__(factory)
-        self.tls_factory = TLSMemoryBIOFactory(_ConnectionCreator(identity), True, factory, clock)
         self._identity = identity
         self._node = node
 
-    def make_layer(self, plaintext: _PlaintextBuffer) -> _TlsLayer:
-        return _TwistedLayer(self.tls_factory, plaintext)
+    def get_context(self) -> ssl.SSLContext:
+        """Return the context for a new connection, which has the current credentials."""
+        return self._identity.credentials.client_context
 
     def verify(self, certificate: Certificate | None) -> Principal:
         """Return the server's principal, or raise `AuthenticationError`."""

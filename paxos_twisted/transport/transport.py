@@ -18,6 +18,7 @@ from paxos_twisted.common.resolver import LookupResult, NameResolutionError
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.dial import Connector, HostnameConnector
 from paxos_twisted.transport.interfaces import IReactor
+from paxos_twisted.transport.tls import TlsClientFactory
 from paxos_twisted.transport.write_through import WriteThroughFactory
 
 ENDPOINT_TIMEOUT_S: Final = 30.0
@@ -89,9 +90,7 @@ class TcpEndpoint:
         attempt = _EndpointFactory(self._reactor, protocolFactory)
         factory: ClientFactory[Any] = attempt
         if self._identity is not None:
-            from paxos_twisted.transport.tls import TlsClientFactory  # noqa: PLC0415  # pyOpenSSL is slow to import.
-
-            factory = TlsClientFactory(attempt, self._identity, self._reactor)
+            factory = TlsClientFactory(attempt, self._identity)
         attempt.connector = self._sockets.connect(self._address, factory, ENDPOINT_TIMEOUT_S)
         return attempt.connected
 

@@ -25,6 +25,8 @@ PR_SET_MDWE, PR_MDWE_REFUSE_EXEC_GAIN = 65, 1
 DENY_WRITE_EXECUTE = f"import ctypes; ctypes.CDLL(None).prctl({PR_SET_MDWE}, {PR_MDWE_REFUSE_EXEC_GAIN}, 0, 0, 0)"
 """The call with which systemd implements `MemoryDenyWriteExecute`."""
 
+HIDE_PYOPENSSL = "import sys; sys.modules.update(OpenSSL=None, service_identity=None)"
+
 SKEW_S = 370 * DAY_S
 SKEW_CLOCK = f"""
 import time
@@ -43,8 +45,8 @@ def startup_code(directory: Path, source: str) -> Iterator[None]:
         yield
 
 
-def test_tls_works_without_writable_executable_memory(tmp_path: Path) -> None:
-    with startup_code(tmp_path, DENY_WRITE_EXECUTE):
+def test_tls_works_without_pyopenssl_or_writable_executable_memory(tmp_path: Path) -> None:
+    with startup_code(tmp_path, f"{DENY_WRITE_EXECUTE}; {HIDE_PYOPENSSL}"):
         probe = [sys.executable, "-c", "import mmap; mmap.mmap(-1, 4096, prot=mmap.PROT_WRITE | mmap.PROT_EXEC)"]
         if b"PermissionError" not in subprocess.run(probe, capture_output=True, check=False).stderr:
             pytest.skip("PR_SET_MDWE needs Linux 6.3")

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted.security.identity import Identity, IdentityError
+from paxos_twisted.security.identity import Identity, IdentityError, _make_server_context
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import UserTable
-from paxos_twisted.transport.tls import TlsProtocol, _make_context, _ServerProtocol
+from paxos_twisted.transport.tls import TlsProtocol, _ServerProtocol
 from tests.server.clients import test_port as clients
 from tests.statemachine import test_quotas as quota
 from tests.statemachine import test_users as users
@@ -54,29 +54,29 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
         tls.test_same_ca_with_different_cluster_is_rejected,
     ),
     "data is sent before verification": (
-        TlsProtocol.write,
-        "self.principal is None",
-        "False",
+        TlsProtocol._verify_peer,
+        "try:",
+        "self._send(b''.join(self._pending_writes))\n    try:",
         wrong_server_test(
             server_name="node-1", expected_node=2, message="the certificate identifies node 1, not node 2"
         ),
     ),
     "session resumption is enabled": (
-        _make_context.__wrapped__,
-        "set_options(SSL.OP_NO_TICKET)",
-        "set_session_id(b'node')",
+        _make_server_context,
+        "num_tickets = 0",
+        "options &= ~ssl.OP_NO_TICKET",
         tls.test_sessions_are_not_resumed,
     ),
     "CA signature is not checked": (
-        _make_context.__wrapped__,
-        "VERIFY_PEER",
-        "VERIFY_NONE",
+        _make_server_context,
+        "CERT_OPTIONAL",
+        "CERT_NONE",
         tls.test_client_certificate_from_another_ca_is_rejected,
     ),
     "data from a rejected peer is delivered": (
-        TlsProtocol.dataReceived,
-        "chunks and self.principal is not None",
-        "chunks",
+        TlsProtocol._verify_peer,
+        "self._reject_peer()",
+        "self._send(self._error.encode())",
         partial(tls.test_expired_certificates, name="old", days_ago=1, is_accepted=False),
     ),
     "connections are rechecked before the change": (

@@ -49,7 +49,7 @@ class Authority:
 def can_connect(client: Identity, server: Identity) -> bool:
     (_, client_factory), (receiver, server_factory) = make_protocol(SECRET), make_protocol()
     Loopback(
-        TlsClientFactory(client_factory, client, Clock()),
+        TlsClientFactory(client_factory, client),
         TlsServerFactory(server_factory, server, TlsScheduler(Clock())),
     )
     return receiver.received == SECRET

@@ -15,7 +15,6 @@ from unittest.mock import patch
 
 import pytest
 from cryptography.hazmat.primitives import serialization
-from OpenSSL import SSL
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
@@ -36,6 +35,7 @@ from paxos_twisted.security.identity import (
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.transport.tls import (
     HANDSHAKE_STEPS_PER_TURN,
+    AlpnServerFactory,
     OptionalTlsServerFactory,
     TlsClientFactory,
     TlsScheduler,
@@ -138,7 +138,7 @@ def connect_tls(
 ) -> tuple[RecordingProtocol, RecordingProtocol, Loopback]:
     client, client_factory = make_protocol(SECRET)
     server, server_factory = make_protocol()
-    dial_factory = TlsClientFactory(client_factory, Identity(client_cert), Clock(), node)
+    dial_factory = TlsClientFactory(client_factory, Identity(client_cert), node)
     return (
         client,
         server,
@@ -185,11 +185,31 @@ def test_revocation_during_handshake_is_enforced(certs: Path) -> None:
     )
     listen_factory = TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), TlsScheduler(Clock()))
     with patch.object(Loopback, "pump"):
-        connection = Loopback(TlsClientFactory(client_factory, ann, Clock()), listen_factory)
+        connection = Loopback(TlsClientFactory(client_factory, ann), listen_factory)
     for reporter in "2", "3":
         ann.record_revocations([1], reporter)
     connection.pump()
     assert (client.close_reason, server.received) == ("the certificate of node 1 has been revoked", b"")
+
+
+def test_unreadable_certificate_is_rejected(certs: Path) -> None:
+    with patch.object(Loopback, "pump"):
+        client, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
+    with patch.object(Certificate, "from_ssl", side_effect=UnicodeError):
+        connection.pump()
+    assert (client.close_reason, server.received) == ("the certificate identifies neither a node nor a user", b"")
+
+
+def test_failure_during_verification_does_not_skip_it(certs: Path) -> None:
+    """Twisted keeps the connection open if a postponed handshake step raises an exception."""
+    with patch.object(Loopback, "pump"):
+        _, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
+    with patch.object(TlsServerFactory, "verify", side_effect=MemoryError):
+        for _ in range(2):
+            connection.protocols[0].write(SECRET)
+            with suppress(MemoryError):
+                connection.pump()
+    assert server.received == b""
 
 
 def shake_hands(context: ssl.SSLContext, port: Any, session: ssl.SSLSession | None = None) -> ssl.SSLObject:
@@ -223,6 +243,14 @@ def test_tls_1_2_is_rejected(certs: Path) -> None:
     context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
     with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
         shake_hands(context, make_port(certs))
+
+
+def test_alpn_is_confined_to_its_port(certs: Path) -> None:
+    context = load_credentials(certs / "ann.crt").client_context
+    context.set_alpn_protocols(["h2"])
+    arguments = Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), TlsScheduler(Clock())
+    ports = AlpnServerFactory(*arguments, ["h2"]), OptionalTlsServerFactory(*arguments)
+    assert [shake_hands(context, port).selected_alpn_protocol() for port in ports] == ["h2", None]
 
 
 def test_client_certificate_from_another_ca_is_rejected(tmp_path: Path, other_certs: Path) -> None:
@@ -339,7 +367,7 @@ def test_plaintext_client_gets_plaintext_rejection(certs: Path) -> None:
 def test_tls_client_reports_plaintext_server(certs: Path) -> None:
     client, client_factory = make_protocol(SECRET)
     _, server_factory = make_protocol(b"\0\0\0\1no frame")
-    Loopback(TlsClientFactory(client_factory, Identity(certs / "ann.crt"), Clock()), server_factory)
+    Loopback(TlsClientFactory(client_factory, Identity(certs / "ann.crt")), server_factory)
     assert (
         client.close_reason
         == "the remote end does not use TLS; it is another program, or its cluster.yml has security: plaintext"
@@ -349,7 +377,7 @@ def test_tls_client_reports_plaintext_server(certs: Path) -> None:
 def test_optional_tls_port_accepts_both_modes(certs: Path) -> None:
     for wrap, principal in (
         (lambda factory: factory, "None"),
-        (lambda factory: TlsClientFactory(factory, Identity(certs / "ann.crt"), Clock()), "user ann"),
+        (lambda factory: TlsClientFactory(factory, Identity(certs / "ann.crt")), "user ann"),
     ):
         _, client_factory = make_protocol(b"GET /metrics")
         server, server_factory = make_protocol(b"")
@@ -370,7 +398,7 @@ def test_handshakes_per_turn_are_bounded(certs: Path) -> None:
         _, client_factory = make_protocol(SECRET)
         server, server_factory = make_protocol()
         servers.append(server)
-        dial_factory = TlsClientFactory(client_factory, Identity(certs / "ann.crt"), Clock())
+        dial_factory = TlsClientFactory(client_factory, Identity(certs / "ann.crt"))
         connections.append(Loopback(dial_factory, TlsServerFactory(server_factory, node_identity, scheduler)))
     completed = 0
     while completed < len(servers):
@@ -415,11 +443,23 @@ def test_fragmented_small_records_are_delivered(certs: Path) -> None:
 def test_memory_bios_stay_small(certs: Path) -> None:
     """Check the BIOs, which never shrink and are not covered by the memory budget."""
     _, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
-    connection.protocols[0].write(bytes(1 << 20))
-    with patch.object(SSL.Connection, "bio_write", autospec=True, side_effect=SSL.Connection.bio_write) as bio_write:
-        connection.pump()
+    sender, receiver = connection.protocols
+    sizes: list[int] = []
+
+    def measure(method: Callable[..., Any]) -> Callable[..., Any]:
+        def wrapper(*args: Any) -> Any:
+            sizes.append(receiver._incoming.pending)
+            result = method(*args)
+            sizes.append(sender._outgoing.pending)
+            return result
+
+        return wrapper
+
+    sender._session.write, receiver._session.read = measure(sender._session.write), measure(receiver._session.read)
+    sender.write(bytes(1 << 20))
+    connection.pump()
     assert server.received == SECRET + bytes(1 << 20)
-    assert max(len(call.args[1]) for call in bio_write.call_args_list) < 32_768
+    assert max(sizes) < 32_768
 
 
 def test_corrupt_record_closes_the_connection(certs: Path) -> None:
@@ -427,6 +467,17 @@ def test_corrupt_record_closes_the_connection(certs: Path) -> None:
     connection.transports[0].write(b"\x17\3\3\0\x20" + bytes(32))
     connection.pump()
     assert server.received == SECRET
+    assert server.close_reason.startswith("the TLS connection failed")
+
+
+def test_corrupt_record_in_the_last_read_of_the_handshake_closes_the_connection(certs: Path) -> None:
+    with patch.object(Loopback, "pump"):
+        _, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
+    for transport, receiver in zip(connection.transports, reversed(connection.protocols), strict=True):
+        receiver.dataReceived(transport.pending)
+        transport.pending = b""
+    connection.transports[0].write(b"\x17\3\3\0\x20" + bytes(32))
+    connection.pump()
     assert server.close_reason.startswith("the TLS connection failed")
 
 
@@ -585,7 +636,7 @@ def test_only_missing_or_expiring_certificates_are_issued(tmp_path: Path, monkey
 def test_close_breaks_reference_cycle(certs: Path, last_input: bytes) -> None:
     client, _, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
     protocol = connection.protocols.pop(0)
-    openssl_connection = weakref.ref(protocol._tls.getHandle())
+    openssl_connection = weakref.ref(protocol._session)
     gc.disable()
     try:
         protocol.dataReceived(last_input)

@@ -279,7 +279,7 @@ class PeerLink(ClientFactory[Protocol]):
         self._attempts += 1
         factory: ClientFactory[Protocol] = self
         if self._local_node.identity is not None:
-            factory = TlsClientFactory(factory, self._local_node.identity, self._connections.clock, self.peer)
+            factory = TlsClientFactory(factory, self._local_node.identity, self.peer)
         self._connector = self._sockets.connect(self.address, factory)
 
     def _schedule_redial(self) -> None:
