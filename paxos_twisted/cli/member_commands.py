@@ -21,8 +21,16 @@ from paxos_twisted.admin.admin_client import (
     query_all,
 )
 from paxos_twisted.admin.consistency_check import Statuses
+from paxos_twisted.admin.membership_plan import (
+    ChangeRefusedError,
+    MembershipStep,
+    find_latest_status,
+    is_intact,
+    plan_membership_change,
+)
 from paxos_twisted.cli.command_line import (
     EXIT_CODES_HELP,
+    EXIT_FAILED,
     EXIT_OK,
     EXIT_UNKNOWN,
     DurationType,
@@ -34,10 +42,9 @@ from paxos_twisted.cli.command_line import (
 from paxos_twisted.cli.tables import format_elapsed
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.resolver import connect
-from paxos_twisted.common.types import NO_NODE, NodeId
+from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.node_metadata import LearnerStatus, has_quorum_joined, select_initial_quorum
-from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
 from paxos_twisted.protocol.command import ApplicationVersion
 
 STARTING_ERROR = NodeError("replaying its log")
@@ -193,24 +200,14 @@ def _validate_status(status: NodeStatus | NodeError, config: Config) -> NodeStat
 
 def _latest_status(statuses: Statuses) -> NodeStatus:
     """Return the status with the most recent membership, or exit if no node reports one."""
-    reachable = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.members]
-    if not reachable:
-        fail(
-            "no node is reachable: " + "; ".join(f"node {node}: {error}" for node, error in statuses.items()),
-            EXIT_UNKNOWN,
-        )
-    # The nodes that a forced recovery has excluded can be in a later epoch than the recovered cluster.
-    recovery_id = max((status.recovery_id for status in reachable if status.ready), default="")
-    return max(
-        reachable,
-        key=lambda status: (
-            status.recovery_id >= recovery_id,
-            status.epoch,
-            status.ready,
-            status.applied,
-            any(member.storage_id for member in status.members),
-        ),
-    )
+    try:
+        return find_latest_status(statuses)
+    except ChangeRefusedError as refusal:
+        _refuse(refusal)
+
+
+def _refuse(refusal: ChangeRefusedError) -> NoReturn:
+    fail(str(refusal), EXIT_UNKNOWN if refusal.is_unreachable else EXIT_FAILED)
 
 
 def _detect_split_cluster(statuses: Statuses) -> str:
@@ -418,148 +415,50 @@ def _apply_membership(
     configured_ids: Collection[int],
     nodes: list[NodeId],
 ) -> None:
-    """Change the membership to `nodes`, in several steps if necessary.
-
-    Nodes in `configured_ids` join with their configured addresses and current storage IDs. Other members are unchanged.
-    """
-    latest = _latest_status(statuses)
-    serving = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.leader != NO_NODE]
-    if len({status.recovery_id for status in serving}) > 1:
-        recovered_ids = ", ".join(str(status.node) for status in serving if status.recovery_id == latest.recovery_id)
-        fail(
-            f"two clusters are running: one created by forced recovery (node {recovered_ids}), and another that "
-            "may have newer data. Stop the nodes of the cluster to discard. Nothing was changed"
-        )
-    members = {member.node: member for member in latest.members}
-    storage_ids = {node: member.storage_id for node, member in members.items()}
-    target = []
-    for node_id in nodes:
-        if node_id not in configured_ids or node_id not in config.members:
-            target.append(members[node_id])
-            continue
-        node = config.node(node_id)
-        status = statuses[node.id]
-        if isinstance(status, NodeStatus):
-            storage_id = status.storage_id
-            if status.epoch > latest.epoch:  # It would not recognize the next epoch as newer.
-                fail(
-                    f"node {node_id} has data from epoch {status.epoch} of the old cluster, which is newer than the "
-                    "recovered state. To discard it, empty the node's data directory and start it with --init. "
-                    "Nothing was changed"
-                )
-            if status.epoch and "" < latest.incarnation < status.incarnation:  # It would ignore the older cluster.
-                fail(
-                    f"node {node_id} has data of a newer cluster with the same name. To discard it, empty the node's "
-                    "data directory and start it with --init. Nothing was changed"
-                )
-            for reported_address, address in ((status.address, node.address), (status.http, node.http)):
-                if reported_address not in ("", str(address)):  # A starting node reports no address.
-                    fail(
-                        f"node {node_id} has the address {reported_address} in its own configuration, but {address} in "
-                        f"{config.path}; make them match. Nothing was changed"
-                    )
-        elif node.id in storage_ids:
-            storage_id = storage_ids[node.id]  # An unreachable member keeps its storage ID.
-            if node.to_member_info(storage_id) != members[node_id].member_info:
-                fail(
-                    f"{config.path} would move node {node_id}, which is unreachable at the new address "
-                    f"({status}). Its current address is {members[node_id].address}. Update the file if it is "
-                    "stale, or start the node with it. Nothing was changed"
-                )
-        else:
-            fail(f"cannot add node {node.id} because it is unreachable ({status}); start it first", EXIT_UNKNOWN)
-        target.append(MemberStatus.from_member_info(node.to_member_info(storage_id)))
-    live_nodes = [NodeId(member.node) for member in target if _is_intact(member, statuses)]
-    # A fenced node receives a fresh copy of the state in the next epoch, even if it keeps its data directory.
-    fenced = {node for node in live_nodes if _is_fenced(statuses.get(node), latest)}
-    if (
-        {*target} == {*latest.members}
-        and not fenced
-        and not any(_has_mismatched_addresses(statuses[node], latest) for node in live_nodes)
-    ):
-        _wait_for_majority(options, config, latest, deadline)
-        click.echo("nothing to do: the membership already matches", err=True)
-        if not latest.epoch:
-            click.echo(
-                "These nodes bootstrapped this cluster and have not received state from any other nodes. "
-                "To migrate a cluster, keep its members in the file until the new nodes have joined",
-                err=True,
-            )
-        return
-    eligible = set(live_nodes) - fenced
-    staying = [
-        member.node
-        for member in target
-        if member.node in eligible and storage_ids.get(member.node) == member.storage_id
-    ]
-    intact_nodes = [member.node for member in latest.members if _is_intact(member, statuses)]
-    reinitialized = [node for node in live_nodes if storage_ids.get(node) and node not in intact_nodes]
-    if len(reinitialized) > len(storage_ids) // 2 and not serving:
-        fail(
-            f"nodes {', '.join(map(str, reinitialized))} have new data directories, so there is no quorum to "
-            "admit them. If their data is permanently lost, stop the node that has data and run on its "
-            f"host: paxosctl force-new-cluster {intact_nodes[0] if intact_nodes else 'NODE'}. Nothing was "
-            "changed"
-        )
-    if not target:
-        fail("the last member cannot be removed. Nothing was changed")
-    if len(staying) < min(len(target) // 2 + 1, len(latest.members)):
-        fail(
-            "too few of the new members are running and have the data (only "
-            f"{', '.join(map(str, staying))}); one failure would stop the cluster. Change fewer members "
-            "at once. Nothing was changed"
-            if staying
-            else "none of the new members is running with the data. Change fewer members at once. Nothing was changed"
-        )
-    if getattr(config.shared.settings, "mode", "") == NO_PARTITIONS and min(nodes) not in live_nodes:
-        fail(
-            f"in mode {NO_PARTITIONS} the member with the lowest ID is the first primary, but node "
-            f"{min(nodes)} is unreachable; start or remove it. Nothing was changed"
-        )
-    apis = {NodeId(member.node): options.api(config, member) for member in target}
-    _wait_for_learners({node: apis[node] for node in live_nodes if node not in staying}, latest, deadline)
-    _check_addresses([member for member in target if member.node in live_nodes], latest.members)
-    step = _next_step(target, staying, live_nodes)
-    step_apis = {node: apis[node] for node in live_nodes if node in [member.node for member in step]}
-    if step != target:
-        step_ids = ", ".join(map(str, step_apis))
-        click.echo(f"changing the membership to {step_ids} first, so that a majority keeps the data", err=True)
+    """Change the membership to `nodes`, in several steps if necessary."""
+    step_ids = ""
     try:
-        leaving = {NodeId(node): options.api(config, members[node]) for node in intact_nodes if node not in step_apis}
-        _prepare_snapshots(leaving | step_apis, latest, step, deadline)
-        _reconfigure(config, options, statuses, step, target, len(step_apis), deadline, _EpochVersions(latest.format))
-        if step != target:
-            _apply_membership(
-                options,
-                config,
-                _discover_statuses(options, config, configured_ids, deadline),
-                deadline,
-                configured_ids,
-                nodes,
-            )
+        while step := _plan_step(config, statuses, nodes, configured_ids):
+            latest = _latest_status(statuses)
+            apis = {NodeId(member.node): options.api(config, member) for member in step.running}
+            _wait_for_learners({node: apis[node] for node in step.joining}, latest, deadline)
+            _check_addresses(step.running, latest.members)
+            step_apis = {node: apis[node] for member in step.members if (node := NodeId(member.node)) in apis}
+            if step.members != step.target:
+                step_ids = ", ".join(map(str, step_apis))
+                click.echo(f"changing the membership to {step_ids} first, so that a majority keeps the data", err=True)
+            leaving = {NodeId(member.node): options.api(config, member) for member in step.leaving}
+            _prepare_snapshots(leaving | step_apis, latest, step.members, deadline)
+            versions = _EpochVersions(latest.format)
+            _reconfigure(config, options, statuses, step.members, step.target, len(step_apis), deadline, versions)
+            if step.members == step.target:
+                return
+            statuses = _discover_statuses(options, config, configured_ids, deadline)
+        latest = _latest_status(statuses)
+        _wait_for_majority(options, config, latest, deadline)
     except SystemExit:
-        if step != target:
+        if step_ids:
             click.echo(
                 f"The change is incomplete, but the step to {step_ids} may have succeeded. Rerun the command to resume",
                 err=True,
             )
         raise
+    click.echo("nothing to do: the membership already matches", err=True)
+    if not latest.epoch:
+        click.echo(
+            "These nodes bootstrapped this cluster and have not received state from any other nodes. "
+            "To migrate a cluster, keep its members in the file until the new nodes have joined",
+            err=True,
+        )
 
 
-def _next_step(target: list[MemberStatus], staying: Collection[int], live_nodes: Collection[int]) -> list[MemberStatus]:
-    """Return the largest step toward `target` in which the staying members remain a majority.
-
-    Clients then never wait for a new node to form a quorum. The exception is a single member, which cannot be a
-    majority of a larger cluster and grows to 3.
-    """
-    nodes, size = [*staying, *(node for node in live_nodes if node not in staying)], max(2 * len(staying) - 1, 3)
-    return [member for member in target if member.node in nodes[:size]] if size < len(target) else target
-
-
-def _is_intact(member: MemberStatus, statuses: Statuses) -> bool:
-    """Return whether the member is reachable and has the expected storage ID."""
-    status = statuses.get(NodeId(member.node))
-    return isinstance(status, NodeStatus) and status.storage_id == member.storage_id
+def _plan_step(
+    config: Config, statuses: Statuses, nodes: list[NodeId], configured_ids: Collection[int]
+) -> MembershipStep | None:
+    try:
+        return plan_membership_change(config, statuses, nodes, configured_ids)
+    except ChangeRefusedError as refusal:
+        _refuse(refusal)
 
 
 def _check_addresses(running: list[MemberStatus], old_members: list[MemberStatus]) -> None:
@@ -601,22 +500,6 @@ def _wait_for_majority(options: GlobalOptions, config: Config, latest: NodeStatu
                 EXIT_UNKNOWN,
             )
         time.sleep(POLL_INTERVAL_S)
-
-
-def _is_fenced(status: NodeStatus | NodeError | None, latest: NodeStatus) -> bool:
-    return isinstance(status, NodeStatus) and (status.role, status.epoch) == ("fenced", latest.epoch)
-
-
-def _has_mismatched_addresses(status: NodeStatus | NodeError, latest: NodeStatus) -> bool:
-    """Return whether a member disagrees with `latest` about addresses.
-
-    This can happen before the first reconfiguration, and causes the majority to reject the member.
-    """
-    if not isinstance(status, NodeStatus) or status.epoch != latest.epoch or status.learner is not None:
-        return False
-    return {(member.node, member.address) for member in status.members} != {
-        (member.node, member.address) for member in latest.members
-    }
 
 
 def _wait_for_learners(apis: dict[NodeId, AdminClient], latest: NodeStatus, deadline: float) -> None:
@@ -747,7 +630,7 @@ def _reconfigure(
         if is_decided and sum(status.ready for status in in_new_epoch) >= live_count:
             return
         now = time.monotonic()
-        reachable_ids = [str(member.node) for member in target if _is_intact(member, statuses)]
+        reachable_ids = [str(member.node) for member in target if is_intact(member, statuses)]
         if len(reachable_ids) <= len(target) // 2:  # Nodes have failed since the initial check.
             errors = [f"the new members would have no quorum (reachable: {', '.join(reachable_ids) or 'none'})"]
         elif not is_decided and now - submitted_s >= RESUBMIT_INTERVAL_S:

@@ -251,6 +251,7 @@ def test_no_partitions_mode_requires_reachable_first_primary(config: Path, monke
         ("remove 4 5", "1 2 3"),
         ("replace 4 3", "1 2 3"),
         ("remove 3 4", "node 4 is not a member"),
+        ("replace 2 3", "node 3 is already a member"),
         ("add 4 5", "node 4 is not in"),
         ("replace 2", "Expected node IDs"),
         ("apply 2", "unexpected extra argument"),
