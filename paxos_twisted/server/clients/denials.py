@@ -1,19 +1,23 @@
 """Deferred denials. A node that is slightly behind may not know of new credentials or permissions yet."""
 
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, Protocol
 
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.server.clients.availability import Availability
-from paxos_twisted.server.framing import FrameConnection
 
 POLL_DELAYS_S: Final = (0.03, 0.03, 0.06, 0.12, 0.25, 0.5, 1.0)
 """Delays between the checks of whether the node has caught up. They grow to bound the cost of a flood."""
 
 
+class _Connection(Protocol):
+    @property
+    def is_open(self) -> bool: ...
+
+
 def wait_until_current(
-    connection: FrameConnection, availability: Availability, clock: IReactorTime, callback: Callable[[bool], None]
+    connection: _Connection, availability: Availability, clock: IReactorTime, callback: Callable[[bool], None]
 ) -> None:
     """Call `callback` with whether the node has applied all writes acknowledged so far, unless `connection` closes.
 
@@ -27,7 +31,7 @@ def wait_until_current(
 
 
 def _poll(
-    connection: FrameConnection,
+    connection: _Connection,
     clock: IReactorTime,
     is_current: Callable[[], bool],
     delays: Iterator[float],

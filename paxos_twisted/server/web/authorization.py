@@ -13,7 +13,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.security.identity import ANONYMOUS, PROMETHEUS_USER
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.web.audit import AuditEntry, AuditLog
-from paxos_twisted.server.web.http import READ_ACTION, AdminRequestError
+from paxos_twisted.server.web.http import READ_ACTION, AdminRequestError, CatchUp
 from paxos_twisted.statemachine.users import UserTable
 
 ACTION_PERMISSIONS: Final = {
@@ -70,8 +70,27 @@ class Authorizer:
         self._learner_users = learner_users
         self._last_prepare: object = None  # Used to deduplicate polled `prepare` requests.
 
+    async def authorize(self, principal: Principal | None, token: str, action: str, catch_up: CatchUp) -> None:
+        """Run `check`, and repeat it after catching up if the credentials or permissions may be new to this node."""
+        try:
+            return self.check(principal, token, action)
+        except (AuthenticationError, AdminRequestError) as error:
+            if isinstance(error, AdminRequestError) and error.code != 403:
+                raise
+        components = self._get_components()
+        assert components is not None
+        is_final = (principal is ANONYMOUS and not token) or await catch_up(components.clients.availability)
+        try:
+            self.check(principal, token, action)
+        except (AuthenticationError, AdminRequestError) as error:
+            if isinstance(error, AuthenticationError):
+                components.clients.connections.record_rejection("http", "certificate", str(error))
+            if is_final:
+                raise
+            raise AdminRequestError(f"{error}, according to a node that is not ready", 503) from error
+
     def check(self, principal: Principal | None, token: str, action: str) -> None:
-        """Check that the caller may perform an admin action or `READ_ACTION`.
+        """Check that the caller may perform an admin action or `READ_ACTION`, according to the local state.
 
         Raises:
             AuthenticationError: The credentials are invalid.
@@ -90,11 +109,7 @@ class Authorizer:
         users = clients.users if metadata.initial_members or clients.users.has_users else self._learner_users()
         if is_scrape and not users.get_user_id(PROMETHEUS_USER):
             return
-        try:
-            user_id = clients.authenticator.authenticate(principal, token, users=users)
-        except AuthenticationError as error:
-            clients.connections.record_rejection("http", "certificate", str(error))
-            raise
+        user_id = clients.authenticator.authenticate(principal, token, users=users)
         if not users.has_permission(user_id, (permission,)):
             raise AdminRequestError(f"permission denied: requires the {permission!r} permission", 403)
         if (

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol, cast
 import msgspec
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
@@ -36,6 +36,8 @@ from paxos_twisted.common.sanitize import escape_control_chars, escape_html, esc
 from paxos_twisted.observability.metric_types import render_exposition
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
+from paxos_twisted.server.clients.availability import Availability
+from paxos_twisted.server.clients.denials import wait_until_current
 from paxos_twisted.server.web.stream import StreamingBody
 
 TEXT_CONTENT_TYPE: Final = "text/plain; charset=utf-8"
@@ -77,16 +79,19 @@ It takes the JSON body (`{}` if empty) and returns a JSON-serializable value, an
 either. It raises `ValueError` for an invalid body (400) and `AdminRequestError` for other rejections.
 """
 
+CatchUp = Callable[[Availability], Deferred[bool]]
+"""Waits briefly for the node to apply all acknowledged writes, and fires with whether a denial is now final."""
+
 
 class RequestAuthorizer(Protocol):
     """The HTTP server's interface for authorization and auditing."""
 
-    def check(self, principal: Principal | None, token: str, action: str) -> None:
+    async def authorize(self, principal: Principal | None, token: str, action: str, catch_up: CatchUp) -> None:
         """Check that the caller may perform `action`. The principal is None if TLS is disabled.
 
         Raises:
             AuthenticationError: The credentials are invalid.
-            AdminRequestError: The caller lacks permission.
+            AdminRequestError: The caller lacks permission, or this node cannot verify it.
         """
         ...
 
@@ -206,7 +211,7 @@ class _HttpConnection(ProtocolWrapper):
     """A single-request connection with absolute deadlines for sending the request and reading the response."""
 
     eviction_rank = 0
-    """The rank is 0 while receiving the request, 1 while sending the response, 2 while processing."""
+    """The rank is 0 while receiving the request, 1 while responding or confirming a denial, 2 while processing."""
     _timer: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
@@ -235,6 +240,24 @@ class _HttpConnection(ProtocolWrapper):
         """Cancel the request deadline once the request is complete."""
         self.eviction_rank = 2
         self._set_timeout(None)
+
+    @property
+    def is_open(self) -> bool:
+        return self in self._limiting_factory.connections
+
+    def catch_up(self, request: Request, availability: Availability) -> Deferred[bool]:
+        """Implement `CatchUp` for this connection's request."""
+        done: Deferred[bool] = Deferred()
+
+        def resume(is_final: bool) -> None:
+            if not done.called:
+                self.eviction_rank = 2
+                done.callback(is_final)
+
+        self.eviction_rank = 1  # Unauthorized callers must not displace requests in progress.
+        request.notifyFinish().addErrback(lambda _: resume(True))  # Record the denial even if the caller leaves.
+        wait_until_current(self, availability, self._limiting_factory.clock, resume)
+        return done
 
     def loseConnection(self) -> None:
         """Close the connection once the response has been read, or abort it at the deadline."""
@@ -555,21 +578,29 @@ def _get_credentials(request: Request) -> tuple[Principal | None, str]:
     return getattr(request.channel.transport, "principal", None), token
 
 
+def _authorize(authorizer: RequestAuthorizer | None, request: Request, action: str) -> Deferred[None]:
+    if authorizer is None:
+        return succeed(None)
+    catch_up = partial(cast(_HttpConnection, request.channel.transport).catch_up, request)
+    return Deferred.fromCoroutine(authorizer.authorize(*_get_credentials(request), action, catch_up))
+
+
+def _denial_response(failure: Failure) -> HttpResponse:
+    failure.trap(AuthenticationError, AdminRequestError)
+    error = failure.value
+    return text_response(error.code if isinstance(error, AdminRequestError) else 403, str(error))
+
+
 def _handle_with_auth(
     authorizer: RequestAuthorizer | None, handler: HttpHandler, request: Request
 ) -> "HttpResponse | Deferred[HttpResponse]":
     """Call `handler` if the request uses TLS and the caller has read permission."""
-    principal, token = _get_credentials(request)
+    principal, _ = _get_credentials(request)
     if principal is None:
         return text_response(
             403, "this endpoint requires TLS and the 'observe' permission; try `paxosctl status` or `paxosctl ui`"
         )
-    try:
-        if authorizer is not None:
-            authorizer.check(principal, token, READ_ACTION)
-    except (AuthenticationError, AdminRequestError) as error:
-        return text_response(error.code if isinstance(error, AdminRequestError) else 403, str(error))
-    return handler(request)
+    return _authorize(authorizer, request, READ_ACTION).addCallbacks(lambda _: handler(request), _denial_response)
 
 
 class _AdminHandler:
@@ -617,19 +648,12 @@ class _AdminHandler:
             return json_response(result)
 
         def on_failure(failure: Failure) -> HttpResponse | Failure:
+            if isinstance(failure.value, AuthenticationError):
+                return _denial_response(failure)  # Not audited: the caller could forge names and flood the log.
             return on_rejected(failure.value) if isinstance(failure.value, (ValueError, AdminRequestError)) else failure
 
-        try:
-            if self.authorizer is not None:
-                self.authorizer.check(principal, token, self.name)
-            result = self.action(params)
-        except (
-            AuthenticationError
-        ) as error:  # Not audited: an unauthenticated caller could forge names and flood the log.
-            return text_response(403, str(error))
-        except (ValueError, AdminRequestError) as error:
-            return on_rejected(error)
-        return result.addCallbacks(on_success, on_failure) if isinstance(result, Deferred) else on_success(result)
+        result = _authorize(self.authorizer, request, self.name).addCallback(lambda _: self.action(params))
+        return result.addCallbacks(on_success, on_failure)
 
 
 def _readiness_response(reason: str | None) -> HttpResponse:
