@@ -6,7 +6,7 @@ a script. A `python` block that starts with `# NAME.py` is saved under that name
 The comment `<!-- not run: REASON -->` skips the next block, or the whole page if it is the first line. `<!-- answer:
 TEXT -->` supplies the input for prompts.
 
-The environment contains only the wheel and its dependencies. The etcd guide also gets the packages that it names.
+The environment contains only the wheel and its dependencies. Two guides also get the packages that they name.
 """
 
 import contextlib
@@ -30,6 +30,7 @@ PAGES = [ROOT / "README.md", *sorted({*(ROOT / "docs").rglob("*.md"), *ROOT.glob
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 SCRIPTS = PROJECT["scripts"]
 ETCD_PAGE: Final = ROOT / "docs" / "etcd.md"
+JEPSEN_PAGE: Final = ROOT / "docs" / "linearizability.md"
 
 PAGE_NEEDING_CHECKOUT: Final = ROOT / "prometheus" / "README.md"
 """The page whose examples use files that are not in the wheel."""
@@ -157,6 +158,8 @@ def test_page_examples_run_successfully(page: Path, wheel: Path, python: Path, t
         if not (shutil.which("etcdctl") and shutil.which("curl")):
             pytest.skip("requires etcdctl and curl")
         python = install_wheel(wheel, tmp_path / "venv", [*PROJECT["optional-dependencies"]["etcd"], "etcd3gw"])
+    elif page == JEPSEN_PAGE:
+        python = install_wheel(wheel, tmp_path / "venv", PROJECT["optional-dependencies"]["jepsen"])
     directory = tmp_path / "here"
     programs = directory / ".venv" / "bin"
     programs.mkdir(parents=True)

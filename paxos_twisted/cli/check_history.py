@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -72,7 +73,10 @@ def _load_history(
         raise HistoryError(f"{edn_path} is a Jepsen history, which cannot be merged; check one file at a time")
     if model_name is not None:
         raise HistoryError(f"{edn_path} is a Jepsen history, which has a built-in model; omit --model")
-    # Importing the EDN parser would slow down the start of every other command.
+    if not (find_spec("edn_format") and find_spec("ply")):
+        raise HistoryError(
+            f"{edn_path} is a Jepsen history, which needs the jepsen extra; run: pip install '.[jepsen]'"
+        )
     from paxos_twisted.checker.jepsen.reader import read_jepsen_history  # noqa: PLC0415
 
     return read_jepsen_history(edn_path), RegisterModel

@@ -1,6 +1,7 @@
 """Tests for the exit codes and output of `paxosctl check-history`."""
 
 import json
+import sys
 from pathlib import Path
 
 import pytest
@@ -222,3 +223,13 @@ def test_jepsen_history_is_detected_and_explained(tmp_path: Path, name: str) -> 
     assert invoke(path, "--initial-state", "any").exit_code == 0
     assert "cannot be merged" in invoke(path, path).stderr
     assert "omit --model" in invoke(path, "--model", "kv").stderr
+
+
+@pytest.mark.parametrize("module", ["edn_format", "ply"])
+def test_missing_jepsen_extra_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: str) -> None:
+    monkeypatch.setitem(sys.modules, module, None)
+    path = tmp_path / "history.edn"
+    path.write_text("[]")
+    result = invoke(path)
+    assert result.exit_code != 0
+    assert "pip install '.[jepsen]'" in result.stderr
