@@ -20,7 +20,7 @@ def build_wheel(project: Path, directory: Path) -> Path:
     return wheel
 
 
-def install_wheel(wheel: Path, venv_dir: Path, additional: Iterable[str] = ()) -> Path:
+def install_wheel(wheel: Path, venv_dir: Path, additional: Iterable[str] = (), *, no_deps: bool = False) -> Path:
     """Create an environment with the wheel, its dependencies and `additional` ones. Return its interpreter."""
     venv.create(venv_dir, symlinks=True)
     (packages,) = venv_dir.glob("lib/python3*/site-packages")
@@ -29,7 +29,7 @@ def install_wheel(wheel: Path, venv_dir: Path, additional: Iterable[str] = ()) -
         (metadata_path,) = (name for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
         required = re.findall(r"^Requires-Dist: (.*)", archive.read(metadata_path).decode(), re.MULTILINE)
     (packages / "wheel.pth").write_text(f"{venv_dir / 'wheel'}\n")
-    for dependency in _resolve_dependencies([*required, *additional]):
+    for dependency in _resolve_dependencies(additional if no_deps else [*required, *additional]):
         for file in distribution(dependency).files or ():
             link = packages / file.parts[0]
             if file.parts[0] not in ("..", "__pycache__") and not link.exists():

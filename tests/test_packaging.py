@@ -1,6 +1,7 @@
 """Tests of the installed wheel's console scripts and twistd plugin, including read-only installs."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -12,7 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.environments import build_wheel
+from paxos_twisted.security.ca import issue_certificates
+from paxos_twisted_lab.local.ports import allocate_ports
+from tests.environments import build_wheel, install_wheel
 
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -123,3 +126,37 @@ def test_read_only_install_works_without_plugin_cache(installed: Path, tmp_path:
         assert not list(venv_dir.rglob("dropin.cache"))
     finally:
         run(["chmod", "-R", "u+w", venv_dir], tmp_path)
+
+
+CLIENT_PROGRAM = """
+import asyncio, importlib.util, sys
+from paxos_twisted_client import connect
+
+async def read():
+    async with connect("cluster.yml", timeout=100) as kv:
+        print(await kv.get("greeting"))
+
+assert not importlib.util.find_spec("cryptography")
+options = dict(endpoints=sys.argv[1], cluster="demo", identity="certs/operator.crt", timeout=100)
+with connect(**options) as kv:
+    kv.put("greeting", "hello")
+asyncio.run(read())
+for application in "bank", "chat", "auction":
+    with connect(None, application, **options):
+        pass
+"""
+
+
+def test_client_works_with_only_the_documented_dependencies(wheel: Path, tmp_path: Path) -> None:
+    (packages,) = re.findall(r"--no-deps \.\n\$ pip install (.*)", (ROOT / "docs" / "installation.md").read_text())
+    python = install_wheel(wheel, tmp_path / "venv", packages.split(), no_deps=True)
+    address = f"127.0.0.1:{allocate_ports(1)[0]}"
+    config = tmp_path / "cluster.yml"
+    config.write_text(f"cluster: demo\napplication: kv\nnodes: [{{id: 1, address: '{address}', data_dir: data}}]\n")
+    issue_certificates(tmp_path / "certs", "demo", {1: ["127.0.0.1"]})
+    command = [sys.executable, "-m", "paxos_twisted.server", f"--config={config}", "--node-id=1", "--init"]
+    with subprocess.Popen(command) as node:
+        try:
+            assert run([python, "-c", CLIENT_PROGRAM, address], tmp_path) == "b'hello'\n"
+        finally:
+            node.kill()
