@@ -19,23 +19,23 @@ GC_THRESHOLD: Final = 50_000
 """Allocations between garbage collections. It can be high because the hot path creates no cycles."""
 
 
+def get_fd_limit(if_unlimited: int) -> int:
+    """Return the number of file descriptors that the reactor can use."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    limit = if_unlimited if soft == resource.RLIM_INFINITY else soft
+    return min(limit, FD_SETSIZE) if USES_SELECT else limit
+
+
 def raise_fd_limit(target: int) -> int:
     """Try to raise the file descriptor limit to `target`, and return the effective limit."""
     if USES_SELECT:
-        return min(_raise_soft_limit(FD_SETSIZE), FD_SETSIZE)
-    return _raise_soft_limit(target)
-
-
-def _raise_soft_limit(target: int) -> int:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY:
-        return target
-    if soft < target:
-        new_limit = target if hard == resource.RLIM_INFINITY else min(target, hard)
+        target = FD_SETSIZE
+    if get_fd_limit(target) < target:
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        soft = target if hard == resource.RLIM_INFINITY else min(target, hard)
         with suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (new_limit, hard))
-            return new_limit
-    return soft
+            resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    return get_fd_limit(target)
 
 
 def tune_garbage_collection() -> None:

@@ -4,13 +4,7 @@ import resource
 import time
 from collections.abc import Iterator
 
-from prometheus_client import (
-    CollectorRegistry,
-    GCCollector,
-    PlatformCollector,
-    ProcessCollector,
-    disable_created_metrics,
-)
+from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 
@@ -46,7 +40,6 @@ class PortableProcessCollector:
 
 def new_registry(proc: str = "/proc") -> CollectorRegistry:
     """Create a registry with the process, garbage collector and platform metrics."""
-    disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     if hasattr(time, "CLOCK_BOOTTIME"):
         SandboxedProcessCollector(proc=proc, registry=registry)

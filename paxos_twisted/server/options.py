@@ -26,6 +26,7 @@ from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter, flush_all_writers
 from paxos_twisted.common.parsing import parse_duration
+from paxos_twisted.common.process import exit_with_failure, raise_fd_limit
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
@@ -371,11 +372,12 @@ def _make_log_sink(prefix: str | None, file: str) -> Callable[[bytes], object]:
 
 
 def makeService(options: Options) -> Service:
-    """Create the node's service tree for twistd.
+    """Create the node's service tree for twistd, and dedicate the process to it.
 
     Raises:
         SystemExit: The TLS identity or the data directory is unusable. The error is printed to stderr.
     """
+    from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT  # noqa: PLC0415
     from paxos_twisted.server.service import make_node  # noqa: PLC0415  # Keep --help fast.
     from paxos_twisted.storage.errors import StoreError  # noqa: PLC0415
 
@@ -383,12 +385,16 @@ def makeService(options: Options) -> Service:
     reactor = monotonic_reactor()
     # twistd exits by signal, which skips atexit hooks.
     reactor.addSystemEventTrigger("after", "shutdown", flush_all_writers)
+    raise_fd_limit(DESIRED_FD_LIMIT)
     try:
         return make_node(
             options.config,
             options.node_id,
             reactor=reactor,
             init=bool(options["init"]),
+            tune_gc=True,
+            environ=options.environ,
+            on_failure=lambda reason: exit_with_failure(reactor),
             runtime_options=options.runtime_options,
         )
     except (IdentityError, StoreError, OSError, sqlite3.Error) as error:

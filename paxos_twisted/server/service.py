@@ -13,18 +13,19 @@ The node listens and dials only after it has replayed its log, so connections ar
 # mypy: disallow-untyped-calls=False
 # twisted.application and Failure are unannotated.
 
-import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.process import exit_with_failure, raise_fd_limit
+from paxos_twisted.common.process import get_fd_limit
 from paxos_twisted.common.resolver import LookupResult, NameResolutionError, resolve
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import LogCorruptError
@@ -55,7 +56,14 @@ from paxos_twisted.transport.transport import SocketFactory
 RESOLVE_TIMEOUT_S: Final = 15.0
 """Maximum time to resolve a listen host name at startup, when DNS may not be available yet."""
 
+READY_POLL_S: Final = 0.02
+"""Time between readiness checks while `NodeService.when_ready` is waiting."""
+
 log = Logger()
+
+
+class NodeStoppedError(Exception):
+    """The node has failed or has been stopped."""
 
 
 def make_node(
@@ -64,26 +72,30 @@ def make_node(
     reactor: Any,
     *,
     init: bool = False,
-    tune_gc: bool = True,
+    tune_gc: bool = False,
     environ: Mapping[str, str] | None = None,
     on_failure: Callable[[str], object] | None = None,
     runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS,
 ) -> "NodeService":
-    """Create a node's service tree without starting it.
+    """Create a node's service tree without starting it. See `docs/embedding.md`.
+
+    By default, the node has no process-wide effects. This function blocks on the disk and on name resolution. It
+    registers nothing with the reactor, so it may run in any thread.
 
     Args:
         config: The cluster configuration.
         node_id: The ID of the node to run.
         reactor: A reactor whose timers use a monotonic clock.
         init: Whether to initialize the data directory of a new node.
-        tune_gc: Whether to tune the process-wide garbage collector. In-process tests disable this.
-        environ: The environment that provides `NOTIFY_SOCKET`. The default is `os.environ`.
-        on_failure: Called with the reason after a fatal error. The default terminates the process.
+        tune_gc: Whether to tune the process-wide garbage collector.
+        environ: The environment that provides `NOTIFY_SOCKET`. By default, systemd is not notified.
+        on_failure: Called with the reason after a fatal error. The node must still be stopped.
         runtime_options: Command-line settings that are not part of the configuration.
 
     Raises:
         IdentityError: The node's certificate or key is unusable.
         StoreNotEmptyError: `init` is set, but the data directory is not empty.
+        StoreLockedError: The data directory is in use.
         OSError: The data directory cannot be created.
         sqlite3.Error: The database cannot be created.
         ConfigError: The configuration has no such node.
@@ -105,7 +117,7 @@ def make_node(
     get_installed_versions(application)  # Read the source now, before a deployment can replace it.
     monitor = MonitorService(config, node.id, reactor, application, storage, identity)
     connections = ConnectionRegistry(
-        reactor, TurnScheduler(reactor), monitor.metrics.connections_rejected, raise_fd_limit(DESIRED_FD_LIMIT)
+        reactor, TurnScheduler(reactor), monitor.metrics.connections_rejected, get_fd_limit(DESIRED_FD_LIMIT)
     )
     network = NodeNetwork(identity, SocketFactory(reactor, resolved_hosts), connections)
     listener, peers = ListenerService(node.id, node.listen, network, lifecycle), PeerService(lifecycle)
@@ -135,11 +147,12 @@ def make_node(
             lambda: replica.reconfigurator,
         )
         site = make_node_site(config, node.id, connections, status, admin_api, monitor)
+        abort_requests = site.abort_requests
         if identity is not None:
             site = OptionalTlsServerFactory(site, identity, listener.handshakes)
-        auxiliaries.append(WebService(network.sockets, http_address, site, lifecycle.fail))
+        auxiliaries.append(WebService(network.sockets, http_address, site, abort_requests, lifecycle.fail))
     auxiliaries.append(LagProbe(reactor, monitor.metrics.reactor_lag.observe))
-    notifier = SystemdNotifier(os.environ if environ is None else environ)
+    notifier = SystemdNotifier(environ or {})
     auxiliaries.append(Watchdog(reactor, notifier, status.not_ready_reason))
     if runtime_options.service_address is not None or runtime_options.on_promote or runtime_options.on_demote:
         auxiliaries.append(
@@ -153,8 +166,11 @@ def make_node(
                 on_demote=runtime_options.on_demote,
             )
         )
-    service = NodeService(lifecycle, status, storage, replica, peers, listener, monitor, auxiliaries, front_ends)
-    lifecycle.add_failure_observer(on_failure or (lambda reason: exit_with_failure(reactor)))
+    service = NodeService(
+        reactor, lifecycle, status, storage, replica, peers, listener, monitor, auxiliaries, front_ends
+    )
+    if on_failure is not None:
+        lifecycle.add_failure_observer(on_failure)
     return service
 
 
@@ -166,6 +182,7 @@ class NodeService(MultiService):
 
     def __init__(  # noqa: PLR0913 - one parameter per child
         self,
+        clock: IReactorTime,
         lifecycle: Lifecycle,
         status: NodeStatusProvider,
         storage: StorageService,
@@ -184,6 +201,7 @@ class NodeService(MultiService):
         self.peers = peers
         self.listener = listener
         self.monitor = monitor
+        self._clock = clock
         self._listeners = (listener, *front_ends)
         self._auxiliaries = auxiliaries
         for child in (*auxiliaries, storage, *self._listeners, peers, monitor, replica):
@@ -192,8 +210,20 @@ class NodeService(MultiService):
 
     def startService(self) -> None:
         """Start HTTP and log recovery. Startup continues in the background."""
+        if self.lifecycle.is_terminating:
+            raise NodeStoppedError("a node starts only once; create another with make_node")
         Service.startService(self)
         Deferred.fromCoroutine(self._start()).addErrback(self._on_start_failed)
+
+    def when_ready(self) -> "Deferred[None]":
+        """Return a cancelable Deferred that fires when the node can serve, or fails with `NodeStoppedError`."""
+        return Deferred.fromCoroutine(self._wait_until_ready())
+
+    async def _wait_until_ready(self) -> None:
+        while (reason := self.status.not_ready_reason()) is not None:
+            if self.lifecycle.is_terminating:
+                raise NodeStoppedError(reason)
+            await deferLater(self._clock, READY_POLL_S)
 
     async def _start(self) -> None:
         if not self._start_children(*self._auxiliaries, self.storage):
@@ -260,7 +290,7 @@ def _warn(text: str) -> None:
 
 
 def _resolve_listen_hosts(addresses: Sequence[Address | None]) -> dict[str, LookupResult]:
-    """Resolve the host names of the listen addresses. Blocking is safe because the reactor has not started."""
+    """Resolve the host names of the listen addresses. This blocks."""
     resolved: dict[str, LookupResult] = {}
     for address in addresses:
         if address is not None and not address.is_numeric and address.host not in resolved:

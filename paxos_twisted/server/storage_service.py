@@ -2,6 +2,7 @@
 # mypy: disallow-untyped-calls=False
 # twisted.application and Failure are unannotated.
 
+import ctypes
 import sqlite3
 from collections.abc import Callable
 from functools import partial
@@ -49,7 +50,7 @@ def run_in_thread(reactor: Any, function: Callable[[], Any]) -> "Deferred[Any]":
 class StorageService(Service):
     """Service that opens, replaces and closes the store, and forwards its callbacks to the driver.
 
-    Construction reads the directory's metadata and caches, so it must happen before the reactor starts.
+    Construction reads the directory's metadata and caches, so it must not happen in a running reactor's thread.
     """
 
     name = "storage"
@@ -203,6 +204,9 @@ class StorageService(Service):
             waiter.callback(write_no)
 
     def _on_failed(self, error: BaseException) -> None:
+        # A program that embeds the node outlives it. Leak the store, so that neither garbage collection nor the
+        # interpreter's shutdown closes the database, which would write to it again.
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(self.store))
         self._lifecycle.fail(f"disk failure: {error}")
 
     def _on_full(self, is_full: bool) -> None:

@@ -50,11 +50,19 @@ class WebService(Service):
 
     name = "web"
 
-    def __init__(self, sockets: SocketFactory, address: Address, site: Any, on_failure: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        sockets: SocketFactory,
+        address: Address,
+        site: Any,
+        abort_requests: Callable[[], None],
+        on_failure: Callable[[str], None],
+    ) -> None:
         self.port: IListeningPort | None = None
         self._sockets = sockets
         self._address = address
         self._site = site
+        self._abort_requests = abort_requests
         self._on_failure = on_failure
 
     def startService(self) -> None:
@@ -66,7 +74,8 @@ class WebService(Service):
             self._on_failure(f"cannot listen for HTTP on {self._address}: {error.socketError}")
 
     def stopService(self) -> Any:
-        """Stop listening."""
+        """Stop listening, and drop the unanswered requests."""
         super().stopService()
+        self._abort_requests()
         port, self.port = self.port, None
         return port.stopListening() if port is not None else None

@@ -84,8 +84,6 @@ def running_node(config: Config) -> Iterator[NodeService]:
             config,
             NODE_1,
             reactor,
-            tune_gc=False,
-            environ={},
             on_failure=print,
             runtime_options=RuntimeOptions(trust_copy=True),
         )

@@ -259,7 +259,7 @@ def http_target() -> FuzzTarget:
     ensure_certificates(config)
     data_dir = config.nodes[0].data_dir
     bootstrap({NODE_1: (data_dir, create(data_dir, config.shared.cluster, NODE_1))}, config.shared.cluster)
-    node: Any = make_node(config, 1, reactor, tune_gc=False, environ={}, on_failure=print)
+    node: Any = make_node(config, 1, reactor, on_failure=print)
     node.startService()
     while node.status.not_ready_reason() is not None:
         assert not node.lifecycle.failure

@@ -90,7 +90,7 @@ class InProcessCluster:
     ) -> NodeService:
         self.failures.pop(node, None)
         service = make_node(
-            self.config, node, self.reactor, init=init, tune_gc=False, environ={},
+            self.config, node, self.reactor, init=init,
             on_failure=lambda reason: self.failures.update({node: reason}), runtime_options=runtime_options,
         )  # fmt: skip
         self.nodes[node] = service

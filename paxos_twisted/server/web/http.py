@@ -317,6 +317,12 @@ class _LimitingFactory(WrappingFactory):
         self.connections: dict[_HttpConnection, str] = {}
         """The remote host of each open connection, oldest first."""
 
+    def abort_requests(self) -> None:
+        """Close all connections, except those that are only sending the rest of a complete response."""
+        for connection in list(self.connections):
+            if not connection.disconnecting:
+                connection.abortConnection()
+
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
         if len(self.connections) >= HTTP_CONNECTIONS_MAX:
             counts_by_host = Counter(self.connections.values())

@@ -86,7 +86,7 @@ class InProcessNode:
         self.clients: list[RawClient] = []
         self.longest_turn_s = 0.0
         """The most CPU time that a turn has taken, which does not depend on the host's load."""
-        self.service: Any = make_node(config, 1, self.reactor, tune_gc=False, environ={}, on_failure=print)
+        self.service: Any = make_node(config, 1, self.reactor, on_failure=print)
         self.service.startService()
         self.run_until(lambda: self.service.status.not_ready_reason() is None)
         self.port = self.service.getServiceNamed("etcd").port
