@@ -38,8 +38,8 @@ from paxos_twisted.protocol.command import Command
 from paxos_twisted.server.web.http import json_response as json_page
 from paxos_twisted.server.web.http import text_response as http_sentence
 from paxos_twisted_client.cli.auction_screen import Countdown
+from paxos_twisted_client.cli.outcomes import format_outcome
 from paxos_twisted_client.core.session import FAILED, Request
-from paxos_twisted_client.renewing_session import format_outcome
 
 ROOT = Path(__file__).parents[2]
 

@@ -22,19 +22,20 @@ from paxos_twisted.apps.chat.cli import format_time
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import parse_slash_command
-from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
-from paxos_twisted_client.core.incarnation import RECOVERED
-from paxos_twisted_client.core.pool import Pool
-from paxos_twisted_client.core.session import OK, UNKNOWN, Request
-from paxos_twisted_client.core.subscription import Subscription
-from paxos_twisted_client.renewing_session import (
+from paxos_twisted_client.cli.outcomes import (
     EXIT_OK,
     EXIT_USAGE,
-    RenewingSession,
     format_outcome,
     get_exit_code,
     outcome_to_json,
 )
+from paxos_twisted_client.cli.reactor import execute, submit
+from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
+from paxos_twisted_client.core.executor import RequestExecutor
+from paxos_twisted_client.core.incarnation import RECOVERED
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import OK, UNKNOWN, Request
+from paxos_twisted_client.core.subscription import Subscription
 
 _INTEGER = re.compile(r"[+-]?\d[\d_']*")
 
@@ -47,7 +48,7 @@ class AuctionScreen:
     ) -> None:
         self._app_cli = app_cli
         self._pool = pool
-        self._session = RenewingSession(pool)
+        self._executor = RequestExecutor(pool)
         self._terminal = terminal
         self._out = out
         self._err = err
@@ -108,7 +109,7 @@ class AuctionScreen:
     async def _execute(self, op: object) -> None:
         if isinstance(op, Bid):
             self._own_bids.add(op.amount)
-        request = await self._session.execute(op)
+        request = await execute(self._executor, op)
         if request.outcome != OK and isinstance(op, Bid):
             self._own_bids.discard(op.amount)  # There was no result, so show the bid's event if it arrives.
         self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
@@ -144,7 +145,7 @@ class AuctionScreen:
         self._app_cli.auction = auction
         self._countdown = Countdown(monotonic)
         self._own_bids.clear()
-        self._session.submit(self._app_cli.make_status(), self._on_status)
+        submit(self._executor, self._app_cli.make_status(), self._on_status)
         self._subscription = self._pool.subscribe(auction, -1, self._on_events, on_error=self._on_subscription_error)
         app_cli, countdown = self._app_cli, self._countdown
 

@@ -18,9 +18,10 @@ from paxos_twisted_client.adapters.twisted import close_pool, send_request
 from paxos_twisted_client.cli.auction_screen import AuctionScreen
 from paxos_twisted_client.cli.bidders import Bidder, build_report
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
-from paxos_twisted_client.cli.main import build_cli, make_pool_factory, run_reactor
+from paxos_twisted_client.cli.main import build_cli, make_pool_factory
+from paxos_twisted_client.cli.outcomes import EXIT_OK, EXIT_UNKNOWN
+from paxos_twisted_client.cli.reactor import run_reactor
 from paxos_twisted_client.limits import BENCH_CLIENTS_MAX
-from paxos_twisted_client.renewing_session import EXIT_OK, EXIT_UNKNOWN
 
 AUCTION_CLI: Final = AuctionCli()
 

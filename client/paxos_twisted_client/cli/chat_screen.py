@@ -14,19 +14,20 @@ from paxos_twisted.apps.chat.state_machine import History, Message, Page, RoomLi
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_command
 from paxos_twisted_client.cli.command_parser import CommandBuilder
-from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
-from paxos_twisted_client.core.incarnation import RECOVERED
-from paxos_twisted_client.core.pool import Pool
-from paxos_twisted_client.core.session import OK, Request
-from paxos_twisted_client.core.subscription import Subscription
-from paxos_twisted_client.renewing_session import (
+from paxos_twisted_client.cli.outcomes import (
     EXIT_OK,
     EXIT_USAGE,
-    RenewingSession,
     format_outcome,
     get_exit_code,
     outcome_to_json,
 )
+from paxos_twisted_client.cli.reactor import execute, submit
+from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
+from paxos_twisted_client.core.executor import RequestExecutor
+from paxos_twisted_client.core.incarnation import RECOVERED
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import OK, Request
+from paxos_twisted_client.core.subscription import Subscription
 
 BACKLOG_MESSAGES = 50
 """The number of past messages shown on joining a room."""
@@ -52,7 +53,7 @@ class ChatScreen:
     ) -> None:
         self._app_cli = app_cli
         self._pool = pool
-        self._session = RenewingSession(pool)
+        self._executor = RequestExecutor(pool)
         self._terminal = terminal
         self._out = out
         self._err = err
@@ -122,9 +123,9 @@ class ChatScreen:
         op = self._app_cli.make_post(self._app_cli.room, body)
         if self._terminal.is_interactive:
             # Do not wait for the reply, so that the user can keep typing.
-            self._session.submit(op, self._on_posted)
+            submit(self._executor, op, self._on_posted)
             return
-        request = await self._session.execute(op)
+        request = await execute(self._executor, op)
         self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
         if self._is_json:
             self._out.file.write(json.dumps(outcome_to_json(self._app_cli, request, self._pool.leader)) + "\n")
@@ -154,7 +155,7 @@ class ChatScreen:
     async def _list_rooms(self) -> None:
         after = ""
         while True:
-            request = await self._session.execute(Rooms(after))
+            request = await execute(self._executor, Rooms(after))
             if request.outcome != OK or not isinstance(request.result, RoomList):
                 self._show_error(format_outcome(self._app_cli, request))
                 return
@@ -173,7 +174,7 @@ class ChatScreen:
         start = max(stop - min(int(text or BACKLOG_MESSAGES), stop), 0)
         while start < stop:
             limit = min(stop - start, CHAT_PAGE_MESSAGES_MAX)
-            request = await self._session.execute(History(self._app_cli.room, start, limit))
+            request = await execute(self._executor, History(self._app_cli.room, start, limit))
             if request.outcome != OK or not isinstance(request.result, Page):
                 self._show_error(format_outcome(self._app_cli, request))
                 return

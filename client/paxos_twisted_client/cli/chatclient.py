@@ -20,17 +20,18 @@ from paxos_twisted.config.option_aliases import CLIENT_ALIASES, OptionAlias, exp
 from paxos_twisted_client.adapters.twisted import close_pool
 from paxos_twisted_client.cli.chat_screen import ChatScreen
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
-from paxos_twisted_client.cli.main import build_cli, make_pool_factory, run_reactor
-from paxos_twisted_client.core.connection import NS_PER_S
-from paxos_twisted_client.core.incarnation import RECOVERED
-from paxos_twisted_client.renewing_session import (
+from paxos_twisted_client.cli.main import build_cli, make_pool_factory
+from paxos_twisted_client.cli.outcomes import (
     EXIT_FAILED,
     EXIT_OK,
     EXIT_UNKNOWN,
-    RenewingSession,
     format_outcome,
     get_exit_code,
 )
+from paxos_twisted_client.cli.reactor import execute, run_reactor
+from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.executor import RequestExecutor
+from paxos_twisted_client.core.incarnation import RECOVERED
 
 CHAT_CLI: Final = ChatCli()
 
@@ -59,12 +60,12 @@ def talk(settings: ClientSettings, /, count: int, interval: float, words: int, s
 
     async def run(reactor: Any) -> int:
         pool = make_pool(reactor)
-        session = RenewingSession(pool)
+        executor = RequestExecutor(pool)
         code, sent = EXIT_OK, 0
         while not count or sent < count:
             sent += 1
             op = CHAT_CLI.make_post(CHAT_CLI.room, generate_body(rng, words))
-            request = await session.execute(op)
+            request = await execute(executor, op)
             code = max(code, get_exit_code(CHAT_CLI, request))
             rtt_ms = (request.finished_ns - request.started_ns) / NS_PER_S * 1000
             if is_json:

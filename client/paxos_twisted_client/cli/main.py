@@ -21,7 +21,7 @@ from click.core import ParameterSource
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from twisted.internet import task
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import DeferredList
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
@@ -39,7 +39,9 @@ from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
+from paxos_twisted_client.cli.reactor import execute, run_reactor
 from paxos_twisted_client.core.codec import validate_idempotency_key
+from paxos_twisted_client.core.executor import RequestExecutor
 from paxos_twisted_client.core.forwarding import ForwardingState
 from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.core.session import Request
@@ -378,9 +380,8 @@ def _run_command(
 ) -> None:
     import json  # noqa: PLC0415 - keeps startup fast
 
-    from paxos_twisted_client.renewing_session import (  # noqa: PLC0415
+    from paxos_twisted_client.cli.outcomes import (  # noqa: PLC0415
         EXIT_OK,
-        RenewingSession,
         format_outcome,
         get_exit_code,
         outcome_to_json,
@@ -390,7 +391,7 @@ def _run_command(
 
     async def run(reactor: Any) -> int:
         pool = make_pool(reactor)
-        request = await RenewingSession(pool).execute(op, idempotency_key)
+        request = await execute(RequestExecutor(pool), op, idempotency_key)
         leader = pool.leader
         await close_pool(pool)
         code = get_exit_code(app_cli, request)
@@ -721,31 +722,6 @@ def _make_silent_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Call
         )
 
     return make_pool
-
-
-def run_reactor(run: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
-    """Run the global reactor until `run` returns, then exit with its return value."""
-    monotonic_reactor()
-    exit_codes: list[int] = []
-
-    async def main_task(reactor: Any) -> None:
-        try:
-            exit_codes.append(await run(reactor))
-        except OutputError as error:
-            exit_codes.append(report_output_error(error))
-        raise SystemExit(exit_codes[0])
-
-    def start(reactor: Any) -> "Deferred[None]":
-        return Deferred.fromCoroutine(main_task(reactor))
-
-    try:
-        task.react(start)
-    except SystemExit as system_exit:
-        if exit_codes or system_exit.code:
-            raise
-        # A signal stopped the reactor early. Exit code 0 would wrongly indicate success.
-        click.echo("interrupted: requests in flight may or may not have been executed", err=True)
-        raise SystemExit(EXIT_INTERRUPTED) from None
 
 
 def _supports_color(stream: IO[str]) -> bool:

@@ -8,19 +8,20 @@ from rich.text import Text
 from paxos_twisted.apps.cli import BUILTIN_COMMANDS, AppCli, InputError
 from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_prompt_tokens
 from paxos_twisted_client.cli.command_parser import COMMAND_FIELD, CommandBuilder
-from paxos_twisted_client.cli.statistics import summarize
-from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
-from paxos_twisted_client.core.connection import NS_PER_S
-from paxos_twisted_client.core.pool import Pool
-from paxos_twisted_client.core.session import OK, UNKNOWN
-from paxos_twisted_client.renewing_session import (
+from paxos_twisted_client.cli.outcomes import (
     EXIT_OK,
     EXIT_USAGE,
-    RenewingSession,
     format_outcome,
     get_exit_code,
     outcome_to_json,
 )
+from paxos_twisted_client.cli.reactor import execute
+from paxos_twisted_client.cli.statistics import summarize
+from paxos_twisted_client.cli.terminal import PromptCanceledError, Terminal, print_line
+from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.executor import RequestExecutor
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.session import OK, UNKNOWN
 
 RTT_SAMPLES_MAX = 100_000
 """Maximum number of round-trip times retained for `status`. Beyond it, the older half is discarded."""
@@ -34,7 +35,7 @@ class Repl:
     ) -> None:
         self._app_cli = app_cli
         self._pool = pool
-        self._session = RenewingSession(pool)
+        self._executor = RequestExecutor(pool)
         self._terminal = terminal
         self._out = out
         self._err = err
@@ -117,7 +118,7 @@ class Repl:
         return not self._has_quit
 
     async def _execute(self, builder: CommandBuilder) -> None:
-        request = await self._session.execute(builder.build_op())
+        request = await execute(self._executor, builder.build_op())
         self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
         if self._is_json:
             self._out.file.write(json.dumps(outcome_to_json(self._app_cli, request, self._pool.leader)) + "\n")

@@ -14,6 +14,7 @@ from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.stdio import EXIT_OUTPUT_FAILED
 from paxos_twisted_client.cli.bench import Bench, BenchClient, Trigger
 from paxos_twisted_client.cli.latency_table import LatencyTable
+from paxos_twisted_client.cli.outcomes import EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN
 from paxos_twisted_client.cli.statistics import (
     DEVIATION_METHOD,
     PERCENTILE_METHOD,
@@ -23,7 +24,6 @@ from paxos_twisted_client.cli.statistics import (
 )
 from paxos_twisted_client.core.connection import NS_PER_S, RECONNECT_CAUSES, TIMEOUT_CAUSES
 from paxos_twisted_client.core.pool import Pool
-from paxos_twisted_client.renewing_session import EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN
 
 NS_PER_MS = 1_000_000
 

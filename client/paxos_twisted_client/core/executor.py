@@ -50,6 +50,9 @@ class OperationCall(_BaseCall):
         self.op = op
         self.idempotency_key = idempotency_key
 
+    def on_request_done(self, request: Request) -> None:
+        """Observe a completed request. This class does not keep it, which would create a reference cycle."""
+
 
 class EventsCall(_BaseCall):
     """A call that waits for the next events of a topic. Its result is (first position, events)."""
@@ -129,6 +132,7 @@ class RequestExecutor:
         assert call.attempt is not None
         session, call.attempt = call.attempt[0], None
         self._running -= 1
+        call.on_request_done(request)
         if session is not self._session and not session.outstanding:
             session.close()
         if request.outcome == OK:
@@ -158,7 +162,9 @@ class RequestExecutor:
 
     def _start_waiting(self, call: OperationCall) -> None:
         timeout_s = self.pool.timeouts.request_s
-        if self.pool.now_ns() - call.started_ns < timeout_s * NS_PER_S:
+        if self.pool.is_closed:
+            call.finish(error=make_closed_error())
+        elif self.pool.now_ns() - call.started_ns < timeout_s * NS_PER_S:
             self._submit(call)
         else:
             cause = self.pool.last_error or "too many concurrent calls"

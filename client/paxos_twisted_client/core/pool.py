@@ -178,7 +178,7 @@ class Pool:
         self._backoff_timer: Timer | None = None
         self._rejections: dict[Address, str] = {}
         self._connect_waiters: list[Callable[[], object]] = []
-        self._is_closed = False
+        self.is_closed = False
         self.user_id = 0
         """The ID of the authenticated user, as reported in the handshake."""
 
@@ -191,7 +191,7 @@ class Pool:
 
     def open_session(self) -> Session:
         """Open a session with a random ID. Nothing is sent until its first request."""
-        assert not self._is_closed, "the client is closed; use it inside its `with` block"
+        assert not self.is_closed, "the client is closed; use it inside its `with` block"
         session = Session(
             self.user_id, self._route, self.codec, self._adaptive_timeouts, self._io, self._remove_session
         )
@@ -327,7 +327,7 @@ class Pool:
 
     def close(self, on_closed: Callable[[], object] = lambda: None) -> None:
         """Fail all requests and subscriptions, close all connections, and call `on_closed` once they are closed."""
-        self._is_closed = True
+        self.is_closed = True
         for call in self._backoff_timer, self._standby_timer, self._probe_timer:
             if call is not None:
                 call.cancel()
@@ -353,7 +353,7 @@ class Pool:
 
     def discover_leader(self) -> None:
         """Start a discovery round, unless the pool is closed, connected or already searching."""
-        if self._is_closed or self.current or self._candidate or self._backoff_timer:
+        if self.is_closed or self.current or self._candidate or self._backoff_timer:
             return
         self._finder.tried.clear()
         self._try_next_node()
@@ -697,7 +697,7 @@ class Pool:
             self._finder.tried.clear()
 
     def _needs_connection(self) -> bool:
-        return not self._is_closed and (
+        return not self.is_closed and (
             bool(self._connect_waiters)
             or bool(self.subscriptions)
             or any(session.outstanding for session in self.sessions.values())
@@ -767,7 +767,7 @@ class Pool:
         return min(max((now_ns - first_ns) / NS_PER_S / 10, min_s), max_s)
 
     def _schedule_standby_dial(self, delay_s: float) -> None:
-        if self._standby_limit and self._standby_timer is None and not self._is_closed:
+        if self._standby_limit and self._standby_timer is None and not self.is_closed:
             self._standby_timer = self._io.call_later(delay_s, self._dial_standbys)
 
     def _dial_standbys(self) -> None:

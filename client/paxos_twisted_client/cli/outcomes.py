@@ -1,46 +1,37 @@
-"""A self-renewing session for the command-line clients, and the formatting of its request outcomes."""
+"""The outcomes of requests, as the command-line clients report them."""
 
-from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.defer import Deferred
-from twisted.logger import Logger
-
 from paxos_twisted.apps.cli import AppCli
-from paxos_twisted_client.adapters.twisted import send_request
+from paxos_twisted.common.types import ClientId
 from paxos_twisted_client.core.connection import NS_PER_S
-from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.executor import OperationCall
+from paxos_twisted_client.core.incarnation import RECOVERED
 from paxos_twisted_client.core.session import FAILED, OK, Request
-
-_log = Logger()
+from paxos_twisted_client.exceptions import RejectedError
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE, EXIT_UNKNOWN = 0, 1, 2, 4
 """Exit codes for success, rejection, invalid arguments, and a timeout or unknown outcome."""
 
 
-class RenewingSession:
-    """A session that is replaced transparently when it expires."""
+class CommandCall(OperationCall):
+    """A call that keeps its request, because the command-line clients print more than the result."""
 
-    def __init__(self, pool: Pool) -> None:
-        self._pool = pool
-        self._session = pool.open_session()
+    _request: Request | None = None
 
-    async def execute(self, op: Any, idempotency_key: str | None = None) -> Request:
-        """Send an operation and return the completed request, whatever its outcome."""
-        request = await send_request(self._session, op, idempotency_key)
-        if self._session.is_expired:
-            self._session = self._pool.renew(self._session)
-            if request.outcome == FAILED:  # Not applied, so the new session can safely retry.
-                request = await send_request(self._session, op, idempotency_key)
+    def on_request_done(self, request: Request) -> None:
+        self._request = request
+
+    @property
+    def request(self) -> Request:
+        """The last request of the finished call, or a failed one if the executor sent none."""
+        if self._request is not None:
+            return self._request
+        request = Request(ClientId(0), 0, self.op, 0, self.on_request_done)
+        request.outcome = FAILED
+        request.reason = self.error.reason if isinstance(self.error, RejectedError) else RECOVERED
+        request.text = str(self.error).removeprefix("not applied: ")
         return request
-
-    def submit(self, op: Any, on_done: Callable[[Request], object]) -> None:
-        """Send an operation without waiting, and call `on_done` with the completed request."""
-        Deferred.fromCoroutine(self.execute(op)).addCallback(on_done).addErrback(_log_failure)
-
-
-def _log_failure(failure: Any) -> None:
-    _log.failure("request callback failed", failure)
 
 
 def get_exit_code(app_cli: AppCli, request: Request) -> int:
