@@ -13,7 +13,7 @@ from paxos_twisted.apps.default_generator import TypeDrivenGenerator
 from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.statemachine.quotas import QuotaTracker
 from paxos_twisted.statemachine.users import UserTable
-from paxos_twisted_client.cli import main
+from paxos_twisted_client.cli import main, pools, single_command
 
 
 class Line(Record):
@@ -49,8 +49,8 @@ class Shop(Application):
 def test_command_is_derived_from_operation(monkeypatch: pytest.MonkeyPatch, arguments: str, expected: Any) -> None:
     app, sent = App("shop", __name__, "shop"), []
     monkeypatch.setitem(APPLICATIONS, "shop", app)
-    monkeypatch.setattr(main, "make_pool_factory", lambda *args: None)
-    monkeypatch.setattr(main, "_run_command", lambda *args: sent.extend(args))
+    monkeypatch.setattr(pools, "make_pool_factory", lambda *args: None)
+    monkeypatch.setattr(single_command, "run_command", lambda *args: sent.extend(args))
     result = CliRunner().invoke(main.build_cli(load_app_cli(app)), ["place-order", *arguments.split()])
     assert expected in (result.output if isinstance(expected, str) else sent), result
 

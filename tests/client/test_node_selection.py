@@ -13,7 +13,8 @@ from paxos_twisted_client.cli.bench import Bench, BenchPlan
 from paxos_twisted_client.cli.report import build_json_report
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.timeouts import Timeouts
-from paxos_twisted_client.node_selection import PROBE_COUNT, make_address_orders, sort_by_latency
+from paxos_twisted_client.latency_probe import PROBE_COUNT, sort_by_latency
+from paxos_twisted_client.node_selection import make_address_orders
 from tests.client.harness import ClientHarness
 
 A, B, C = (Address("10.0.0.1", 7101 + number) for number in range(3))

@@ -1,8 +1,11 @@
 """The outcomes of requests, as the command-line clients report them."""
 
-from typing import Any
+from typing import Any, NoReturn
+
+import click
 
 from paxos_twisted.apps.cli import AppCli
+from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted.common.types import ClientId
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.executor import OperationCall
@@ -70,3 +73,9 @@ def outcome_to_json(app_cli: AppCli, request: Request, node: str) -> dict[str, A
         "node": node,
     }
     return fields
+
+
+def exit_interrupted() -> NoReturn:
+    """Exit after a signal."""
+    click.echo("interrupted: requests in flight may or may not have been executed", err=True)
+    raise SystemExit(EXIT_INTERRUPTED) from None

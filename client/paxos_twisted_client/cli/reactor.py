@@ -4,24 +4,23 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-import click
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from paxos_twisted.common.clock import monotonic_reactor
-from paxos_twisted.common.stdio import EXIT_INTERRUPTED, OutputError, report_output_error
-from paxos_twisted_client.cli.outcomes import CommandCall
+from paxos_twisted.common.stdio import OutputError, report_output_error
+from paxos_twisted_client.cli.outcomes import CommandCall, exit_interrupted
 from paxos_twisted_client.core.executor import RequestExecutor
 from paxos_twisted_client.core.session import Request
 
 _log = Logger()
 
 
-def execute(executor: RequestExecutor, op: Any, idempotency_key: str | None = None) -> Deferred[Request]:
+def execute(executor: RequestExecutor, op: Any) -> Deferred[Request]:
     """Send an operation, and return a Deferred that fires with the completed request, whatever its outcome."""
     done: Deferred[Request] = Deferred()
-    call = CommandCall(op, idempotency_key)
+    call = CommandCall(op)
     call.on_done = lambda: done.callback(call.request)
     executor.start(call, executor.pool.now_ns())
     return done
@@ -53,5 +52,4 @@ def run_reactor(run: Callable[[Any], Coroutine[Any, Any, int]]) -> None:
         if exit_codes or system_exit.code:
             raise
         # A signal stopped the reactor early. Exit code 0 would wrongly indicate success.
-        click.echo("interrupted: requests in flight may or may not have been executed", err=True)
-        raise SystemExit(EXIT_INTERRUPTED) from None
+        exit_interrupted()

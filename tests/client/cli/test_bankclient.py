@@ -7,7 +7,7 @@ from click.testing import CliRunner, Result
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.bank.cli import BANK_CLI
-from paxos_twisted_client.cli import main
+from paxos_twisted_client.cli import bench_command, single_command
 from paxos_twisted_client.cli.bankclient import cli
 from paxos_twisted_client.limits import BENCH_REQUESTS_MAX
 
@@ -60,7 +60,7 @@ def test_help_command_equals_help_option(command: tuple[str, ...]) -> None:
 )
 def test_output_spellings(monkeypatch: pytest.MonkeyPatch, line: str, is_json: bool) -> None:
     calls = []
-    monkeypatch.setattr(main, "_run_command", lambda app_cli, settings, *args: calls.append(settings.is_json))
+    monkeypatch.setattr(single_command, "run_command", lambda app_cli, settings, *args: calls.append(settings.is_json))
     run("--endpoints", "a:1", "--plaintext", *line.split())
     assert calls == [is_json]
 
@@ -76,7 +76,7 @@ def test_output_spellings(monkeypatch: pytest.MonkeyPatch, line: str, is_json: b
 )
 def test_bench_spellings(monkeypatch: pytest.MonkeyPatch, line: str, requests: int, duration: float | None) -> None:
     calls = []
-    monkeypatch.setattr(main, "_run_bench", lambda *args, **params: calls.append(params))
+    monkeypatch.setattr(bench_command, "run_bench", lambda *args, **params: calls.append(params))
     run(*line.split())
     assert [(params["requests"], params["duration"]) for params in calls] == [(requests, duration)]
 

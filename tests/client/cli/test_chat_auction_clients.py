@@ -54,7 +54,7 @@ from paxos_twisted_client.cli.bidders import BidAttempt, build_report
 from paxos_twisted_client.cli.chatclient import OPTION_ALIASES as CHAT_ALIASES
 from paxos_twisted_client.cli.chatclient import cli as chat_cli
 from paxos_twisted_client.cli.command_parser import CommandBuilder
-from paxos_twisted_client.cli.main import format_toolbar
+from paxos_twisted_client.cli.manual_mode import format_toolbar
 from paxos_twisted_client.cli.terminal import print_line
 
 MESSAGE = Message(bytes(16), 1_700_000_000_000, "ann", "hello")

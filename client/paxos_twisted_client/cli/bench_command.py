@@ -1,0 +1,240 @@
+"""The benchmark mode of the command-line clients."""
+
+import gc
+import os
+import secrets
+import signal
+import sys
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from time import monotonic_ns
+from typing import IO, TYPE_CHECKING, Any, Final
+
+import click
+from rich.console import Console
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+from twisted.internet import task
+from twisted.internet.defer import DeferredList
+
+from paxos_twisted.apps.cli import AppCli
+from paxos_twisted.common.address import Address
+from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
+from paxos_twisted.common.stdio import EXIT_INTERRUPTED
+from paxos_twisted_client.adapters.twisted import close_pool, connect_pool, make_reactor_io
+from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
+from paxos_twisted_client.cli.cli_options import ClientSettings
+from paxos_twisted_client.cli.pools import make_pool_factory
+from paxos_twisted_client.cli.reactor import run_reactor
+from paxos_twisted_client.cli.report import get_bench_exit_code, print_json, print_tables
+from paxos_twisted_client.history import HistoryWriter
+from paxos_twisted_client.latency_probe import sort_by_latency
+from paxos_twisted_client.node_selection import (
+    FIRST,
+    NEAREST,
+    make_address_orders,
+)
+
+if TYPE_CHECKING:
+    from paxos_twisted_client.cli.metrics_exporter import MetricsExporter
+
+PROGRESS_PERIOD_S: Final = 0.1
+BENCH_CONNECT_TIMEOUT_S: Final = 2.0
+"""Maximum time that the benchmark waits for connections before it starts anyway."""
+
+
+def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
+    gc.freeze()  # Keep garbage collection pauses out of the measured latencies.
+    gc.set_threshold(GC_THRESHOLD)
+
+    if len(params["trigger_thresholds"]) != len(params["trigger_commands"]):
+        raise click.UsageError("--at and --run must be paired: one COMMAND for each K")
+    if settings.node is not None and params["target"] != FIRST:
+        raise click.UsageError(f"--node and --target {params['target']} are mutually exclusive")
+    seed = params["seed"] if params["seed"] is not None else secrets.randbelow(2**31)
+    target = settings.resolve_target(app_cli.application)
+    pools_per_client = len(make_address_orders(params["target"], target.addresses))
+    plan = BenchPlan(
+        params["requests"],
+        params["clients"],
+        params["outstanding"],
+        params["rate"],
+        params.get("batch", 1),
+        seed,
+        target=params["target"],
+        pools_per_client=pools_per_client,
+        duration_s=params["duration"],
+        workload=app_cli.pop_workload_options(params),
+    )
+    triggers = [
+        Trigger(threshold, command)
+        for threshold, command in zip(params["trigger_thresholds"], params["trigger_commands"], strict=True)
+    ]
+    is_json = settings.is_json
+    make_pool = make_pool_factory(app_cli, settings, report_outages=False)  # The report lists them.
+    resolve_addresses = _make_address_resolver(app_cli, settings, plan)
+    if params["history"] and settings.max_staleness_ms:
+        raise click.UsageError("--history cannot be combined with --max-staleness: stale reads are not linearizable")
+    history = _open_history(params["history"], app_cli)
+    show_progress = sys.stderr.isatty() if params["progress"] is None else params["progress"]
+
+    async def run(reactor: Any) -> int:
+        address_orders = await resolve_addresses(reactor)
+        pools = [
+            make_pool(make_reactor_io(reactor), order)
+            for _ in range(1 if params["shared_connection"] else plan.clients)
+            for order in address_orders
+        ]
+        bench = Bench(reactor, pools, plan, app_cli=app_cli, history=history, triggers=triggers)
+        exporter = _start_exporter(
+            reactor, bench, params["metrics_port"], target.bench_metrics_port, params["metrics_file"]
+        )
+        interrupted = _stop_on_signal(reactor, bench)
+        if exporter is not None:
+            await exporter.wait_for_scrape()
+        # Connect first, so that no round-trip time includes a dial. If the cluster is down, the requests fail.
+        connected = DeferredList([connect_pool(pool) for pool in pools], consumeErrors=True)
+        await connected.addTimeout(BENCH_CONNECT_TIMEOUT_S, reactor)
+        if not interrupted:
+            tune_garbage_collection()  # Default collection settings would dominate the cost of a request.
+            bench.start()
+        await _wait_with_progress(reactor, bench, Console(stderr=True, markup=False), show_progress)
+        for pool in pools:
+            await close_pool(pool)
+        if history is not None:
+            history.close()
+            if history.failure:
+                bench.write_errors.append(f"--history {params['history']}: {history.failure}")
+        if exporter is not None:
+            if not interrupted:
+                await exporter.wait_for_scrape()
+            try:
+                await exporter.close()
+            except OSError as error:
+                bench.write_errors.append(f"--metrics-file {params['metrics_file']}: {error.strerror}")
+        for text in bench.write_errors:
+            click.echo(text, err=True)
+        await _wait_for_triggers(reactor, bench)
+        (print_json if is_json else print_tables)(bench, Console(markup=False))
+        return EXIT_INTERRUPTED if interrupted else get_bench_exit_code(bench)
+
+    run_reactor(run)
+
+
+def _make_address_resolver(
+    app_cli: AppCli, settings: ClientSettings, plan: BenchPlan
+) -> Callable[[Any], Coroutine[Any, Any, list[tuple[Address, ...]]]]:
+    """Return a coroutine function that computes the address order for each of a client's pools."""
+    target, identity = settings.resolve_target(app_cli.application), settings.identity
+    timeouts = settings.get_timeouts()
+
+    async def resolve(reactor: Any) -> list[tuple[Address, ...]]:
+        addresses = target.addresses
+        if plan.target == NEAREST:
+            addresses = await sort_by_latency(
+                reactor,
+                addresses,
+                cluster=target.cluster,
+                application=target.application,
+                timeouts=timeouts,
+                now_ns=monotonic_ns,
+                identity=identity,
+            )
+        return make_address_orders(plan.target, addresses)
+
+    return resolve
+
+
+def _start_exporter(
+    reactor: Any, bench: Bench, port: int | None, default_port: int | None, file: Path | None
+) -> "MetricsExporter | None":
+    """Export the benchmark's metrics. A port in use is an error only if it was requested on the command line."""
+    if not (port or default_port or file):
+        return None
+    from twisted.internet.error import CannotListenError  # noqa: PLC0415 - keeps startup fast
+
+    from paxos_twisted_client.cli.metrics import BenchMetrics  # noqa: PLC0415 - keeps startup fast
+    from paxos_twisted_client.cli.metrics_exporter import MetricsExporter  # noqa: PLC0415 - needs a reactor
+
+    metrics = BenchMetrics(bench.app_cli.application, bench.clients, bench.count_rejections)
+    try:
+        exporter = MetricsExporter(reactor, metrics.registry, port or default_port, file)
+        bench.observers.append(metrics.on_done)
+        return exporter
+    except CannotListenError as error:
+        if port is None:
+            click.echo(f"warning: not exporting metrics on port {default_port}: {error.socketError}", err=True)
+            return _start_exporter(reactor, bench, None, None, file)
+        text = f"--metrics-port {port}: {error.socketError}"
+    except OSError as error:
+        text = f"--metrics-file {file}: {error.strerror}"
+    click.echo(text, err=True)
+    raise SystemExit(2)
+
+
+def _open_history(path: Path | None, app_cli: AppCli) -> HistoryWriter | None:
+    if path is None:
+        return None
+    try:
+        file: IO[bytes] = path.open("wb")
+    except OSError as error:
+        raise click.UsageError(f"--history {path}: {error.strerror}") from error
+    return HistoryWriter(file, app_cli)
+
+
+def _stop_on_signal(reactor: Any, bench: Bench) -> list[int]:
+    """Make SIGINT and SIGTERM stop the benchmark gracefully, and return a list that collects the signal received."""
+    signals: list[int] = []
+
+    def stop(signum: int, _frame: object) -> None:
+        if signals:  # A second signal exits immediately.
+            os._exit(EXIT_INTERRUPTED)
+        signals.append(signum)
+        reactor.callFromThread(bench.stop)
+
+    signal.signal(signal.SIGINT, stop)
+    reactor.callWhenRunning(signal.signal, signal.SIGTERM, stop)  # Twisted installs its own handler at startup.
+    return signals
+
+
+async def _wait_with_progress(reactor: Any, bench: Bench, console: Console, show_progress: bool) -> None:
+    """Wait for the benchmark to finish, optionally showing a progress bar."""
+    if not show_progress:
+        await bench.finished
+        return
+    progress = Progress(
+        TextColumn("{task.description}", "bold", markup=False),
+        BarColumn(bar_width=None),
+        MofNCompleteColumn(),
+        TextColumn("{task.fields[rate]}", markup=False),
+        TimeElapsedColumn(),
+        TextColumn("{task.fields[where]}", "dim", markup=False),
+        console=console,
+        auto_refresh=False,  # Refresh from the reactor instead of a thread.
+        transient=console.is_terminal,
+    )
+    bar = progress.add_task(
+        f"{bench.app_cli.unit}s", total=None if bench.plan.duration_s else bench.total, rate="", where=""
+    )
+
+    def show() -> None:
+        rate = f"{bench.completed / bench.seconds:,.0f}/s" if bench.seconds else ""
+        pool = bench.pools[0]
+        progress.update(bar, completed=bench.completed, rate=rate, where=pool.leader or "looking for the leader")
+        progress.refresh()
+
+    loop = task.LoopingCall(show)
+    loop.clock = reactor
+    with progress:
+        running = loop.start(PROGRESS_PERIOD_S)
+        await bench.finished
+        loop.stop()
+        await running
+        show()
+
+
+async def _wait_for_triggers(reactor: Any, bench: Bench) -> None:
+    """Wait briefly for the `--run` commands to exit, so that the report includes their exit codes."""
+    for _ in range(10):
+        if all(trigger.process is None or trigger.process.poll() is not None for trigger in bench.triggers):
+            return
+        await task.deferLater(reactor, 0.05)
