@@ -1,6 +1,6 @@
 """Basic types and sentinel values shared by all layers."""
 
-from typing import NewType
+from typing import Final, NewType
 
 NodeId = NewType("NodeId", int)
 """ID of a replica, from 1 to `NODE_ID_MAX`."""
@@ -22,3 +22,5 @@ NO_SLOT: Slot = -1
 
 NO_NODE = NodeId(-1)
 """Sentinel for the absence of a node, such as an unknown leader."""
+
+LOG_LEVELS: Final = ("debug", "info", "warn", "error", "critical")

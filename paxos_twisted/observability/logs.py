@@ -16,11 +16,10 @@ from zope.interface import implementer
 
 from paxos_twisted.common.limits import LOG_KEYS_MAX, LOG_TEXT_CHARACTERS_MAX
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.types import LOG_LEVELS
 
 BURST: Final = 10
 WINDOW_S: Final = 10.0
-
-LEVELS: Final = ("debug", "info", "warn", "error", "critical")
 
 
 class _RateWindow:
@@ -47,13 +46,13 @@ class RateLimitingObserver:
     ) -> None:
         self.observer = observer
         self._now = now
-        self.min_level = LEVELS.index(level)
+        self.min_level = LOG_LEVELS.index(level)
         self.windows: dict[object, _RateWindow] = {}
         self._next_check = 0.0
 
     def __call__(self, event: LogEvent) -> None:
         """Forward the event unless it is below the minimum level or over its rate limit."""
-        if LEVELS.index(_get_level(event)) < self.min_level:
+        if LOG_LEVELS.index(_get_level(event)) < self.min_level:
             return
         now = self._now()  # The event's timestamp is wall-clock time, which can jump.
         if now >= self._next_check:
@@ -144,10 +143,10 @@ def make_log_observer(
         now: Returns monotonic time in seconds.
 
     Raises:
-        ValueError: `level` is not one of `LEVELS`.
+        ValueError: `level` is not one of `LOG_LEVELS`.
     """
-    if level not in LEVELS:
-        raise ValueError(f'unknown log level "{level}"; choose from {", ".join(LEVELS)}')
+    if level not in LOG_LEVELS:
+        raise ValueError(f'unknown log level "{level}"; choose from {", ".join(LOG_LEVELS)}')
     return RateLimitingObserver(lambda event: write(formatter.format(event)), level, now)
 
 

@@ -1,5 +1,27 @@
-"""Entry point for `python -m paxos_twisted.server`, which is equivalent to `paxosnode`."""
+"""The entry point of `paxosnode` and of the equivalent `python -m paxos_twisted.server`."""
 
-from paxos_twisted.server.options import main
+import sys
+from typing import TYPE_CHECKING
 
-main()
+from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.server.command_line import VERSION, format_help
+
+if TYPE_CHECKING:
+    from paxos_twisted.server import options
+else:
+    options = LazyModule("paxos_twisted.server.options")
+
+
+def main() -> None:
+    """Run `paxosnode`."""
+    match sys.argv[1:]:
+        case ["-h" | "--help"]:
+            print(format_help())
+        case ["-V" | "--version"]:
+            print(VERSION)
+        case _:
+            options.main()
+
+
+if __name__ == "__main__":
+    main()

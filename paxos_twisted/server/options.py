@@ -21,19 +21,19 @@ from twisted.python import usage
 from twisted.python.logfile import LogFile
 from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-defined]  # exported on each platform
 
-import paxos_twisted
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter, flush_all_writers
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.process import exit_with_failure, raise_fd_limit
-from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.types import LOG_LEVELS, NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted.observability import logs
 from paxos_twisted.security.identity import IdentityError
+from paxos_twisted.server.command_line import FLAGS, LONG_DESCRIPTION, PARAMETERS, VERSION, format_help
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions, check_skip_slots, parse_slots
 
 DESCRIPTION = "A replica of a Paxos-Twisted cluster."
@@ -56,52 +56,14 @@ EXIT_USAGE = 2
 class Options(usage.Options):
     """Command-line options of a node. Parsing sets `config`, `node_id` and `runtime_options`."""
 
-    longdesc = (
-        "Run one node of a cluster. Generate a configuration with `paxosctl config generate --out cluster.yml`, then "
-        "start each new node with --node-id and --init. Options for twistd (-n, --pidfile, --logfile) go before "
-        "`paxosnode`, and each daemon needs its own PID file and log file. See docs/operations.md for a three-node "
-        "example."
-    )
-
-    optParameters: ClassVar[list[list[Any]]] = [
-        ["config", "c", None, "Cluster configuration file. Default: PAXOS_CONFIG, or the nearest cluster.yml."],
-        ["node-id", "i", None, "ID of this node. Default: PAXOS_NODE_ID."],
-        ["uid", None, None, "Select the node by rank instead of by ID; 0 is the node with the highest ID."],
-        ["port", None, None, "Select the node by its configured port instead of by ID."],
-        ["data-dir", "d", None, "Override the configured data directory."],
-        ["listen", None, None, "Bind to this host:port. Peers and clients still connect to the configured address."],
-        ["http", None, None, "Override the configured HTTP listen address."],
-        ["etcd-listen", None, None, "Bind the etcd API to this host:port instead of its configured address."],
-        [
-            "service-address",
-            None,
-            None,
-            "Additional host:port on which to accept clients while this node is the leader.",
-        ],
-        ["on-promote", None, None, "Shell command to run when this node becomes the leader."],
-        ["on-demote", None, None, "Shell command to run at startup and when this node loses leadership."],
-        ["reply-delay", None, None, "Testing: delay the reply to each auction bid, e.g. 100ms."],
-        ["applied-log", None, None, "Testing: write every applied command to this file as JSON lines."],
-        ["loss", None, None, "Testing: drop this fraction of peer messages, e.g. 0.05."],
-        ["skip-slots", None, None, "Testing: slots for the first leader of a new cluster to skip, e.g. 1,2,3."],
-        ["log-level", None, "info", f"Minimum log level: {', '.join(logs.LEVELS)}."],
-    ]
-    optFlags: ClassVar[list[list[Any]]] = [
-        ["check", None, "Validate the configuration, print it with all defaults, and exit."],
-        ["init", None, "Initialize the data directory of a new node. Omit when restarting."],
-        [
-            "unsafe-trust-copy",
-            None,
-            "Start from a copied or moved data directory without confirmation from all peers. Acknowledged writes can "
-            "be lost if a newer copy exists.",
-        ],
-        ["json-log", None, "Log as JSON lines."],
-    ]
+    longdesc = LONG_DESCRIPTION
+    optParameters = PARAMETERS
+    optFlags = FLAGS
     compData = usage.Completions(
         optActions={
             "config": usage.CompleteFiles("*.yml"),
             "data-dir": usage.CompleteDirs(),
-            "log-level": usage.CompleteList(logs.LEVELS),
+            "log-level": usage.CompleteList(LOG_LEVELS),
         }
     )
 
@@ -113,15 +75,13 @@ class Options(usage.Options):
     """The ID of the node to run. It can be None only with `--check`."""
     runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
 
-    def getSynopsis(self) -> str:
-        """Return the usage line for the command that was invoked."""
-        if isinstance(self.parent, _ForegroundOptions):
-            return "Usage: paxosnode [options]"
-        return str(super().getSynopsis())
+    def __str__(self) -> str:
+        """Return the help text for the command that was invoked."""
+        return format_help() if isinstance(self.parent, _ForegroundOptions) else super().__str__()
 
     def opt_version(self) -> None:
         """Print the version and exit."""
-        print(f"paxosnode, version {paxos_twisted.__version__}")
+        print(VERSION)
         raise SystemExit(0)
 
     # `usage.Options` derives short options from single-letter `opt_` methods.
@@ -166,8 +126,8 @@ class Options(usage.Options):
         self.node_id = self._parse_node_id(path)
         listen, http = self._parse_address_option("listen"), self._parse_address_option("http")
         etcd_listen = self._parse_address_option("etcd-listen")
-        if self["log-level"] not in logs.LEVELS:
-            raise usage.UsageError(f'--log-level: "{self["log-level"]}" is not one of {", ".join(logs.LEVELS)}')
+        if self["log-level"] not in LOG_LEVELS:
+            raise usage.UsageError(f'--log-level: "{self["log-level"]}" is not one of {", ".join(LOG_LEVELS)}')
         try:
             self.config = load(path)
             self.runtime_options = self._parse_runtime_options()

@@ -13,9 +13,9 @@ from twisted.logger import Logger, LogPublisher
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.limits import LOG_KEYS_MAX, LOG_TEXT_CHARACTERS_MAX
+from paxos_twisted.common.types import LOG_LEVELS
 from paxos_twisted.observability.logs import (
     BURST,
-    LEVELS,
     WINDOW_S,
     LogFormatter,
     RateLimitingObserver,
@@ -70,12 +70,12 @@ def test_json_line_includes_scalar_fields() -> None:
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("level", LOG_LEVELS)
 def test_events_below_level_are_dropped(level: str) -> None:
     log = CapturedLog(level=level)
-    for name in LEVELS:
+    for name in LOG_LEVELS:
         getattr(log.log, name)("x")
-    assert [line.split()[3] for line in log.lines()] == list(LEVELS[LEVELS.index(level) :])
+    assert [line.split()[3] for line in log.lines()] == list(LOG_LEVELS[LOG_LEVELS.index(level) :])
 
 
 def test_unknown_level_is_rejected() -> None:
