@@ -6,9 +6,7 @@ processes, on remote hosts and in the simulator, provided that the backend suppo
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeVar, runtime_checkable
-
-from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.checker.failover.model import Event
@@ -19,6 +17,10 @@ from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted_lab.faults import Fault, InjectedFault
 from paxos_twisted_lab.host_load import HostSample
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
+
 
 Value = TypeVar("Value")
 
@@ -41,7 +43,7 @@ class Backend(Protocol):
     """Maximum error of node timestamps relative to `now_ns`."""
 
     @property
-    def clock(self) -> IReactorTime:
+    def clock(self) -> "IReactorTime":
         """The reactor to pass to the client library."""
         ...
 
@@ -53,7 +55,7 @@ class Backend(Protocol):
         """Return the factor by which to scale timeouts to allow for a busy host."""
         ...
 
-    def dial(self, address: Address) -> IStreamClientEndpoint:
+    def dial(self, address: Address) -> "IStreamClientEndpoint":
         """Return a client endpoint for a node's address."""
         ...
 

@@ -1,18 +1,17 @@
 """Blocking client for a node's HTTP admin API, and the schemas of its responses."""
 
-import http.client
 import json
 import socket
-import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from copy import copy
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import AuthenticationError
 from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
@@ -30,6 +29,14 @@ from paxos_twisted.security.identity import (
     load_client_identity,
 )
 from paxos_twisted.statemachine.settings import ReplicatedSettings
+
+if TYPE_CHECKING:
+    import ssl
+    from http import client as http_client
+else:
+    ssl = LazyModule("ssl")
+    http_client = LazyModule("http.client")
+
 
 TIMEOUT_S: Final = 2.0
 """Default request timeout. A healthy node responds within milliseconds; a paused node never does."""
@@ -365,7 +372,7 @@ class AdminClient:
             return escape_strings(json.loads(response.read(RESPONSE_BYTES_MAX) or b"{}"))
 
     @contextmanager
-    def post_streaming(self, name: str, body: Mapping[str, Any]) -> Iterator[http.client.HTTPResponse]:
+    def post_streaming(self, name: str, body: Mapping[str, Any]) -> Iterator["http_client.HTTPResponse"]:
         """POST `body` to `/admin/<name>` and yield the response for incremental reading.
 
         Any `OSError` that escapes the `with` block is reported as a network failure, so the caller must handle disk
@@ -386,7 +393,7 @@ class AdminClient:
             return response.read(RESPONSE_BYTES_MAX)
 
     @contextmanager
-    def _request(self, method: str, path: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
+    def _request(self, method: str, path: str, body: bytes | None = None) -> Iterator["http_client.HTTPResponse"]:
         """Send a request and yield a successful response, converting failures to `NodeError`."""
         address = self.address
         if address is None:
@@ -394,7 +401,7 @@ class AdminClient:
         headers = {"Content-Type": "application/json"} if body else {}
         if isinstance(self._identity, Identity) and self._identity.token:
             headers["Authorization"] = f"Bearer {self._identity.token}"
-        connection = http.client.HTTPConnection(address.host, address.port, timeout=self.timeout_s)
+        connection = http_client.HTTPConnection(address.host, address.port, timeout=self.timeout_s)
         try:
             connection.sock = self._connect(address)
             connection.request(method, path, body, headers)
@@ -413,7 +420,7 @@ class AdminClient:
             raise NodeTlsError(f"{address}: {describe_tls_error(error.reason or str(error))}") from error
         except AuthenticationError as error:
             raise NodeTlsError(f"{address}: {error}") from error
-        except (OSError, http.client.HTTPException) as error:
+        except (OSError, http_client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
             raise NodeUnreachableError(f"{address}: {reason}") from error
         finally:

@@ -5,6 +5,7 @@ import gc
 import io
 import sys
 from collections.abc import Mapping
+from copy import copy
 from importlib import import_module
 from types import MappingProxyType
 from typing import Any, Final
@@ -26,11 +27,15 @@ class ProgramGroup(click.Group):
     """A top-level command group with lazy loading, ASCII fallback and Ctrl-C handling.
 
     It has the commands `help` and, if the name of its executable is given as `program`, `completion`.
-    `lazy_commands` maps names to "module:command" paths, which are imported on first use.
+    `lazy_commands` maps names to ("module:command", summary). Such a command is imported only once it is named.
     """
 
     def __init__(
-        self, *args: Any, program: str = "", lazy_commands: Mapping[str, str] = MappingProxyType({}), **kwargs: Any
+        self,
+        *args: Any,
+        program: str = "",
+        lazy_commands: Mapping[str, tuple[str, str]] = MappingProxyType({}),
+        **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
         self.lazy_commands = lazy_commands
@@ -46,10 +51,23 @@ class ProgramGroup(click.Group):
         """Return the named command, importing it if necessary, or None if it is unknown."""
         if cmd_name not in self.lazy_commands:
             return super().get_command(ctx, cmd_name)
-        module, _, command = self.lazy_commands[cmd_name].partition(":")
+        module, _, command = self.lazy_commands[cmd_name][0].partition(":")
         loaded = getattr(import_module(module), command)
         assert isinstance(loaded, click.Command)
         return loaded
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        self._make_outline().format_commands(ctx, formatter)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[Any]:
+        ctx = copy(ctx)
+        ctx.command = self._make_outline()
+        return ctx.command.shell_complete(ctx, incomplete)
+
+    def _make_outline(self) -> click.Group:
+        """Return an equivalent group for listings, with placeholders for the lazy commands."""
+        placeholders = {name: click.Command(name, help=summary) for name, (_, summary) in self.lazy_commands.items()}
+        return click.Group(commands={**self.commands, **placeholders}, params=self.params)
 
     def main(self, *args: Any, **kwargs: Any) -> Any:
         """Configure the output streams and the garbage collector, then run the program."""

@@ -4,7 +4,7 @@ import contextlib
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from rich.console import Console, RenderableType
@@ -53,11 +53,17 @@ from paxos_twisted.cli.prometheus_sd import prometheus_sd
 from paxos_twisted.cli.settings_commands import settings_group
 from paxos_twisted.cli.tables import VERDICT_STYLES, render_checks, render_cluster_status
 from paxos_twisted.cli.trace import fetch_recordings, print_trace, render_recording, trace_request
-from paxos_twisted.cli.ui_proxy import ui
 from paxos_twisted.cli.user_commands import audit, user_group
 from paxos_twisted.cli.watch import TracePrinter, filter_options, make_banner, parse_filter, stream_traces
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.types import NodeId
+
+if TYPE_CHECKING:
+    from paxos_twisted.cli import ui_proxy
+else:
+    ui_proxy = LazyModule("paxos_twisted.cli.ui_proxy")
+
 
 POLL_INTERVAL_S = 0.05
 LEADER_TRANSFER_TIMEOUT_S = 10.0
@@ -71,7 +77,7 @@ VERDICT_EXIT_CODES = {Verdict.OK: EXIT_OK, Verdict.VIOLATION: EXIT_VIOLATION, Ve
     commands=[
         *(config_group, cert_group, member_group, upgrade_group, settings_group, user_group, audit),
         *(backup, archive, restore, export, force_new_cluster),
-        *(ui, prometheus_sd, check_history_command, log),
+        *(prometheus_sd, check_history_command, log),
     ],
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES_HELP,
@@ -88,6 +94,20 @@ def cli(ctx: click.Context, /, **kwargs: Any) -> None:
 def main() -> None:
     """Run `paxosctl`."""
     cli.main(prog_name="paxosctl")
+
+
+@cli.command()
+@click.option(
+    "--port", type=click.IntRange(0, 65535), default=0, help="Local port to listen on. Default: any free port."
+)
+@pass_options
+def ui(options: GlobalOptions, port: int) -> None:
+    """Serve the live web UI.
+
+    The UI can partition, delay and heal nodes, and transfer leadership. It uses your permissions and is reachable only
+    from this host. Press Ctrl-C to stop.
+    """
+    ui_proxy.serve(options, port)
 
 
 @cli.command()

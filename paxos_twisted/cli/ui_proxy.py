@@ -19,7 +19,7 @@ import click
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeNotListeningError, query_all
 from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, RESIGN, rules_for_action
-from paxos_twisted.cli.command_line import EXIT_FAILED, GlobalOptions, fail, pass_options
+from paxos_twisted.cli.command_line import EXIT_FAILED, GlobalOptions, fail
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.recording import LIVE_UI_CSP, Recording
@@ -27,17 +27,8 @@ from paxos_twisted.observability.recording import LIVE_UI_CSP, Recording
 TEXT_PLAIN: Final = "text/plain; charset=utf-8"
 
 
-@click.command()
-@click.option(
-    "--port", type=click.IntRange(0, 65535), default=0, help="Local port to listen on. Default: any free port."
-)
-@pass_options
-def ui(options: GlobalOptions, port: int) -> None:
-    """Serve the live web UI.
-
-    The UI can partition, delay and heal nodes, and transfer leadership. It uses your permissions and is reachable only
-    from this host. Press Ctrl-C to stop.
-    """
+def serve(options: GlobalOptions, port: int) -> None:
+    """Run the proxy until Ctrl-C."""
     config = options.config()
     apis = options.apis(config)
     results = query_all(apis.values(), AdminClient.clock_ns)

@@ -9,22 +9,30 @@ An identity consists of NAME.crt, NAME.key and ca.crt in the `certs` directory n
 have a one-line NAME.token, which `paxos_twisted.server.clients.authentication` verifies.
 """
 
+from __future__ import annotations
+
 import hashlib
 import logging
 import math
 import os
 import re
-import ssl
 import stat
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
+
+if TYPE_CHECKING:
+    import ssl
+else:
+    ssl = LazyModule("ssl")
+
 
 CERT_DIR_NAME: Final = "certs"
 """Name of the certificate directory next to cluster.yml."""
@@ -38,10 +46,10 @@ PROMETHEUS_USER: Final = "prometheus"
 USER_NAME_PATTERN: Final = re.compile(rf"(?!{CA_NAME}$|{NODE}-)[a-z0-9][a-z0-9._-]{{0,62}}")
 """Pattern of valid user names. It excludes names that would collide with CA or node files."""
 
-NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)
+NO_CHECK_TIME: Final = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME. Expiry is checked by `Identity.verify`, which gives nodes a grace period."""
 
-VERIFY_FLAGS: Final = NO_CHECK_TIME | ssl.VERIFY_X509_PARTIAL_CHAIN
+VERIFY_FLAGS: Final = NO_CHECK_TIME | 0x80000  # X509_V_FLAG_PARTIAL_CHAIN
 """OpenSSL's verification flags. Partial chains allow an intermediate CA to be the trust anchor."""
 
 SERIAL_RANDOM_BITS: Final = 64
@@ -92,7 +100,7 @@ class Certificate(NamedTuple):
     """Expiry time in Unix seconds."""
 
     @classmethod
-    def from_ssl(cls, connection: ssl.SSLSocket | ssl.SSLObject) -> "Certificate":
+    def from_ssl(cls, connection: ssl.SSLSocket | ssl.SSLObject) -> Certificate:
         """Read the peer's certificate from a connection that has completed its handshake."""
         fields: Any = connection.getpeercert()
         uris = tuple(value for kind, value in fields.get("subjectAltName", ()) if kind == "URI")

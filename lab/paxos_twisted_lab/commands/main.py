@@ -40,17 +40,32 @@ from paxos_twisted_lab.roles.loader import RoleError
 REFRESH_INTERVAL_S: Final = 0.25
 
 COMMANDS_BY_MODULE: Final = {
-    "app_experiments": ("auction", "auction-steps", "chat", "chat-tests"),
-    "maelstrom": ("maelstrom",),
-    "ui": ("ui",),
-    "experiments": ("demo", "epaxos-examples", "experiment", "failover", "soak"),
+    "app_experiments": {
+        "auction": "Run an auction while killing the leader.",
+        "auction-steps": "Run the twelve steps of the auction assignment.",
+        "chat": "Run a chat workload and compare the nodes' logs.",
+        "chat-tests": "Run the five experiments of the chat assignment.",
+    },
+    "maelstrom": {
+        "maelstrom": "Test programs that implement the Maelstrom protocol.",
+    },
+    "ui": {
+        "ui": "Serve a web UI for observing and testing the cluster.",
+    },
+    "experiments": {
+        "demo": "Kill the leader under load and verify that no data is lost.",
+        "epaxos-examples": "Run the three examples from the EPaxos assignment.",
+        "experiment": "Run a custom experiment script.",
+        "failover": "Measure the client outage caused by a fault.",
+        "soak": "Inject random faults under load and check correctness.",
+    },
 }
-"""Commands by defining module. These are imported lazily, because importing them is slower than starting a node."""
+"""Commands and their summaries, by defining module. Importing these modules is slower than starting a node."""
 
 LAZY_COMMANDS: Final = {
-    name: f"{__package__}.{module}:{name.replace('-', '_')}"
-    for module, names in COMMANDS_BY_MODULE.items()
-    for name in names
+    name: (f"{__package__}.{module}:{name.replace('-', '_')}", summary)
+    for module, summaries in COMMANDS_BY_MODULE.items()
+    for name, summary in summaries.items()
 }
 
 OPTION_ALIASES: Final = {

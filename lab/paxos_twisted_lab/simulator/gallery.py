@@ -11,20 +11,11 @@ import msgspec
 
 from paxos_twisted.observability.recording import render_player
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter
+from paxos_twisted_lab.simulator.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.counterexample import count_sentences, find_counterexample, pack_counterexample
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.mutation import Mutant
 from paxos_twisted_lab.simulator.swarm import make_worker_pool
-
-CORE_RULES = (
-    "phase1-minority",
-    "phase1-binds-nothing",
-    "any-vrnd",
-    "accept-below-promise",
-    "learner-minority",
-    "restart-loses-votes",
-)
-"""The mutants of the core Multi-Paxos rules. Each has a short counterexample that is suitable for teaching."""
 
 
 class GalleryEntry(msgspec.Struct):

@@ -1,5 +1,7 @@
 """The `paxossim` command-line interface."""
 
+from __future__ import annotations
+
 import random
 import secrets
 import shlex
@@ -9,7 +11,7 @@ from functools import partial
 from importlib import resources
 from pathlib import Path
 from string import ascii_uppercase
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -17,25 +19,29 @@ from paxos_twisted import __version__
 from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.observability.recording import render_player
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import HANDLERS, CustomRole, RoleError, load_roles
-from paxos_twisted_lab.simulator import custom_roles
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.counterexample import (
-    Counterexample,
-    find_counterexample,
-    pack_counterexample,
-)
-from paxos_twisted_lab.simulator.gallery import CORE_RULES, build_entries, render_gallery, sort_mutants
-from paxos_twisted_lab.simulator.mutants import MUTANTS, find_failing_run
-from paxos_twisted_lab.simulator.mutation import BrokenMutantError, apply_mutant
-from paxos_twisted_lab.simulator.scenario import run_scenario
-from paxos_twisted_lab.simulator.scenarios import SCENARIOS
-from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, SwarmSummary, generate_plan, run_seed, run_swarm
+from paxos_twisted_lab.simulator.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
+
+if TYPE_CHECKING:
+    from paxos_twisted_lab.simulator import counterexample as counterexamples
+    from paxos_twisted_lab.simulator import custom_roles, gallery, mutants, mutation, scenario, scenarios, swarm
+else:
+    custom_roles = LazyModule("paxos_twisted_lab.simulator.custom_roles")
+    counterexamples = LazyModule("paxos_twisted_lab.simulator.counterexample")
+    gallery = LazyModule("paxos_twisted_lab.simulator.gallery")
+    mutants = LazyModule("paxos_twisted_lab.simulator.mutants")
+    mutation = LazyModule("paxos_twisted_lab.simulator.mutation")
+    scenario = LazyModule("paxos_twisted_lab.simulator.scenario")
+    scenarios = LazyModule("paxos_twisted_lab.simulator.scenarios")
+    swarm = LazyModule("paxos_twisted_lab.simulator.swarm")
+
 
 EXIT_VIOLATION = 3
 """The exit code for an invariant violation or an undetected or broken mutant."""
@@ -66,8 +72,8 @@ Exit codes:
 """
 
 
-def _make_config(engine: str, application: str, nodes: int, membership_changes: bool) -> SimConfig:
-    config = SimConfig(engine, application, nodes, membership_changes)
+def _make_config(engine: str, application: str, nodes: int, membership_changes: bool) -> swarm.SimConfig:
+    config = swarm.SimConfig(engine, application, nodes, membership_changes)
     if not config.is_supported:
         raise click.UsageError(f"Application {application} requires an engine with a leader; use multipaxos.")
     if _get_roles_file() is not None and engine != "multipaxos":
@@ -116,7 +122,7 @@ def cli(context: click.Context, roles_file: Path | None) -> None:
     if context.invoked_subcommand is None:
         sys.exit(0 if _check_roles(roles_file, roles) else EXIT_VIOLATION)
     context.obj = roles
-    context.with_resource(apply_mutant(custom_roles.make_mutant(roles)))
+    context.with_resource(mutation.apply_mutant(custom_roles.make_mutant(roles)))
 
 
 def _check_roles(roles_file: Path, roles: Sequence[CustomRole]) -> bool:
@@ -139,7 +145,9 @@ def _check_roles(roles_file: Path, roles: Sequence[CustomRole]) -> bool:
         _print_counterexample(search.counterexample, None)
         replay_path = roles_file.with_name(f"{roles_file.stem}-counterexample.html")
         try:
-            replay_path.write_text(render_player(pack_counterexample(search.counterexample)), encoding="utf-8")
+            replay_path.write_text(
+                render_player(counterexamples.pack_counterexample(search.counterexample)), encoding="utf-8"
+            )
             click.echo(f"To step through this run, open {replay_path} in a browser.")
         except OSError as error:
             click.echo(f"Cannot write {replay_path}: {error.strerror}", err=True)
@@ -159,10 +167,10 @@ def _get_roles_file() -> Path | None:
     return roles_file
 
 
-def _print_if_roles_are_not_at_fault(rerun: Callable[[], RunResult]) -> None:
+def _print_if_roles_are_not_at_fault(rerun: Callable[[], swarm.RunResult]) -> None:
     """Repeat a failed run without the custom roles, if there are any, and say so if it still fails."""
     if roles := click.get_current_context().obj:
-        with apply_mutant(custom_roles.make_baseline(roles)):
+        with mutation.apply_mutant(custom_roles.make_baseline(roles)):
             if rerun().error:
                 click.echo(f"This run also fails with the built-in roles, so {_get_roles_file()} is not at fault.")
 
@@ -182,7 +190,7 @@ def skeleton(file: Path) -> None:
     click.echo(f"Wrote {file}. Implement its handlers, then run: paxossim --roles {shlex.quote(str(file))}")
 
 
-@cli.command()
+@cli.command("swarm")
 @click.option("--seeds", default=1000, show_default=True, type=click.IntRange(1), help="Number of runs.")
 @click.option("--first-seed", default=0, show_default=True, type=click.IntRange(0), help="First seed.")
 @click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Number of worker processes.")
@@ -190,7 +198,7 @@ def skeleton(file: Path) -> None:
     "--max-failures", default=5, show_default=True, type=click.IntRange(1), help="Stop after this many failed runs."
 )
 @_add_config_options
-def swarm(
+def swarm_command(
     seeds: int,
     first_seed: int,
     jobs: int,
@@ -204,18 +212,18 @@ def swarm(
     config = _make_config(engine, application, int(nodes), membership_changes)
     last_report_s = 0.0
 
-    def on_run(run: RunResult, summary: SwarmSummary) -> None:
+    def on_run(run: swarm.RunResult, summary: swarm.SwarmSummary) -> None:
         nonlocal last_report_s
         if run.error:
             click.echo(
                 f"seed {run.seed} FAILED: {run.error}\n    to replay: {_format_replay_command(run.seed, config)}"
             )
-            _print_if_roles_are_not_at_fault(partial(run_seed, run.seed, config=config))
+            _print_if_roles_are_not_at_fault(partial(swarm.run_seed, run.seed, config=config))
         elif summary.seconds - last_report_s >= 10:
             last_report_s = summary.seconds
             click.echo(summary.format(), err=True)
 
-    summary = run_swarm(range(first_seed, first_seed + seeds), jobs, on_run, max_failures, config)
+    summary = swarm.run_swarm(range(first_seed, first_seed + seeds), jobs, on_run, max_failures, config)
     click.echo(summary.format())
     if not summary.failures:
         click.echo(f"To trace one of these runs: {_format_replay_command(first_seed, config)}", err=True)
@@ -246,13 +254,13 @@ def replay(  # noqa: PLR0913 - one parameter per option
 ) -> None:
     """Replay the swarm run with the given seed."""
     config = _make_config(engine, application, int(nodes), membership_changes)
-    screen = TracePrinter(range(1, generate_plan(seed, config).nodes + 1), parse_filter(**filters))
+    screen = TracePrinter(range(1, swarm.generate_plan(seed, config).nodes + 1), parse_filter(**filters))
     on_line = _make_line_printer(screen) if show_trace or any(filters.values()) else None
     trace = Trace(tail, click.echo if is_raw else None, on_line)
-    run = run_seed(seed, trace, config=config)
+    run = swarm.run_seed(seed, trace, config=config)
     if record_path is not None:
         # A run cannot be traced and recorded at once.
-        recorder = run_seed(seed, Trace(recording=RecordingOptions(f"seed {seed}")), config=config).recorder
+        recorder = swarm.run_seed(seed, Trace(recording=RecordingOptions(f"seed {seed}")), config=config).recorder
         assert recorder is not None
         record_path.write_text(recorder.get_recording().render_html(), encoding="utf-8")
         click.echo(f"Wrote {record_path}. Open it in a browser.")
@@ -265,25 +273,25 @@ def replay(  # noqa: PLR0913 - one parameter per option
     if run.violation:
         click.echo(run.traceback if run.violation.invariant == "crash" else "", err=True)
         click.echo(run.error)
-        _print_if_roles_are_not_at_fault(partial(run_seed, seed, config=config))
+        _print_if_roles_are_not_at_fault(partial(swarm.run_seed, seed, config=config))
         sys.exit(EXIT_VIOLATION)
     click.echo("all invariants held")
 
 
-@cli.command()
+@cli.command("scenario")
 @click.argument("name", required=False)
 @click.option("--seeds", default=3, show_default=True, type=click.IntRange(1), help="Number of runs per scenario.")
 @click.option("--first-seed", default=0, show_default=True, help="First seed.")
 @click.option("--trace", "show_trace", is_flag=True, help="Print the message trace, as `paxosctl watch` does.")
-def scenario(name: str | None, seeds: int, first_seed: int, show_trace: bool) -> None:
+def scenario_command(name: str | None, seeds: int, first_seed: int, show_trace: bool) -> None:
     """Run the scenario NAME, or all scenarios."""
-    if name is not None and name not in SCENARIOS:
-        raise click.UsageError(f"unknown scenario {name!r}; choose from: {', '.join(SCENARIOS)}")
+    if name is not None and name not in scenarios.SCENARIOS:
+        raise click.UsageError(f"unknown scenario {name!r}; choose from: {', '.join(scenarios.SCENARIOS)}")
     failed = 0
     notes: tuple[str, ...] = ()
-    for selected in SCENARIOS.values() if name is None else [SCENARIOS[name]]:
+    for selected in scenarios.SCENARIOS.values() if name is None else [scenarios.SCENARIOS[name]]:
         for seed in range(first_seed, first_seed + seeds):
-            outcome = run_scenario(
+            outcome = scenario.run_scenario(
                 selected, seed, Trace(60, on_line=_make_line_printer(TracePrinter()) if show_trace else None)
             )
             if name is not None and outcome.notes != notes:
@@ -293,7 +301,7 @@ def scenario(name: str | None, seeds: int, first_seed: int, show_trace: bool) ->
                 failed += 1
                 click.echo("\n".join(outcome.tail))
                 click.echo(f"{selected.number:>3} {selected.name}: seed {seed} FAILED: {outcome.error}")
-                _print_if_roles_are_not_at_fault(partial(run_scenario, selected, seed))
+                _print_if_roles_are_not_at_fault(partial(scenario.run_scenario, selected, seed))
         click.echo(f"{selected.number:>3} {selected.name:38} {selected.properties}")
     verdict = f"Failed runs: {failed}" if failed else "All runs passed"
     click.echo(f"{verdict}. To record a run: paxossim record --scenario {name or 'NAME'}", err=True)
@@ -309,9 +317,9 @@ def record(file: Path, name: str) -> None:
     Open FILE in a browser to play the run in either direction, and click a message to see its causes. To record a swarm
     run, use `paxossim replay SEED --record FILE`.
     """
-    if name not in SCENARIOS:
-        raise click.UsageError(f"unknown scenario {name!r}; choose from: {', '.join(SCENARIOS)}")
-    run = run_scenario(SCENARIOS[name], 0, Trace(recording=RecordingOptions(name)))
+    if name not in scenarios.SCENARIOS:
+        raise click.UsageError(f"unknown scenario {name!r}; choose from: {', '.join(scenarios.SCENARIOS)}")
+    run = scenario.run_scenario(scenarios.SCENARIOS[name], 0, Trace(recording=RecordingOptions(name)))
     if run.recorder is None:
         raise click.ClickException(
             f"{name} does not run a cluster, so it cannot be recorded; run: paxossim scenario {name}"
@@ -320,7 +328,7 @@ def record(file: Path, name: str) -> None:
     click.echo(f"Wrote {file} ({run.virtual_ms} ms of virtual time). Open it in a browser.")
 
 
-@cli.command()
+@cli.command("mutants")
 @click.argument("names", nargs=-1, metavar="[RULE]...")
 @click.option("--engine", type=click.Choice(sorted(ADAPTERS)), help="Include only this engine's rules.")
 @click.option("--all", "is_all", is_flag=True, help="Disable each rule in turn.")
@@ -330,18 +338,18 @@ def record(file: Path, name: str) -> None:
     type=click.Path(path_type=Path),
     help="Write an HTML replay of the counterexample. Requires exactly one RULE.",
 )
-def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, record_path: Path | None) -> None:
+def mutants_command(names: tuple[str, ...], engine: str | None, is_all: bool, record_path: Path | None) -> None:
     """List the safety rules, or disable some to test them.
 
     The core rules are listed first. For each RULE, simulations run without it until an invariant is violated, and the
     shortest counterexample found is printed.
     """
-    if unknown := set(names) - MUTANTS.keys():
+    if unknown := set(names) - mutants.MUTANTS.keys():
         raise click.UsageError(f"unknown rule {min(unknown)!r}; run `paxossim mutants` to list the rules")
     if record_path is not None and len(names) != 1:
         raise click.UsageError("--record requires exactly one rule")
     missed = 0
-    for mutant in sort_mutants():
+    for mutant in gallery.sort_mutants():
         if (engine is not None and mutant.engine != engine) or (names and mutant.name not in names):
             continue
         if not (names or is_all):
@@ -350,11 +358,11 @@ def mutants(names: tuple[str, ...], engine: str | None, is_all: bool, record_pat
         try:
             if names:
                 click.echo(f"Rule: {mutant.rule}\nSearching for a short counterexample...", err=True)
-                if counterexample := find_counterexample(mutant):
+                if counterexample := counterexamples.find_counterexample(mutant):
                     _print_counterexample(counterexample, record_path)
                     continue
-            detection = find_failing_run(mutant)
-        except BrokenMutantError as error:
+            detection = mutants.find_failing_run(mutant)
+        except mutation.BrokenMutantError as error:
             missed += 1
             click.echo(f"{mutant.name:38} BROKEN: {error}")
             continue
@@ -387,12 +395,12 @@ def exercise(runs: int, seed: int | None) -> None:
     rules = dict(zip(rng.sample(CORE_RULES, len(CORE_RULES)), ascii_uppercase, strict=False))
     click.echo("# Which rule is disabled?\n\nIn each run, the nodes follow all but one of these rules:\n")
     for name, letter in rules.items():
-        click.echo(f"- **{letter}** {MUTANTS[name].rule}")
+        click.echo(f"- **{letter}** {mutants.MUTANTS[name].rule}")
     chosen = rng.sample(CORE_RULES, runs)
     for number, name in enumerate(chosen, 1):
         click.echo(f"Generating run {number} of {runs}...", err=True)
         click.echo(f"\n## Run {number}\n\n```")
-        counterexample = find_counterexample(MUTANTS[name])
+        counterexample = counterexamples.find_counterexample(mutants.MUTANTS[name])
         assert counterexample is not None
         _print_counterexample(counterexample, None)
         click.echo("```")
@@ -400,37 +408,37 @@ def exercise(runs: int, seed: int | None) -> None:
     click.echo(f"Solution: {solution}. To reproduce this sheet: --seed {seed}", err=True)
 
 
-@cli.command()
+@cli.command("gallery")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path), default="gallery.html")
 @click.option("--engine", type=click.Choice(sorted(ADAPTERS)), help="Include only this engine's rules.")
 @click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Number of worker processes.")
-def gallery(file: Path, engine: str | None, jobs: int) -> None:
+def gallery_command(file: Path, engine: str | None, jobs: int) -> None:
     """Write an HTML gallery of counterexamples.
 
     For each safety rule, it replays the shortest run found that fails without the rule. The full gallery takes about
     five minutes of CPU time.
     """
-    names = [mutant.name for mutant in sort_mutants() if engine in (None, mutant.engine)]
+    names = [mutant.name for mutant in gallery.sort_mutants() if engine in (None, mutant.engine)]
     entries = []
     try:
-        for entry in build_entries(names, jobs):
+        for entry in gallery.build_entries(names, jobs):
             entries.append(entry)
             summary = f"{entry.sentences} sentences" if entry.recording else "no cluster run exposes this mutant"
             click.echo(f"{entry.name:38} {summary}")
-    except BrokenMutantError as error:
+    except mutation.BrokenMutantError as error:
         click.echo(f"Error: {error}", err=True)
         sys.exit(EXIT_VIOLATION)
-    file.write_text(render_gallery(entries), encoding="utf-8")
+    file.write_text(gallery.render_gallery(entries), encoding="utf-8")
     click.echo(f"Wrote {file}. Open it in a browser.")
 
 
-def _print_counterexample(counterexample: Counterexample, record_path: Path | None) -> None:
+def _print_counterexample(counterexample: counterexamples.Counterexample, record_path: Path | None) -> None:
     """Print a counterexample, and write its HTML replay if `record_path` is set."""
     if record_path is None:
         TracePrinter(counterexample.recorder.get_recording().nodes).show(counterexample.lines)
         click.echo(f"\n✗ {counterexample.conclusion}")
         return
-    recording = pack_counterexample(counterexample)
+    recording = counterexamples.pack_counterexample(counterexample)
     *steps, conclusion = (event.text for event in recording["events"])
     click.echo("\n".join((*steps, f"\n✗ {conclusion}")))
     record_path.write_text(render_player(recording), encoding="utf-8")
@@ -442,7 +450,7 @@ def _make_line_printer(screen: TracePrinter) -> Callable[[TraceLine], None]:
     return lambda line: screen.show((line,))
 
 
-def _format_replay_command(seed: int, config: SimConfig) -> str:
+def _format_replay_command(seed: int, config: swarm.SimConfig) -> str:
     """Return the command line that replays a seed with tracing."""
     roles_file = _get_roles_file()
     program = "paxossim" if roles_file is None else f"paxossim --roles {roles_file}"

@@ -94,7 +94,7 @@ def test_mutant_must_declare_invariants(caught_by: set[str]) -> None:
 def test_paxossim_fails_for_a_broken_mutant(args: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setitem(MUTANTS, "broken", BROKEN_MUTANTS["the patch raises"])
-    monkeypatch.setattr(main, "sort_mutants", lambda: [MUTANTS["broken"]])
+    monkeypatch.setattr("paxos_twisted_lab.simulator.gallery.sort_mutants", lambda: [MUTANTS["broken"]])
     result = CliRunner().invoke(main.cli, args)
     assert result.exit_code == main.EXIT_VIOLATION, result.output
     assert "AttributeError" in result.output

@@ -387,7 +387,7 @@ def test_replay_prints_and_records_a_run(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_exercise_solution_matches_sheet(monkeypatch: pytest.MonkeyPatch) -> None:
     search = Mock(return_value=find_counterexample(MUTANTS["learner-minority"]))
-    monkeypatch.setattr("paxos_twisted_lab.simulator.main.find_counterexample", search)
+    monkeypatch.setattr("paxos_twisted_lab.simulator.counterexample.find_counterexample", search)
     result = CliRunner().invoke(cli, ["exercise", "--runs", "1", "--seed", "3"])
     assert result.exit_code == 0
     solution = re.search(r"Solution: 1 ([A-F])\.", result.stderr)

@@ -7,7 +7,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from paxos_twisted_lab.simulator.gallery import CORE_RULES
+from paxos_twisted_lab.simulator.core_rules import CORE_RULES
 from paxos_twisted_lab.webui.lessons import LESSONS_DIR, load_lessons
 from tests.cluster_tools import start
 from tests.lab.webui.browser import Browser
