@@ -27,6 +27,7 @@ READY := $(VENV)/.ready
 DEV := $(VENV)/.dev
 ETCD := $(VENV)/peers/etcd
 ETCDLOAD := $(VENV)/peers/etcdload
+ETCD_BENCHMARK := $(VENV)/peers/benchmark
 UPSTREAM_SUITES := $(VENV)/peers/robustness $(VENV)/peers/kubernetes-storage
 CPUS := $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
@@ -181,7 +182,7 @@ power-loss: $(READY) ## discard all nodes' unsynced data under load and check ev
 disk-faults: $(DEV) ## damage the files of killed nodes and check that no loss goes unnoticed (FAULTS=5000)
 	@$(BIN)/python -m tests.integration.disk_faults $(FAULTS)
 
-bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCDLOAD) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (30 minutes; smoke run: BENCH=--quick)
+bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCD_BENCHMARK) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (30 minutes; smoke run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks run $(BENCH)
 
 bench-goals: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(VENV)/.peers ## measure the performance goals (before and after: BENCH="--baseline CHECKOUT")
@@ -193,9 +194,12 @@ bench-engines: $(DEV) ## compare Multi-Paxos and EPaxos: conflicts, thrifty mode
 # Without Go or Maven, `make bench` uses the system's etcd or ZooKeeper, and tests that need the pinned etcd are skipped.
 PINNED := benchmarks/systems/pinned
 $(ETCDLOAD): $(wildcard $(PINNED)/etcd/etcdload/*)
-$(ETCD) $(ETCDLOAD): $(wildcard $(PINNED)/etcd/*.*) | $(READY)
+$(ETCD): GO_PACKAGE := .
+$(ETCDLOAD): GO_PACKAGE := ./etcdload
+$(ETCD_BENCHMARK): GO_PACKAGE := go.etcd.io/etcd/v3/tools/benchmark
+$(ETCD) $(ETCDLOAD) $(ETCD_BENCHMARK): $(wildcard $(PINNED)/etcd/*.*) | $(READY)
 	@echo "Building $(@F) (the first build takes a few minutes) ..."
-	@go build -C $(PINNED)/etcd -o $(abspath $@) ./$(filter-out etcd,$(@F)) || echo "Cannot build $(@F), which requires Go." >&2
+	@go build -C $(PINNED)/etcd -o $(abspath $@) $(GO_PACKAGE) || echo "Cannot build $(@F), which requires Go." >&2
 
 $(VENV)/.peers: $(READY) $(wildcard $(PINNED)/zookeeper/*)
 	@if command -v mvn >/dev/null; then echo "Fetching ZooKeeper (once) ..."; \

@@ -36,7 +36,7 @@ def measure(system: System, load: Load, seconds: float) -> Metrics:
     with _disable_gc():
         sample = system.load(load, seconds, sample_usage, sample_usage)
     (before, client_before), (after, client_after) = usage_samples
-    _wait_until_idle(system)
+    wait_until_idle(system)
     return summarize_sample(sample, client_after - client_before) | {
         "server_us": (after.cpu_s - before.cpu_s) / sample.commands * 1e6,
         "written_kb": (after.written_bytes - before.written_bytes) / sample.commands / 1e3,
@@ -54,7 +54,7 @@ def summarize_sample(sample: Sample, client_cpu_s: float) -> Metrics:
     }
 
 
-def _wait_until_idle(system: System) -> None:
+def wait_until_idle(system: System) -> None:
     """Give background work such as a snapshot time to end, so that it does not slow down the next system."""
     for _ in range(SETTLE_POLLS_MAX):
         before_s = read_usage(system.pids()).cpu_s

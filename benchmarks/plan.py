@@ -40,6 +40,8 @@ class Plan(NamedTuple):
     rates: Sequence[int] = (500, 1000, 2000, 4000, 6000, 9000, 13_000, 18_000, 25_000, 35_000, 50_000)
     state_seconds: Mapping[int, float] = {10_000: 6.0, 100_000: 6.0, 1_000_000: 60.0}
     """The duration of the write load for each number of keys. Snapshots of a larger state take longer."""
+    request_fraction: float = 1.0
+    """The fraction of each workload's requests that etcd's benchmark tool sends."""
     stability_s: float = 600.0
     wan_requests: int = 15
 
@@ -52,6 +54,7 @@ class Plan(NamedTuple):
             writes=Load(4, 1),
             rates=(30, 100, 300),
             state_seconds={1000: 0.3, 3000: 0.3},
+            request_fraction=0.01,
             stability_s=1.0,
             wan_requests=3,
         )

@@ -1,4 +1,4 @@
-"""Throughput and latency benchmarks for the Python client libraries and etcd's Go client."""
+"""Throughput and latency benchmarks for the Python client libraries."""
 
 import json
 import sys
@@ -11,23 +11,12 @@ from benchmarks.measure import measure, summarize_sample
 from benchmarks.results import Metrics
 from benchmarks.runner import Runner
 from benchmarks.sample import Sample
-from benchmarks.systems.daemons import PINNED_DIR, run_program
-from benchmarks.systems.etcd import Etcd
+from benchmarks.systems.daemons import run_program
 from benchmarks.systems.paxos_cluster import PaxosTwisted
 from benchmarks.systems.pysyncobj import PySyncObj
 from benchmarks.systems.system import WireSystem, format_key
-from benchmarks.usage import read_usage
 
 LIBRARIES: Final = {"ours": ("asyncio", "threads"), "etcd": ("aetcd",), "zookeeper": ("kazoo",)}
-
-ETCDLOAD: Final = PINNED_DIR / "etcdload"
-ETCD_WORKLOADS: Final = {
-    "put": ("-callers=64", "put"),
-    "get": ("-callers=64", "get"),
-    "transaction": ("-callers=64", "txn"),
-    "put, one caller": ("-callers=1", "put"),
-    "put, 1,000 idle watchers": ("-callers=64", "-idle-watchers=1000", "put"),
-}
 
 
 def run_python(runner: Runner) -> None:
@@ -59,33 +48,3 @@ def _measure_library(system: WireSystem, library: str, writers: int, seconds: fl
     job = python_client.Job(library, target, str(system.cert_dir), writers, keys, VALUE_BYTES, seconds)
     elapsed_s, cpu_s, rtts_s = json.loads(run_program([*python, python_client.__file__, json.dumps(job)], seconds))
     return summarize_sample(Sample(len(rtts_s), elapsed_s, rtts_s), cpu_s)
-
-
-def run_etcd_api(runner: Runner) -> None:
-    """Measure the etcd application and etcd with etcd's Go client."""
-    if not ETCDLOAD.exists():
-        runner.skip("etcdload is not built; install Go and run `make bench`")
-        return
-    plan = runner.plan
-    with runner.start([*runner.create_ours(application="etcd"), Etcd()], warm_up=False) as systems:
-        for system in systems:
-            with runner.step(f"{system.title}: warm-up"):
-                _run_etcdload(system, "put", plan.seconds)
-        for workload in ETCD_WORKLOADS:
-            for system in systems * plan.rounds:
-                runner.record(system.title, workload, partial(_run_etcdload, system, workload, plan.seconds))
-
-
-def _run_etcdload(system: WireSystem, workload: str, seconds: float) -> Metrics:
-    options = {
-        "endpoints": ",".join(f"{host}:{port}" for host, port in system.addresses().values()),
-        "cacert": system.cert_dir / "ca.crt",
-        "cert": system.certificate,
-        "key": system.certificate.with_suffix(".key"),
-        "duration": f"{seconds}s",
-    }
-    command = [str(ETCDLOAD), *(f"-{name}={value}" for name, value in options.items()), *ETCD_WORKLOADS[workload]]
-    before_s = read_usage(system.pids()).cpu_s
-    metrics: Metrics = json.loads(run_program(command, seconds))
-    metrics["server_us"] = (read_usage(system.pids()).cpu_s - before_s) / metrics.pop("requests") * 1e6
-    return metrics

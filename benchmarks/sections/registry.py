@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from benchmarks.runner import Runner
-from benchmarks.sections import clients, failover, servers, wan
+from benchmarks.sections import clients, etcd_api, failover, servers, wan
 
 
 class Section(NamedTuple):
@@ -43,11 +43,11 @@ SECTIONS: Final = {
         bars="rate",
     ),
     "etcd-api": Section(
-        clients.run_etcd_api,
+        etcd_api.run_etcd_api,
         "The etcd API",
-        "etcd's Go client uses all three endpoints, with 100-byte values and 64 callers unless noted.",
+        "etcd's `benchmark` tool uses all three endpoints.",
         "Workload",
-        (*CLIENT_METRICS, "server_us"),
+        (*CLIENT_METRICS, "server_s"),
         bars="rate",
     ),
     "failover": Section(

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.stage("compat")
 def check_history(cluster: LocalCluster, *flags: str) -> Iterator[dict[str, Any]]:
     """Run clients during the block, and then fill the yielded dictionary with the checker's report."""
     report: dict[str, Any] = {}
-    command = [require_pinned("etcdload"), *build_client_flags(cluster), "-callers=16", *flags, "check"]
+    command = [require_pinned("etcdload"), *build_client_flags(cluster), "-callers=16", *flags]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         try:
             wait_for_writes(cluster)

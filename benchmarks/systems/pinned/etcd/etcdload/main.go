@@ -1,7 +1,6 @@
-// Command etcdload sends requests through etcd's official client and prints a JSON report.
+// Command etcdload checks linearizability and watches through etcd's official client, and prints a JSON report.
 //
-//	etcdload -endpoints HOST:PORT,... [flags] put|get|txn   measure throughput and latency
-//	etcdload -endpoints HOST:PORT,... [flags] check         check linearizability and watches
+//	etcdload -endpoints HOST:PORT,... [flags]
 package main
 
 import (
@@ -29,15 +28,7 @@ var (
 
 func main() {
 	flag.Parse()
-	endpoints := strings.Split(*endpointList, ",")
-	var report any
-	if request, ok := workloads[flag.Arg(0)]; ok {
-		report = benchmark(connect(endpoints...), request)
-	} else if flag.Arg(0) == "check" {
-		report = check(endpoints)
-	} else {
-		log.Fatalf("unknown mode %q; use put, get, txn or check", flag.Arg(0))
-	}
+	report := check(strings.Split(*endpointList, ","))
 	if err := json.NewEncoder(os.Stdout).Encode(report); err != nil {
 		log.Fatal(err)
 	}
