@@ -182,7 +182,7 @@ power-loss: $(READY) ## discard all nodes' unsynced data under load and check ev
 disk-faults: $(DEV) ## damage the files of killed nodes and check that no loss goes unnoticed (FAULTS=5000)
 	@$(BIN)/python -m tests.integration.disk_faults $(FAULTS)
 
-bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCD_BENCHMARK) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (30 minutes; smoke run: BENCH=--quick)
+bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCD_BENCHMARK) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (an hour; smoke run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks run $(BENCH)
 
 bench-goals: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(VENV)/.peers ## measure the performance goals (before and after: BENCH="--baseline CHECKOUT")

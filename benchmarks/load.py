@@ -61,6 +61,8 @@ class Load(NamedTuple):
     keys: int = KEY_COUNT
     rate: int = 0
     """Requests per second in an open loop, or 0 for a closed loop."""
+    spans_snapshots: bool = False
+    """Whether the measurement of Paxos-Twisted is extended to begin and end with a snapshot."""
 
     def __str__(self) -> str:
         kind = {0: "writes", 10: "reads"}.get(self.reads, f"{self.reads}0% reads")

@@ -39,7 +39,9 @@ class Plan(NamedTuple):
     faults: Sequence[str] = ("killed", "hung")
     rates: Sequence[int] = (500, 1000, 2000, 4000, 6000, 9000, 13_000, 18_000, 25_000, 35_000, 50_000)
     state_seconds: Mapping[int, float] = {10_000: 6.0, 100_000: 6.0, 1_000_000: 60.0}
-    """The duration of the write load for each number of keys. Snapshots of a larger state take longer."""
+    """The minimum duration of the write load for each number of keys."""
+    config: str = ""
+    """Extra YAML for the configuration of Paxos-Twisted."""
     request_fraction: float = 1.0
     """The fraction of each workload's requests that etcd's benchmark tool sends."""
     stability_s: float = 600.0
@@ -54,6 +56,7 @@ class Plan(NamedTuple):
             writes=Load(4, 1),
             rates=(30, 100, 300),
             state_seconds={1000: 0.3, 3000: 0.3},
+            config="snapshot_interval_slots: 1000\n",
             request_fraction=0.01,
             stability_s=1.0,
             wan_requests=3,

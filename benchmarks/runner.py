@@ -13,7 +13,7 @@ from benchmarks.load import LoadError
 from benchmarks.measure import measure
 from benchmarks.plan import Plan
 from benchmarks.results import Case, Metrics, Record, Results
-from benchmarks.sample import format_number
+from benchmarks.sample import format_number, has_leveled_off
 from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.paxos_cluster import PaxosTwisted
 from benchmarks.systems.system import System, WireSystem
@@ -41,6 +41,7 @@ class Runner:
 
     def create_ours(self, **options: Any) -> list[PaxosTwisted]:
         """Return a cluster of this checkout, and one of the baseline if there is one."""
+        options.setdefault("config", self.plan.config)
         return [PaxosTwisted(baseline=checkout, **options) for checkout in dict.fromkeys((None, self.plan.baseline))]
 
     def create_servers(self, timeout_ms: int | None = None) -> list[WireSystem]:
@@ -64,10 +65,21 @@ class Runner:
                     )
                     starting.enter_context(run_system(system, self.plan.directory))
                     if warm_up:
-                        measure(system, self.plan.writes, system.warm_up_s * self.plan.warm_up_factor)
+                        self._warm_up(system)
                     stack.push(starting.pop_all())
                     running.append(system)
             yield running
+
+    def _warm_up(self, system: System) -> None:
+        seconds = system.warm_up_s * self.plan.warm_up_factor
+        rates: list[float] = []
+        while len(rates) < system.warm_ups_max and not has_leveled_off(rates):
+            rates.append(measure(system, self.plan.writes, seconds)["rate"])
+        if len(rates) > 1:
+            self.results.environment.append(
+                f"{system.title} warmed up for {len(rates) * seconds:g} s, from {rates[0]:,.0f} to {rates[-1]:,.0f} "
+                f"writes/s, and {'leveled off' if has_leveled_off(rates) else 'was still getting faster'}"
+            )
 
     def skip(self, reason: str) -> None:
         """Report that something is not measured because it is not installed."""

@@ -2,7 +2,10 @@
 
 import statistics
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+TREND_WINDOW: Final = 3
+LEVEL_GROWTH_MAX: Final = 1.02
 
 
 def percentile(values: Sequence[float], percent: float) -> float:
@@ -46,6 +49,12 @@ class Summary(NamedTuple):
 def summarize(values: Sequence[float]) -> Summary:
     """Summarize repeated measurements as their median and half their range."""
     return Summary(statistics.median(values), (max(values) - min(values)) / 2)
+
+
+def has_leveled_off(rates: Sequence[float]) -> bool:
+    """Return whether the best of the latest rates is barely above the best before them. Noise only lowers a rate."""
+    earlier, latest = rates[:-TREND_WINDOW], rates[-TREND_WINDOW:]
+    return len(earlier) >= TREND_WINDOW and max(latest) <= LEVEL_GROWTH_MAX * max(earlier)
 
 
 def format_number(value: float, reference: float | None = None) -> str:

@@ -70,8 +70,8 @@ SECTIONS: Final = {
     "state": Section(
         servers.run_state,
         "Cost against state size",
-        "64 connections overwrite keys in random order. Memory is the peak resident size of any node. Each "
-        "follower is then killed and restarted.",
+        "64 connections overwrite keys in random order. Paxos-Twisted is measured from one snapshot to a later one. "
+        "Memory is the peak resident size of any node. Each follower is then killed and restarted.",
         "Keys of 256 bytes",
         ("rate", "p99_ms", "server_us", "written_kb", "rss_mib", "restart_s"),
         curves=("rate", "server_us", "rss_mib", "restart_s"),

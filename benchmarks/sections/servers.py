@@ -5,6 +5,7 @@ from typing import Final
 
 from benchmarks.measure import measure
 from benchmarks.results import Metrics
+from benchmarks.retry import retry_on_load_error
 from benchmarks.runner import Runner
 from benchmarks.systems.system import System
 
@@ -45,10 +46,10 @@ def run_state(runner: Runner) -> None:
             for system in systems:
                 for keys, seconds in runner.plan.state_seconds.items():
                     with runner.step(f"{system.title}: fill to {keys:,} keys"):
-                        system.fill(keys)
-                    runner.record(
-                        system.title, keys, partial(measure, system, runner.plan.writes._replace(keys=keys), seconds)
-                    )
+                        retry_on_load_error(partial(system.fill, keys))
+                    load = runner.plan.writes._replace(keys=keys, spans_snapshots=True)
+                    measurement = partial(measure, system, load, seconds)
+                    runner.record(system.title, keys, partial(retry_on_load_error, measurement))
                     for offset in range(1, system.nodes):
                         runner.record(system.title, keys, partial(_restart_follower, system, offset))
 

@@ -2,7 +2,8 @@
 
 import json
 import sys
-from collections.abc import Iterable
+import time
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -10,16 +11,20 @@ from pathlib import Path
 import msgspec
 
 from benchmarks.compiled import ByteArray
+from benchmarks.load import REQUEST_TIMEOUT_S, Load, connect, disconnect, run
+from benchmarks.sample import Sample
 from benchmarks.systems.daemons import run_program
 from benchmarks.systems.paxos_protocol import PaxosSession
 from benchmarks.systems.system import CLUSTER, HEARTBEATS_PER_TIMEOUT, Address, WireSystem
-from paxos_twisted.admin.admin_client import fetch_statuses, find_leader
+from paxos_twisted.admin.admin_client import AdminClient, fetch_statuses, find_leader
 from paxos_twisted.apps.kv.state_machine import Get, Put
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 BASELINE_TITLE = "Baseline"
+SNAPSHOT_POLL_S = 1.0
+SNAPSHOT_TIMEOUT_S = 600.0
 
 CREATE_CLUSTER = """
 import json, sys
@@ -99,6 +104,26 @@ class PaxosTwisted(WireSystem):
         addresses = {int(node.id): node.etcd or node.address for node in self.cluster.config.nodes}
         return {node: (address.host, address.port) for node, address in addresses.items()}
 
+    def load(self, load: Load, seconds: float, on_start: Callable[[], None], on_end: Callable[[], None]) -> Sample:
+        if not load.spans_snapshots:
+            return super().load(load, seconds, on_start, on_end)
+        self.fill(load.keys)
+        sessions = connect(self._make_dialer(self.build_requests(load), load.connections), load.connections)
+        try:
+            send = partial(run, sessions, load.outstanding, SNAPSHOT_POLL_S, REQUEST_TIMEOUT_S)
+            leader = self.cluster.apis[NodeId(self.leader())]
+            # Measure only whole intervals, so that the result does not depend on when the last snapshot was taken.
+            _load_until_snapshot(send, leader)
+            on_start()
+            samples: list[Sample] = []
+            while (elapsed_s := sum(sample.seconds for sample in samples)) < seconds:
+                samples += _load_until_snapshot(send, leader)
+            on_end()
+        finally:
+            disconnect(sessions)
+        rtts_s = [rtt_s for sample in samples for rtt_s in sample.rtts_s]
+        return Sample(len(rtts_s), elapsed_s, rtts_s)
+
     def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> PaxosSession:
         return PaxosSession(address, timeout_s, CLUSTER, "kv", bodies, first_body, self.certificate)
 
@@ -123,3 +148,13 @@ class PaxosTwisted(WireSystem):
 
     def _probe_readiness(self, node: NodeId) -> bool | None:
         return self.cluster.apis[node].readiness_error() is None or None
+
+
+def _load_until_snapshot(send: Callable[[], Sample], node: AdminClient) -> list[Sample]:
+    """Repeat `send` until the node reports a durable snapshot that it started after this call."""
+    first_slot, deadline, samples = node.status().adu, time.monotonic() + SNAPSHOT_TIMEOUT_S, []
+    while time.monotonic() < deadline:
+        samples.append(send())
+        if (snapshot := node.status().snapshot) and snapshot.slot > first_slot:
+            return samples
+    raise ClusterError(f"no snapshot after {SNAPSHOT_TIMEOUT_S:g} s of load")

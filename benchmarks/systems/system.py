@@ -39,6 +39,8 @@ class System(ABC):
     """The name shown in tables."""
     warm_up_s: ClassVar[float] = 2.0
     """Duration of the warm-up load at the start of each run."""
+    warm_ups_max: ClassVar[int] = 1
+    """The warm-up load is repeated until its rate levels off, at most this many times."""
 
     def __init__(self, nodes: int = 3, timeout_ms: int | None = None) -> None:
         self.timeout_ms = timeout_ms

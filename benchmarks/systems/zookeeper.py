@@ -29,7 +29,8 @@ class ZooKeeper(WireSystem):
 
     name = "zookeeper"
     title = "ZooKeeper"
-    warm_up_s = 15.0  # Give the JIT time to compile the hot paths.
+    warm_up_s = 20.0
+    warm_ups_max = 30  # The JIT compiler keeps raising the rate for minutes.
 
     @classmethod
     def unavailable_reason(cls) -> str | None:

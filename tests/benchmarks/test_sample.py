@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from benchmarks.sample import Sample, Summary, format_number, percentile, summarize
+from benchmarks.sample import Sample, Summary, format_number, has_leveled_off, percentile, summarize
 
 VALUES = st.lists(st.floats(0, 1e6), min_size=1, max_size=200)
 
@@ -64,3 +64,9 @@ def test_decimals_depend_on_magnitude() -> None:
         "123",
         "1,234",
     ]
+
+
+def test_rate_levels_off_only_after_several_runs_without_gain() -> None:
+    assert has_leveled_off([50, 80, 100, 99, 101, 100])
+    assert not has_leveled_off([100] * 5)
+    assert not has_leveled_off([50, 80, 100, 110, 60, 60])
