@@ -185,7 +185,7 @@ disk-faults: $(DEV) ## damage the files of killed nodes and check that no loss g
 bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCD_BENCHMARK) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (an hour; smoke run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks run $(BENCH)
 
-bench-goals: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(VENV)/.peers ## measure the performance goals (before and after: BENCH="--baseline CHECKOUT")
+bench-goals: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCD_BENCHMARK) ## measure the performance goals (before and after: BENCH="--baseline CHECKOUT")
 	@$(BIN)/python -m benchmarks goals $(BENCH)
 
 bench-engines: $(DEV) ## compare Multi-Paxos and EPaxos: conflicts, thrifty mode and WAN latency (ENGINES=--quick)

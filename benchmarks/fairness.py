@@ -28,7 +28,9 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks.clusters import run_cluster
+from benchmarks.load import LoadError
 from benchmarks.options import COUNT
+from benchmarks.results import METRIC_LABELS, Metrics
 from benchmarks.sample import summarize
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankOpBatch
 from paxos_twisted.apps.chat.state_machine import History, Post, Rooms
@@ -45,9 +47,11 @@ from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, User
 from paxos_twisted.security.identity import load_client_identity
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, make_session_id
 from paxos_twisted.transport.handshake_limiter import CAPACITY_S, HANDSHAKE_COST_S
+from paxos_twisted_lab.local.cluster import LocalCluster
 
 MEASUREMENT_S = 0.4
 TIMEOUT_S = 30.0
+METRICS = ("slowdown_1", "slowdown_32", "max_ms", "heavy_rate")
 
 
 class HeavyWorkload(NamedTuple):
@@ -169,42 +173,54 @@ def measure_round_trips(client: Client, ops: Sequence[Any], count: int, seconds:
     return times
 
 
-def measure_slowdown(connect: Callable[[str], Client], workload: HeavyWorkload, turns: int) -> list[str]:
-    """Measure the light client with and without the heavy workload, and return the cells of a table row."""
+def measure_slowdown(connect: Callable[[str], Client], workload: HeavyWorkload, turns: int) -> list[Metrics]:
+    """Measure the light client with and without the heavy workload, and return the metrics of each turn."""
     fork = multiprocessing.get_context("fork")
     enabled, reply_count = fork.Event(), fork.RawValue("q")
     process = fork.Process(
         target=run_heavy_client, args=(partial(connect, "heavy"), workload, enabled, reply_count), daemon=True
     )
     process.start()
-    measure = partial(measure_round_trips, connect("light"), LIGHT_OPS[workload.application], seconds=MEASUREMENT_S)
-    slowdowns: dict[int, list[float]] = {1: [], 32: []}
-    rates, max_latency_ms = [], 0.0
-    enabled.set()
-    while workload.op is None and reply_count.value < CAPACITY_S / HANDSHAKE_COST_S:  # Use up the initial burst.
-        time.sleep(MEASUREMENT_S)
-    for _ in range(turns):
+    try:
+        light = connect("light")
+        measure = partial(measure_round_trips, light, LIGHT_OPS[workload.application], seconds=MEASUREMENT_S)
         enabled.set()
-        before = reply_count.value
-        while reply_count.value == before:
-            measure(1)
-        before = reply_count.value
-        times = {count: measure(count) for count in slowdowns}
-        rates.append((reply_count.value - before) / (len(slowdowns) * MEASUREMENT_S))
-        max_latency_ms = max(max_latency_ms, *times[1])
-        enabled.clear()
-        while reply_count.value != before:
-            before = reply_count.value
+        while workload.op is None and reply_count.value < CAPACITY_S / HANDSHAKE_COST_S:  # Use up the initial burst.
             time.sleep(MEASUREMENT_S)
-        for count, factors in slowdowns.items():
-            factors.append(fmean(times[count]) / fmean(measure(count)))
-    process.kill()
-    process.join()
-    return [
-        *(str(summarize(factors)) for factors in slowdowns.values()),
-        f"{max_latency_ms:.0f}",
-        str(summarize(rates)),
-    ]
+        return [_measure_turn(measure, enabled, reply_count) for _ in range(turns)]
+    finally:
+        process.kill()
+        process.join()
+
+
+def _measure_turn(measure: Callable[[int], list[float]], enabled: Event, reply_count: Any) -> Metrics:
+    enabled.set()
+    before, deadline = reply_count.value, time.monotonic() + TIMEOUT_S
+    while reply_count.value == before:
+        if time.monotonic() > deadline:
+            raise LoadError("the heavy client received no reply; it runs only while a CPU is idle")
+        measure(1)
+    before = reply_count.value
+    times = {count: measure(count) for count in (1, 32)}
+    metrics = {"max_ms": max(times[1]), "heavy_rate": (reply_count.value - before) / (len(times) * MEASUREMENT_S)}
+    enabled.clear()
+    while reply_count.value != before:
+        before = reply_count.value
+        time.sleep(MEASUREMENT_S)
+    return metrics | {f"slowdown_{count}": fmean(times[count]) / fmean(measure(count)) for count in times}
+
+
+def prepare_cluster(cluster: LocalCluster, node: NodeId, application: str) -> Callable[[str], Client]:
+    """Create the users and the initial state, and return a function that connects a user to `node`."""
+    ensure_certificates(cluster.config, USERS)
+    for user in USERS:
+        cluster.apis[node].post("users", {"kind": "set", "name": user, "permissions": [ALL_PERMISSIONS]})
+    address = cluster.config.node(node).address
+    connect = partial(Client, cluster.config.cert_dir, (address.host, address.port), application)
+    client, ops = connect("light"), PRELOAD_OPS[application]
+    for offset in range(0, len(ops), 20):
+        client.execute(ops[offset : offset + 20])
+    return connect
 
 
 @click.command()
@@ -214,14 +230,9 @@ def measure_slowdown(connect: Callable[[str], Client], workload: HeavyWorkload, 
 def main(engine: str, turns: int, only: tuple[str, ...]) -> None:
     """Measure how much a heavy client slows down a light client."""
     table = Table(
-        "heavy workload",
-        "slowdown, 1 in flight",
-        "slowdown, 32 in flight",
-        "max ms",
-        "heavy requests/s",
-        title=f"Light client latency, {engine}",
+        "Heavy workload", *(METRIC_LABELS[metric] for metric in METRICS), title=f"Light client latency, {engine}"
     )
-    for application, preload_ops in PRELOAD_OPS.items():
+    for application in PRELOAD_OPS:
         workloads = {
             name: workload
             for name, workload in HEAVY_WORKLOADS.items()
@@ -230,16 +241,8 @@ def main(engine: str, turns: int, only: tuple[str, ...]) -> None:
         if not workloads:
             continue
         with run_cluster(None, engine=engine, application=application) as cluster:
-            ensure_certificates(cluster.config, USERS)
-            leader_id = cluster.leader() if engine != "epaxos" else NodeId(1)
-            for user in USERS:
-                cluster.apis[leader_id].post("users", {"kind": "set", "name": user, "permissions": [ALL_PERMISSIONS]})
-            leader = cluster.config.node(leader_id).address
-            address, cert_dir = (leader.host, leader.port), cluster.config.cert_dir
-            connect = partial(Client, cert_dir, address, application)
-            client = connect("light")
-            for offset in range(0, len(preload_ops), 20):
-                client.execute(preload_ops[offset : offset + 20])
+            connect = prepare_cluster(cluster, cluster.leader() if engine != "epaxos" else NodeId(1), application)
             for name, workload in workloads.items():
-                table.add_row(name, *measure_slowdown(connect, workload, turns))
+                results = measure_slowdown(connect, workload, turns)
+                table.add_row(name, *(str(summarize([turn[metric] for turn in results])) for metric in METRICS))
     Console().print(table)

@@ -7,24 +7,27 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from benchmarks.engines import SITES
-from benchmarks.plan import EQUAL_TIMEOUT_MS, LARGE_WRITES, WRITERS, Plan
+from benchmarks.plan import WRITES, Plan
 from benchmarks.report import ResultTable
 from benchmarks.results import Case, Results
-from benchmarks.sections.failover import format_case
+from benchmarks.sections.etcd_api import WORKLOADS
+from benchmarks.sections.light_use import COMMAND, FLOOR_TITLE, HEAVY_WRITES
 from benchmarks.systems.paxos_cluster import BASELINE_TITLE, PaxosTwisted
 
 SMALL_STATE: Final = 10_000
 LARGE_STATE: Final = 1_000_000
-PYTHON_PEERS: Final = ("etcd, aetcd", "ZooKeeper, kazoo", "PySyncObj")
+PARITY: Final = 0.95
 
 GOAL_PLANS: Final = {
-    "state": Plan(["ours"], state_seconds={SMALL_STATE: 30.0, LARGE_STATE: 120.0}),
-    "capacity": Plan(["ours", "zookeeper"], loads=[LARGE_WRITES], seconds=3.0, rounds=7, warm_up_factor=2.0),
-    "python": Plan(writers=[WRITERS], seconds=2.0, rounds=5, warm_up_factor=2.0),
-    "failover": Plan(["ours", "etcd"], timeouts_ms=[EQUAL_TIMEOUT_MS], faults=["hung"], rounds=15),
-    "wan": Plan(),
-    "stability": Plan(),
+    "deposit": Plan(seconds=1.0, rounds=5),
+    "put-1": Plan(),
+    "put-8": Plan(),
+    "etcd-api": Plan(rounds=1),
+    "capacity": Plan(["ours"], loads=[WRITES], rounds=5),
+    "idle": Plan(seconds=3.0),
+    "command": Plan(rounds=5),
+    "fairness": Plan(),
+    "state": Plan(["ours"], state_seconds={SMALL_STATE: 10.0, LARGE_STATE: 10.0}, restarts=False),
 }
 
 
@@ -40,70 +43,68 @@ class Goal(NamedTuple):
     template: str = "{:.2f}×"
 
 
-def _compare_sizes(metric: str, results: Results, system: str) -> float:
-    return results.median(system, LARGE_STATE, metric) / results.median(system, SMALL_STATE, metric)
+def _compare(peer: str, case: Case, metric: str, results: Results, system: str) -> float:
+    return results.median(system, case, metric) / (results.median(peer, case, metric) or math.nan)
 
 
-def _compare_with_peer(peer: str, case: Case, metric: str, results: Results, system: str) -> float:
-    return results.median(system, case, metric) / results.median(peer, case, metric)
+def _count_workloads_at_parity(results: Results, system: str) -> float:
+    ratios = [_compare("etcd", workload, "rate", results, system) for workload in WORKLOADS]
+    return math.nan if any(map(math.isnan, ratios)) else sum(ratio >= PARITY for ratio in ratios)
 
 
-def _compare_libraries(results: Results, system: str) -> float:
-    ratios = [_compare_with_peer(peer, WRITERS, "rate", results, f"{system}, asyncio") for peer in PYTHON_PEERS]
-    return float(np.min(ratios))  # Unlike the built-in function, this propagates NaN.
+def _find_worst_slowdown(results: Results, system: str) -> float:
+    slowdowns = [results.median(system, workload, "slowdown_1") for workload in HEAVY_WRITES]
+    return float(np.max(slowdowns))  # Unlike the built-in function, this propagates NaN.
 
 
-def _compare_quorums(results: Results, system: str) -> float:
-    ratios = [
-        _compare_with_peer(f"{system}, all replicas", site, "p50_ms", results, f"{system}, thrifty") for site in SITES
-    ]
-    return float(np.max(ratios))
+def _compare_sizes(results: Results, system: str) -> float:
+    return results.median(system, LARGE_STATE, "rate") / results.median(system, SMALL_STATE, "rate")
 
 
 GOALS: Final = (
     Goal(
-        "Write rate with 1,000,000 keys, relative to 10,000",
-        "state",
-        partial(_compare_sizes, "rate"),
-        0.85,
+        "One deposit's latency, relative to bare Twisted, TLS and SQLite",
+        "deposit",
+        partial(_compare, FLOOR_TITLE, "deposit", "p50_ms"),
+        1.3,
+    ),
+    Goal(
+        "etcd API puts per second with one caller, relative to etcd",
+        "put-1",
+        partial(_compare, "etcd", "put-1", "rate"),
+        0.9,
         is_minimum=True,
     ),
-    Goal("Restart with 1,000,000 keys, relative to 10,000", "state", partial(_compare_sizes, "restart_s"), 2),
+    Goal("The same with eight callers", "put-8", partial(_compare, "etcd", "put-8", "rate"), 1.1, is_minimum=True),
     Goal(
-        "Peak memory per node with 1,000,000 keys",
-        "state",
-        lambda results, system: results.median(system, LARGE_STATE, "rss_mib"),
-        616,
-        template="{:.0f} MiB",
-    ),
-    Goal(
-        "Writes of 16 KiB, relative to ZooKeeper",
-        "capacity",
-        partial(_compare_with_peer, "ZooKeeper", str(LARGE_WRITES), "rate"),
-        1,
+        f"Of the {len(WORKLOADS)} workloads of etcd's tool, those at {PARITY}× etcd or better",
+        "etcd-api",
+        _count_workloads_at_parity,
+        12,
         is_minimum=True,
-    ),
-    Goal(
-        "64 asyncio writers, relative to the best peer's Python client",
-        "python",
-        _compare_libraries,
-        2,
-        is_minimum=True,
-    ),
-    Goal(
-        "Outage with a hung leader and 100 ms timeouts, relative to etcd",
-        "failover",
-        partial(_compare_with_peer, "etcd", format_case("hung", EQUAL_TIMEOUT_MS), "outage_ms"),
-        1,
-    ),
-    Goal(
-        "Leader changes in ten minutes of load with that timeout",
-        "stability",
-        lambda results, system: results.median(system, "600 s of load", "leader_changes"),
-        0,
         template="{:.0f}",
     ),
-    Goal("EPaxos latency relative to asking all replicas, worst of five sites", "wan", _compare_quorums, 1.1),
+    Goal(
+        "Native writes with 64 connections, relative to the baseline",
+        "capacity",
+        partial(_compare, BASELINE_TITLE, str(WRITES), "rate"),
+        1.15,
+        is_minimum=True,
+    ),
+    Goal(
+        "Idle CPU per node, relative to the baseline",
+        "idle",
+        partial(_compare, BASELINE_TITLE, "idle", "cpu_percent"),
+        0.35,
+    ),
+    Goal(
+        f"Time of `{COMMAND}`, relative to the baseline",
+        "command",
+        partial(_compare, BASELINE_TITLE, COMMAND, "elapsed_ms"),
+        0.5,
+    ),
+    Goal("A light user's slowdown beside a saturating user", "fairness", _find_worst_slowdown, 5, template="{:.1f}×"),
+    Goal("Write rate with a million keys, relative to 10,000", "state", _compare_sizes, 0.9, is_minimum=True),
 )
 
 

@@ -40,12 +40,12 @@ class Plan(NamedTuple):
     rates: Sequence[int] = (500, 1000, 2000, 4000, 6000, 9000, 13_000, 18_000, 25_000, 35_000, 50_000)
     state_seconds: Mapping[int, float] = {10_000: 6.0, 100_000: 6.0, 1_000_000: 60.0}
     """The minimum duration of the write load for each number of keys."""
+    restarts: bool = True
+    """Whether restarts are measured at each number of keys."""
     config: str = ""
     """Extra YAML for the configuration of Paxos-Twisted."""
     request_fraction: float = 1.0
     """The fraction of each workload's requests that etcd's benchmark tool sends."""
-    stability_s: float = 600.0
-    wan_requests: int = 15
 
     def shrink(self) -> "Plan":
         """Return a plan that only checks that everything runs."""
@@ -58,6 +58,4 @@ class Plan(NamedTuple):
             state_seconds={1000: 0.3, 3000: 0.3},
             config="snapshot_interval_slots: 1000\n",
             request_fraction=0.01,
-            stability_s=1.0,
-            wan_requests=3,
         )

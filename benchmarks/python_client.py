@@ -10,6 +10,8 @@ import asyncio
 import itertools
 import json
 import os
+import socket
+import ssl
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -89,6 +91,24 @@ def _run_threads(job: Job, workload: Workload) -> None:
             writer.result()
 
 
+def _run_bank(job: Job, workload: Workload) -> None:
+    from paxos_twisted_client import connect
+
+    with connect(job.target, "bank") as bank:
+        for _ in workload.generate_writes():
+            bank.deposit(1, 1)
+
+
+def _run_floor(job: Job, workload: Workload) -> None:
+    host, port = job.target.split(":")
+    tls = ssl.create_default_context(cafile=job.tls_files[0])
+    with tls.wrap_socket(socket.create_connection((host, int(port))), server_hostname=host) as stream:
+        for _, value in workload.generate_writes():
+            stream.sendall(value)
+            if not stream.recv():
+                sys.exit("the node closed the connection")
+
+
 async def _run_aetcd(job: Job, workload: Workload) -> None:
     import aetcd
     import grpc
@@ -131,6 +151,10 @@ def main() -> None:
             asyncio.run(_run_asyncio(job, workload))
         case "threads":
             _run_threads(job, workload)
+        case "bank":
+            _run_bank(job, workload)
+        case "floor":
+            _run_floor(job, workload)
         case "aetcd":
             asyncio.run(_run_aetcd(job, workload))
         case "kazoo":

@@ -22,8 +22,12 @@ METRIC_LABELS: Final = {
     "rss_mib": "Peak memory per node (MiB)",
     "restart_s": "Restart (s)",
     "outage_ms": "Outage (ms)",
-    "leader_changes": "Leader changes",
-    "interruptions": "Load interruptions",
+    "cpu_percent": "CPU per node (% of a core)",
+    "elapsed_ms": "Time (ms)",
+    "slowdown_1": "Slowdown, 1 in flight",
+    "slowdown_32": "Slowdown, 32 in flight",
+    "max_ms": "Maximum latency (ms)",
+    "heavy_rate": "Heavy requests/s",
 }
 
 

@@ -45,6 +45,12 @@ def _measure_library(system: WireSystem, library: str, writers: int, seconds: fl
     else:
         python, target = [sys.executable, "-I"], "{}:{}".format(*system.addresses()[system.leader()])
     keys = [format_key(index) for index in range(KEY_COUNT)]
-    job = python_client.Job(library, target, str(system.cert_dir), writers, keys, VALUE_BYTES, seconds)
-    elapsed_s, cpu_s, rtts_s = json.loads(run_program([*python, python_client.__file__, json.dumps(job)], seconds))
+    return run_job(
+        python, python_client.Job(library, target, str(system.cert_dir), writers, keys, VALUE_BYTES, seconds)
+    )
+
+
+def run_job(python: list[str], job: python_client.Job) -> Metrics:
+    """Run `benchmarks.python_client` with the given interpreter command."""
+    elapsed_s, cpu_s, rtts_s = json.loads(run_program([*python, python_client.__file__, json.dumps(job)], job.seconds))
     return summarize_sample(Sample(len(rtts_s), elapsed_s, rtts_s), cpu_s)

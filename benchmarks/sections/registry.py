@@ -1,10 +1,12 @@
 """The sections by command-line name, and how each is presented."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
+from benchmarks import fairness
 from benchmarks.runner import Runner
-from benchmarks.sections import clients, etcd_api, failover, servers, wan
+from benchmarks.sections import clients, etcd_api, failover, light_use, servers
 
 
 class Section(NamedTuple):
@@ -76,19 +78,28 @@ SECTIONS: Final = {
         ("rate", "p99_ms", "server_us", "written_kb", "rss_mib", "restart_s"),
         curves=("rate", "server_us", "rss_mib", "restart_s"),
     ),
-    "wan": Section(
-        wan.run_wan,
-        "EPaxos at five sites",
-        "One write at a time, with emulated delays between the sites.",
-        "Site",
-        ("p50_ms",),
-        bars="p50_ms",
+    "deposit": Section(
+        light_use.run_deposit,
+        "One deposit",
+        "One caller uses the blocking client. The comparison is a leader and a follower without any protocol logic.",
+        "Workload",
+        (*CLIENT_METRICS, "client_us"),
     ),
-    "stability": Section(
-        failover.run_stability,
-        "False elections",
-        "64 connections write at full speed, with a 100 ms timeout and no faults.",
-        "Duration",
-        ("leader_changes", "interruptions"),
+    "idle": Section(
+        light_use.run_idle, "Idle nodes", "Three bank nodes have no clients.", "Workload", ("cpu_percent",)
+    ),
+    "command": Section(
+        light_use.run_command, "One command", "The time from launch to exit.", "Command", ("elapsed_ms",)
+    ),
+    "fairness": Section(
+        light_use.run_fairness,
+        "Fairness",
+        "A light user's mean latency beside a user with 100 busy connections, relative to its latency alone.",
+        "Heavy workload",
+        fairness.METRICS,
     ),
 }
+SECTIONS.update(
+    (name, SECTIONS["etcd-api"]._replace(run=partial(etcd_api.run_etcd_api, workloads=[name]), title=title))
+    for name, title in (("put-1", "The etcd API with one caller"), ("put-8", "The etcd API with eight callers"))
+)

@@ -50,7 +50,7 @@ def run_state(runner: Runner) -> None:
                     load = runner.plan.writes._replace(keys=keys, spans_snapshots=True)
                     measurement = partial(measure, system, load, seconds)
                     runner.record(system.title, keys, partial(retry_on_load_error, measurement))
-                    for offset in range(1, system.nodes):
+                    for offset in range(1, system.nodes) if runner.plan.restarts else ():
                         runner.record(system.title, keys, partial(_restart_follower, system, offset))
 
 

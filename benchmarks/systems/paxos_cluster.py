@@ -45,7 +45,6 @@ class PaxosTwisted(WireSystem):
         timeout_ms: The failure detector's timeout, or None for the default.
         baseline: Another checkout, whose `.venv` creates and runs the nodes. It must use the same client protocol.
         application: The application. The load generator supports only "kv".
-        engine: The consensus engine.
         config: Extra YAML for the cluster configuration.
     """
 
@@ -61,7 +60,6 @@ class PaxosTwisted(WireSystem):
         *,
         baseline: Path | None = None,
         application: str = "kv",
-        engine: str = "multipaxos",
         config: str = "",
     ) -> None:
         super().__init__(nodes, timeout_ms)
@@ -79,7 +77,6 @@ class PaxosTwisted(WireSystem):
             "name": CLUSTER,
             "nodes": nodes,
             "application": application,
-            "engine": engine,
             "extra_config": config,
         }
 
@@ -112,6 +109,7 @@ class PaxosTwisted(WireSystem):
         try:
             send = partial(run, sessions, load.outstanding, SNAPSHOT_POLL_S, REQUEST_TIMEOUT_S)
             leader = self.cluster.apis[NodeId(self.leader())]
+            leader.timeout_s = REQUEST_TIMEOUT_S
             # Measure only whole intervals, so that the result does not depend on when the last snapshot was taken.
             _load_until_snapshot(send, leader)
             on_start()
