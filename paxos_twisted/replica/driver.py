@@ -8,7 +8,6 @@ The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twi
 """
 
 from collections.abc import Callable, Sequence
-from math import inf
 from typing import Any, get_args
 
 import msgspec
@@ -123,8 +122,7 @@ class Driver:
         self.is_ordered = recovered.partial_order_engine is None
         """Whether all replicas apply commands in the same total order."""
         self.now_ms = 0
-        self.commit_latency_s = inf
-        """The time that this node's latest run took to be decided."""
+        self._last_commit_s = 0.0
         self._last_tick_round = self.engine.round
         self.applied_hooks = [] if observers.on_applied is None else [observers.on_applied]
         """Observers that receive the first slot and the commands of each applied run."""
@@ -208,7 +206,8 @@ class Driver:
     def on_forwarded(self, run: ForwardedRun, is_draining: bool = False) -> None:
         """Handle a follower's run that has passed admission control."""
         self._forward_receiver.on_admitted(run, is_serving=self.accepts_commands and not is_draining)
-        self.expediter.on_forwarded(run.sender, self.proposal_queue.pending_count)
+        if run.sender in self._peers:  # The run may have been queued before its sender was removed.
+            self.expediter.on_forwarded(run.sender, self.proposal_queue.pending_count)
 
     def on_reads(self, batch: ReadBatch) -> None:
         """Handle reads that bypass the log."""
@@ -342,8 +341,13 @@ class Driver:
 
     @property
     def inflight_cost(self) -> int:
-        """The total cost of the requests that were admitted but not yet executed."""
+        """The total cost of the admitted requests that were neither executed nor forwarded."""
         return self._flow_control.compute_inflight_cost(self._sample_load())
+
+    @property
+    def quorum_latency_s(self) -> float:
+        """The time that the latest run or read index took, whichever is longer."""
+        return max(self._last_commit_s if self.engine.accepts_proposals else 0.0, self.reads.round_trip_ms / 1000)
 
     @property
     def is_throttled(self) -> bool:
@@ -538,9 +542,9 @@ class Driver:
                 apply_queue.add(run, None)
                 continue
             apply_queue.add(run, decoded[0])
-            self.commit_latency_s = self._clock() - decoded[1]
+            self._last_commit_s = self._clock() - decoded[1]
             if metrics is not None:
-                metrics.on_commit(self.commit_latency_s)
+                metrics.on_commit(self._last_commit_s)
         if output.decided:
             self._recorder.on_decided()
             if self._is_stopping:

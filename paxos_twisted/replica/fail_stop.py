@@ -39,13 +39,13 @@ class FailStopDriver:
 
     @property
     def inflight_cost(self) -> int:
-        """The total cost of the requests that were admitted but not yet executed."""
+        """The total cost of the admitted requests that were neither executed nor forwarded."""
         return self.driver.inflight_cost
 
     @property
-    def commit_latency_s(self) -> float:
-        """The time that this node's latest run took to be decided, or infinity if it has proposed none."""
-        return self.driver.commit_latency_s
+    def quorum_latency_s(self) -> float:
+        """The time that the latest run or read index took, whichever is longer."""
+        return self.driver.quorum_latency_s
 
     @property
     def is_throttled(self) -> bool:

@@ -69,11 +69,11 @@ class FlowControl:
         self._costs.append((self._admitted_count, cost))
 
     def compute_inflight_cost(self, load: LoadSample) -> int:
-        """Return the total cost of the requests that were admitted but not yet executed."""
+        """Return the total cost of the admitted requests that were neither executed nor forwarded."""
         applied, costs = self._admitted_count - load.pending_count, self._costs
         while costs and costs[0][0] <= applied:
             self._inflight_cost -= costs.popleft()[1]
-        return self._inflight_cost + load.read_cost + load.forwarded_cost
+        return self._inflight_cost + load.read_cost
 
     def compute_budget(self, load: LoadSample) -> int:
         """Return the remaining cost budget for new requests.
@@ -88,7 +88,7 @@ class FlowControl:
             or (is_throttled and load.snapshot_excess_bytes >= CHEAP_RESERVE_BYTES)
         ):
             return -CHEAP_RESERVE_COST
-        budget = self._max_cost - self.compute_inflight_cost(load)
+        budget = self._max_cost - self.compute_inflight_cost(load) - load.forwarded_cost
         if is_throttled and self._now_ms < self._throttled_until_ms:
             share = ceil(limits.throttled_cost_per_tick * self._max_cost / limits.inflight_cost)
             budget = min(budget, share - self._tick_cost - CHEAP_RESERVE_COST)

@@ -106,6 +106,8 @@ class ReadCoordinator:
         """Total cost of the pending reads."""
         self.reads_served = 0
         """Number of reads served so far."""
+        self.round_trip_ms = 0
+        """The duration of the last completed read index request."""
         self.may_end_epoch = False
         """Whether this node has proposed a reconfiguration in this epoch."""
         self._node = node
@@ -307,6 +309,7 @@ class ReadCoordinator:
         """Complete the in-flight request. Every write acknowledged before it was sent is at or below `slot`."""
         request, self._in_flight, self._claim = self._in_flight, None, None
         assert request is not None
+        self.round_trip_ms = self._clock() - request.sent_ms
         for peer, request_id in request.peer_requests.items():
             self._reply(peer, request_id, slot)
         self._await_apply(slot, request)

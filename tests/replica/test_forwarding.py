@@ -7,7 +7,7 @@ from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX, LIMITS
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.client import NoLeader, OpBatchReply, OpReply, OutcomeUnknown, RequestRejected
 from paxos_twisted.protocol.command import SettingsChange
-from paxos_twisted.protocol.forwarding import UNAVAILABLE, ForwardRejected
+from paxos_twisted.protocol.forwarding import UNAVAILABLE, ForwardedRun, ForwardRejected
 from paxos_twisted.replica import forwarding
 from paxos_twisted.replica.forwarding import FORWARD_TIMEOUT_MS
 from paxos_twisted.statemachine.users import make_session_id
@@ -221,3 +221,20 @@ def test_only_the_forwarder_gets_the_decision_at_once(format_version: int) -> No
         assert forwarder.engine.adu == leader.engine.adu == seq - 1
     # In format 6, the leader may run 0.3.0, so followers still ask for all decisions.
     assert (other.engine.acceptor.votes.stop, other.engine.adu) == ((40, 39) if format_version == 6 else (39, 38))
+
+
+def test_queued_run_of_a_removed_member_is_not_announced_to_it() -> None:
+    cluster, leader, host = start_cluster()
+    body, command = make_command(1)
+    leader.on_forwarded(ForwardedRun(44, 1, 0, body, 1, 1))
+    leader.on_requests(body, [command])
+    cluster.settle()
+    assert len(host.replies) == 1
+
+
+def test_follower_limits_heavy_readers_but_leaves_forwarded_commands_to_the_leader() -> None:
+    cluster, leader, _ = start_cluster()
+    follower = next(driver for driver in cluster.drivers.values() if driver is not leader)
+    body, command = make_command(1)
+    follower.forward(body, [command], 100)
+    assert (follower.inflight_cost, follower.quorum_latency_s) == (0, 0)

@@ -171,7 +171,7 @@ class FakeRequestSink:
     def __init__(self) -> None:
         self.is_congested = self.is_throttled = False
         self.budget = LIMITS.inflight_cost
-        self.inflight_cost, self.commit_latency_s = 0, 0.001
+        self.inflight_cost, self.quorum_latency_s = 0, 0.001
         self.is_busy = True
         self.durable_write_no = 0
         self.leader = NODE_1

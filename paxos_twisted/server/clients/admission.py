@@ -198,7 +198,7 @@ class AdmissionController:
             budget = (
                 -CHEAP_RESERVE_COST if self._pause is not None and self.is_paused else request_sink.admission_budget
             )
-            usage.update(self._turn.now, request_sink.commit_latency_s)
+            usage.update(self._turn.now, request_sink.quorum_latency_s)
             heavy_budget = usage.inflight_cost_max - request_sink.inflight_cost if usage.heavy_users else inf
             if queue.frames or budget <= 0 or heavy_budget <= 0 or self._turn_budget <= 0:
                 self._enqueue_incoming()
@@ -266,6 +266,7 @@ class AdmissionController:
                     self._requeue(source, payload, request, received_at)
                 elif source.uses_forwarding and isinstance(request, CommandRun) and self._is_serving_follower:
                     forwarded_cost += request.cost
+                    self._usage.costs[source.user_id] += request.cost
                     self._forward(source, request, received_at)
                 else:
                     total_cost += request.cost

@@ -36,7 +36,7 @@ SHARE_COST_MIN: Final = 16
 """The cost in flight per active user, while there are light users."""
 
 SHARE_COST_PER_S: Final = 4000
-"""The share per second of commit latency, if that is more. Small runs do not speed up a slow disk or network."""
+"""The share per second of quorum latency, if that is more. Small runs do not speed up a slow disk or network."""
 
 
 class UsageTracker:
@@ -54,9 +54,9 @@ class UsageTracker:
         self._period_end_s = -inf
         self._min_latency_s = inf
 
-    def update(self, now_s: float, commit_latency_s: float) -> None:
-        """Record the latest commit latency, and start a new period if it is due."""
-        self._min_latency_s = min(self._min_latency_s, commit_latency_s)
+    def update(self, now_s: float, quorum_latency_s: float) -> None:
+        """Record the latest quorum latency, and start a new period if it is due."""
+        self._min_latency_s = min(self._min_latency_s, quorum_latency_s)
         if now_s < self._period_end_s:
             return
         highest = max(self.costs.values(), default=0)

@@ -130,12 +130,12 @@ class RequestSink(Protocol):
 
     @property
     def inflight_cost(self) -> int:
-        """The total cost of the requests that were admitted but not yet executed."""
+        """The total cost of the admitted requests that were neither executed nor forwarded."""
         ...
 
     @property
-    def commit_latency_s(self) -> float:
-        """The time that this node's latest run took to be decided, or infinity if it has proposed none."""
+    def quorum_latency_s(self) -> float:
+        """The time that the latest run or read index took, whichever is longer."""
         ...
 
     @property

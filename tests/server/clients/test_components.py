@@ -196,7 +196,7 @@ def test_forwarded_runs_wait_for_the_budget_and_are_queued_fairly() -> None:
 
 
 @pytest.mark.parametrize(
-    ("counts", "commit_latency_s", "admitted"),
+    ("counts", "quorum_latency_s", "admitted"),
     [
         pytest.param({1: 100, 2: 1}, 0.001, 32, id="a light user"),
         pytest.param({1: 100, 3: 100, 2: 1}, 0.001, 48, id="two heavy users"),
@@ -205,10 +205,10 @@ def test_forwarded_runs_wait_for_the_budget_and_are_queued_fairly() -> None:
         pytest.param({1: 100}, 0.001, 200, id="a single user"),
     ],
 )
-def test_work_ahead_of_a_light_user_is_bounded(counts: dict[int, int], commit_latency_s: float, admitted: int) -> None:
+def test_work_ahead_of_a_light_user_is_bounded(counts: dict[int, int], quorum_latency_s: float, admitted: int) -> None:
     pipeline = Pipeline()
     sink, admission = pipeline.sink, pipeline.admission
-    sink.commit_latency_s = commit_latency_s
+    sink.quorum_latency_s = quorum_latency_s
 
     def on_forwarded(run: ForwardedRun, *, is_draining: bool) -> None:
         sink.inflight_cost += run.cost
