@@ -51,7 +51,7 @@ def get_leader_address(cluster: LocalCluster) -> tuple[str, int]:
 
 
 def run_deposits(cluster: LocalCluster, connections: int, outstanding: int, seconds: float) -> Sample:
-    """Send unbatched deposits to the leader of a plaintext bank cluster."""
+    """Send deposits to the leader of a plaintext bank cluster."""
     address, name = get_leader_address(cluster), cluster.config.shared.cluster
     deposits = pack_ragged(encode_deposits(range(1, KEY_COUNT + 1)))
     return run_load(lambda: PaxosSession(address, 30.0, name, "bank", deposits, 0), connections, outstanding, seconds)

@@ -32,16 +32,15 @@ from benchmarks.load import LoadError
 from benchmarks.options import COUNT
 from benchmarks.results import METRIC_LABELS, Metrics
 from benchmarks.sample import summarize
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankOpBatch
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp
 from paxos_twisted.apps.chat.state_machine import History, Post, Rooms
 from paxos_twisted.apps.kv.state_machine import Get, List, Put
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.client import ReadRequest, ReadRequestBatch
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, UserWelcome
 from paxos_twisted.security.identity import load_client_identity
@@ -68,7 +67,6 @@ LONG_POSTS = [Post("room", bytes([n]) * 16, "ann", "x" * 2000) for n in range(60
 HEAVY_WORKLOADS = {
     "deposits": HeavyWorkload("bank", 100, 32, BankOp(DEPOSIT, 1, 1)),
     "single deposits": HeavyWorkload("bank", 100, 1, BankOp(DEPOSIT, 1, 1)),
-    "batches": HeavyWorkload("bank", 4, 1, BankOpBatch.from_ops([BankOp(DEPOSIT, n, 1) for n in range(OP_BATCH_MAX)])),
     "connections": HeavyWorkload("bank", 100, 1, None),
     "large values": HeavyWorkload("kv", 100, 1, Put("large", bytes(65536))),
     "lists": HeavyWorkload("kv", 100, 8, List()),
@@ -123,9 +121,7 @@ class Client:
         for op in ops:
             self.seq += 1
             request: Any = Command(self.client, 0, self.seq, oldest, op)
-            if isinstance(op, BankOpBatch):
-                request = OpBatch(self.client, 0, self.seq, oldest, op)
-            elif self.supports_reads and self.application.is_read(op):
+            if self.supports_reads and self.application.is_read(op):
                 request = ReadRequestBatch(0, (ReadRequest(self.client, self.seq, op),))
             frames.append(encode_frame(msgspec.msgpack.encode(request)))
         self.socket.sendall(b"".join(frames))

@@ -25,12 +25,12 @@ from rich.console import Console
 
 import paxos_twisted
 from benchmarks.clusters import get_leader_address, run_cluster, run_deposits, scratch_directory
-from benchmarks.compiled import ByteArray, pack_ragged
-from benchmarks.load import BATCH_SIZE, LoadError, run_load
+from benchmarks.compiled import pack_ragged
+from benchmarks.load import LoadError, run_load
 from benchmarks.options import COUNT, DURATION, directory_option
 from benchmarks.retry import retry_on_load_error
 from benchmarks.sample import Sample
-from benchmarks.systems.paxos_protocol import BatchSession, encode_deposit_batch
+from benchmarks.systems.paxos_protocol import PaxosSession, encode_deposits
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster
@@ -50,14 +50,6 @@ FIRST_ACCOUNT = 2**16
 """The first account number. It is chosen so that all account numbers have the same encoded length."""
 
 
-def build_fill_batches(accounts: int) -> ByteArray:
-    """Build batches that make one deposit into each account."""
-    end = FIRST_ACCOUNT + accounts
-    return pack_ragged(
-        [encode_deposit_batch(range(first, first + BATCH_SIZE)) for first in range(FIRST_ACCOUNT, end, BATCH_SIZE)]
-    )
-
-
 class Harness:
     """A cluster under test and its load generator."""
 
@@ -72,7 +64,7 @@ class Harness:
         return status if isinstance(status, NodeStatus) else None
 
     def load(self, seconds: float) -> Sample:
-        """Send unbatched deposits, with one in flight per connection."""
+        """Send deposits, with one in flight per connection."""
         return run_deposits(self.cluster, self.connections, 1, seconds)
 
     def load_while(self, work: Callable[[], object], seconds_min: float) -> tuple[Sample, float]:
@@ -109,17 +101,16 @@ class Harness:
         return Sample(len(rtts), sum(sample.seconds for sample in samples), rtts), elapsed
 
     def fill(self, accounts: int) -> None:
-        """Deposit into at least `accounts` accounts, creating those that do not exist."""
-        batches = build_fill_batches(accounts)
+        """Deposit into `accounts` accounts, creating those that do not exist."""
+        deposits = pack_ragged(encode_deposits(range(FIRST_ACCOUNT, FIRST_ACCOUNT + accounts)))
 
-        def send_batches(first: int) -> int:
-            seconds = 0.5 if len(batches) - first < 4 else 2.0
-            dial = partial(BatchSession, get_leader_address(self.cluster), 30.0, self.name, "bank", batches, first)
-            return run_load(dial, 1, 1, seconds).commands
+        def send_deposits(first: int) -> int:
+            dial = partial(PaxosSession, get_leader_address(self.cluster), 30.0, self.name, "bank", deposits, first)
+            return run_load(dial, connections=1, outstanding=512, seconds=0.5).commands
 
         completed = 0
-        while completed < len(batches):
-            completed += retry_on_load_error(partial(send_batches, completed))
+        while completed < accounts:
+            completed += retry_on_load_error(partial(send_deposits, completed))
 
     def snapshot(self) -> None:
         """Trigger a snapshot on every node, and wait until all snapshots are durable."""

@@ -42,8 +42,6 @@ KEY_COUNT = 1000
 
 VALUE_BYTES = 256
 
-BATCH_SIZE = 8190
-"""Number of transactions per request in batched workloads."""
 
 REPLIES_PER_S_MAX = 1_000_000
 """Upper bound on throughput, used to size the latency buffer. Untouched pages of the buffer use no memory."""

@@ -7,7 +7,7 @@ from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand,
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.row_validation import InvalidRow, RowValidator
-from paxos_twisted.statemachine.application import Application, Footprint, Message, MetricSpec, PackedOps, Record
+from paxos_twisted.statemachine.application import Application, Footprint, Message, MetricSpec, Record
 from paxos_twisted.statemachine.table import Table
 
 __all__ = [
@@ -24,7 +24,6 @@ __all__ = [
     "Meta",
     "MetricSpec",
     "OpGenerator",
-    "PackedOps",
     "Record",
     "RowValidator",
     "Table",

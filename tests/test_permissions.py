@@ -18,7 +18,7 @@ from paxos_twisted.apps.etcd import operations as etcd
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.protocol.command import Command, OpBatch, Rejection, UserChange
+from paxos_twisted.protocol.command import Command, Rejection, UserChange
 from paxos_twisted.security.identity import make_token_identity
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import hash_token, make_session_id
@@ -140,10 +140,7 @@ def test_operation_requires_its_permissions(name: str, op: Any, required: list[s
         client = make_session_id(1, number)
         # The first command of a session and the later ones take different paths.
         commands: list[Any] = [Command(client, NO_SLOT, seq, seq, op) for seq in (1, 2)]
-        if name == "bank":  # An allowed operation must not authorize the rest of its batch.
-            ops = bank.BankOpBatch.from_ops([bank.BankOp(bank.DEPOSIT, 1, 1), op])
-            commands += [OpBatch(client, NO_SLOT, 3, 3, ops), None]
-        results = state.apply(Slot(state.applied + 1), commands)[:3]
+        results = state.apply(Slot(state.applied + 1), commands)
         if application.is_read(op):
             results.append(state.read(op, client, lambda: 0))
         is_allowed = "all" in granted or all(choices.intersection(granted) for choices in required)

@@ -14,13 +14,13 @@ import msgspec
 from benchmarks.compiled import ByteArray, IntArray, compiled, put_bytes, put_row, put_uint32, read_uint32
 from benchmarks.load import LoadError, Session
 from benchmarks.load_loop import ERROR_REPLY, Codec
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp, BankOpBatch
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import ProtocolError, Reply
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, HandshakeRejected
 
-COMMAND, REPLY, OP_BATCH, OP_BATCH_REPLY, REQUEST_BATCH, REPLY_BATCH, READS = 1, 2, 11, 12, 13, 14, 15
+COMMAND, REPLY, REQUEST_BATCH, REPLY_BATCH, READS = 1, 2, 13, 14, 15
 """Message tags."""
 UINT8, UINT32, UINT64, INT64, STR8, BIN8, BIN16, ARRAY16 = 0xCC, 0xCE, 0xCF, 0xD3, 0xD9, 0xC4, 0xC5, 0xDC
 """MessagePack format markers."""
@@ -33,11 +33,6 @@ _reply_decoder = msgspec.msgpack.Decoder(Reply | ProtocolError)
 def encode_deposits(accounts: Iterable[int]) -> list[bytes]:
     """Encode a deposit of 1 for each account."""
     return [_encode(BankOp(DEPOSIT, account, 1)) for account in accounts]
-
-
-def encode_deposit_batch(accounts: Iterable[int]) -> bytes:
-    """Encode one batch that deposits 1 into each account."""
-    return _encode(BankOpBatch.from_ops([BankOp(DEPOSIT, account, 1) for account in accounts]))
 
 
 @compiled
@@ -115,7 +110,7 @@ def parse_replies(
                 count = int(data[cursor + 2]) & 15
                 cursor += 3
         for _index in range(count):
-            if data[cursor + 1] != REPLY and data[cursor + 1] != OP_BATCH_REPLY:
+            if data[cursor + 1] != REPLY:
                 return ERROR_REPLY, offset, control_len
             seq_offset = skip_value(data, cursor + 2)
             request_ids[reply_count] = read_uint(data, seq_offset) - 1
@@ -167,7 +162,6 @@ class PaxosSession(Session):
     """One client session on one connection."""
 
     codec = Codec(write_requests, parse_replies)
-    tag = COMMAND
 
     def __init__(
         self,
@@ -192,17 +186,10 @@ class PaxosSession(Session):
         response = _handshake_decoder.decode(data[4 : 4 + length])
         if isinstance(response, HandshakeRejected):
             raise LoadError(f"the node rejected the handshake: {response.text}")
-        self.header = struct.pack(">BBBQBq", 0x96, self.tag, UINT64, self._client, INT64, response.applied)
+        self.header = struct.pack(">BBBQBq", 0x96, COMMAND, UINT64, self._client, INT64, response.applied)
         self.unparsed = data[4 + length :]  # A follower sends a redirect right after the handshake.
 
     def decode_error(self, data: bytes) -> LoadError:
         (length,) = struct.unpack_from(">I", data)
         reply = _reply_decoder.decode(data[4 : 4 + length])
         return LoadError(f"expected a reply, got {str(reply)[:200]}")
-
-
-class BatchSession(PaxosSession):
-    """A session whose requests are operation batches. Use it with one request in flight."""
-
-    tag = OP_BATCH
-    receive_buffer_bytes = 2**19

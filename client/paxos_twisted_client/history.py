@@ -3,13 +3,12 @@
 See `docs/linearizability.md` for the format.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import IO, Any
 
 import msgspec
 
 from paxos_twisted.apps.cli import AppCli
-from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted_client.core.pool import DiscoveryStep
 from paxos_twisted_client.core.session import FAILED, OK, Request
@@ -60,17 +59,6 @@ class UnknownEntry(FailEntry, tag_field="type", tag="unknown", gc=False, omit_de
     """A history entry for a request that may have been applied, or may still be."""
 
 
-def _iter_operations(request: Request) -> Iterator[tuple[int, Any, Any]]:
-    """Yield (seq, operation, result or None) for a request. Each operation in a batch gets its own sequence number."""
-    if type(request.op) is not tuple:
-        yield request.seq, request.op, request.result
-        return
-    results = request.result if request.outcome == OK else [None] * len(request.op)
-    first_seq = (request.seq - 1) * OP_BATCH_MAX + 1
-    for offset, (op, result) in enumerate(zip(request.op, results, strict=True)):
-        yield first_seq + offset, op, result
-
-
 class HistoryWriter:
     """A buffered history writer. Entries are written in call order, so their timestamps never decrease."""
 
@@ -87,8 +75,7 @@ class HistoryWriter:
 
     def record_invocation(self, process: int, request: Request, now_ns: int) -> None:
         """Record the start of a request. This must be called before the request reaches the network."""
-        for seq, op, _ in _iter_operations(request):
-            self._write(InvokeEntry(now_ns, process, request.client, seq, self._op_to_json(op)))
+        self._write(InvokeEntry(now_ns, process, request.client, request.seq, self._op_to_json(request.op)))
 
     def record_completion(self, process: int, request: Request, steps: Sequence[DiscoveryStep] = ()) -> None:
         """Record the outcome of a completed request.
@@ -101,20 +88,12 @@ class HistoryWriter:
         steps = tuple(steps)  # An empty tuple equals the default and is omitted from the JSON.
         sent = request.sent_ns if request.attempts and (steps or request.attempts > 1) else None
         attempts = max(request.attempts, 1)
-        time_ns, client = request.finished_ns, request.client
-        entry_type = FailEntry if request.outcome == FAILED else UnknownEntry
-        for seq, op, result in _iter_operations(request):
-            if request.outcome == OK:
-                result_json = self._result_to_json(result)
-                self._write(
-                    OkEntry(time_ns, process, client, seq, self._op_to_json(op), result_json, sent, attempts, steps)
-                )
-            else:
-                self._write(
-                    entry_type(
-                        time_ns, process, client, seq, self._op_to_json(op), request.reason, sent, attempts, steps
-                    )
-                )
+        call = request.finished_ns, process, request.client, request.seq, self._op_to_json(request.op)
+        if request.outcome == OK:
+            self._write(OkEntry(*call, self._result_to_json(request.result), sent, attempts, steps))
+        else:
+            entry_type = FailEntry if request.outcome == FAILED else UnknownEntry
+            self._write(entry_type(*call, request.reason, sent, attempts, steps))
 
     def flush(self) -> None:
         """Write all buffered entries to the file, without an fsync."""

@@ -25,10 +25,6 @@ class WorkloadProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Probability that a client restarts with a new session instead of retrying on another node."""
     short_timeout_share: float = 0.0
     """Probability that a client abandons its requests within a second."""
-    batch_share: float = 0.0
-    """Probability that a request is an operation batch, if the application supports batches."""
-    batch_size_max: int = 20
-    """Maximum number of operations in a batch. It must be at least 2."""
     reads: bool | None = None
     """True for only reads, which bypass the log; False for only writes; None for both."""
     allow_stale_reads: bool = False

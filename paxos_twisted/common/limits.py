@@ -173,9 +173,6 @@ CHEAP_RESERVE_BYTES: Final = 4 * 1024 * 1024
 BYTES_PER_COST_UNIT: Final = 1024
 """Request bytes that count as one unit of cost, for copying, sending and writing them."""
 
-BATCH_OPS_PER_COST_UNIT: Final = 4
-"""Operations of an `OpBatch` that count as one unit of cost, assuming that each creates a row."""
-
 BUSY_COMMANDS: Final = 2048
 """Number of pending commands at which a node reports that it is busy."""
 
@@ -191,17 +188,11 @@ Most of this memory is shared with the engine's log.
 TAIL_REPLY_BYTES: Final = 1024 * 1024
 """Target size of a log tail reply. The last run may exceed it."""
 
-OP_BATCH_MAX: Final = 8190
-"""Maximum number of operations in an `OpBatch`. Two full batches fit in the default window (`alpha`)."""
-
 REQUEST_BATCH_MAX: Final = 4096
 """Maximum number of commands in one client frame, so that decoding it does not delay other clients."""
 
 REPLY_FRAME_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Maximum size of a frame sent to a client. It must hold the reply to a full `OpBatch`."""
-
-COMPACT_RESULT_BYTES_MAX: Final = 24
-"""Maximum size of one compact result in the reply to an `OpBatch`. The bank's largest is 20 bytes."""
+"""Maximum size of a frame sent to a client."""
 
 REVOKED_ISSUE_TIMES_MAX: Final = 32
 """Maximum number of postdated certificates revoked individually per user. The latest are kept."""
@@ -437,10 +428,7 @@ APPLIED_LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 
 assert NATIVE_COMMAND_BYTES_MAX < CLIENT_FRAME_BYTES_MAX
 assert COMMAND_BYTES_MAX + 2 * LIMITS.chunk_bytes < SNAPSHOT_CHUNK_BYTES_MAX < COMMIT_BYTES_MAX
-assert OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX + HANDSHAKE_BYTES_MAX < REPLY_FRAME_BYTES_MAX <= SNAPSHOT_CHUNK_BYTES_MAX
-assert LIMITS.session_bytes > OP_BATCH_MAX * COMPACT_RESULT_BYTES_MAX
-assert 2 * OP_BATCH_MAX < ALPHA_MAX
-assert LIMITS.proposals > OP_BATCH_MAX * 8
+assert HANDSHAKE_BYTES_MAX < REPLY_FRAME_BYTES_MAX <= SNAPSHOT_CHUNK_BYTES_MAX
 assert LIMITS.apply_cost_per_turn < LIMITS.inflight_cost
 assert NATIVE_COMMAND_BYTES_MAX <= LIMITS.run_bytes <= COMMAND_BYTES_MAX < LIMITS.window_bytes < PROPOSED_BYTES_MAX
 assert LIMITS.window_bytes + COMMAND_BYTES_MAX < LIMITS.unapplied_bytes

@@ -12,13 +12,11 @@ class BatchQueue:
     Args:
         alpha: The maximum number of slots in a run.
         run_bytes: The maximum size of a run that has more than one batch.
-        honor_avoid_split: Whether a batch marked `avoid_split` waits until all of it fits in the window.
     """
 
-    def __init__(self, alpha: int, run_bytes: int, *, honor_avoid_split: bool = False) -> None:
+    def __init__(self, alpha: int, run_bytes: int) -> None:
         self.alpha = alpha
         self.run_bytes = run_bytes
-        self.honor_avoid_split = honor_avoid_split
         self.count = 0
         """The number of queued commands."""
         self._queue: deque[Batch] = deque()
@@ -28,18 +26,13 @@ class BatchQueue:
         self._queue.append(batch)
         self.count += batch.count
 
-    def must_wait(self, free_slots: int) -> bool:
-        """Return whether the next batch should wait for more than `free_slots`. The queue must not be empty."""
-        batch = self._queue[0]
-        return batch.avoid_split and self.honor_avoid_split and free_slots < batch.count <= self.alpha
-
     def take(self, free_slots: int) -> Batch | None:
         """Dequeue a run of at most `free_slots` commands, or return None if the queue is empty."""
         bodies: list[bytes] = []
         size = slots = 0
         while self._queue and slots < free_slots:
             batch = self._queue[0]
-            if bodies and (size + len(batch.body) > self.run_bytes or self.must_wait(free_slots - slots)):
+            if bodies and size + len(batch.body) > self.run_bytes:
                 break
             self._queue.popleft()
             if batch.count > free_slots - slots:

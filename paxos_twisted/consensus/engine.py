@@ -74,8 +74,6 @@ class Batch(msgspec.Struct, frozen=True, gc=False):
 
     body: bytes
     count: int
-    avoid_split: bool = False
-    """Whether to wait until the whole batch fits in the window. A batch larger than the window is still split."""
 
     @classmethod
     def from_values(cls, values: Iterable[Any]) -> "Batch":

@@ -23,7 +23,7 @@ from paxos_twisted.common.limits import APPLIED_LOG_BYTES_MAX
 from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter
 from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch
+from paxos_twisted.protocol.command import Command, KeyedCommand
 
 _encode = msgspec.json.Encoder().encode
 
@@ -40,22 +40,13 @@ class AppliedLog:
         # Use O_RDWR because opening a FIFO write-only blocks until it has a reader.
         fd = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
         self.output = NonBlockingWriter(FileDescriptorWriter(fd).write, _format_drop_notice, APPLIED_LOG_BYTES_MAX)
-        # The last command, if it was a batch. Its remaining slots contain no-ops.
-        self._batch: OpBatch[Any] | None = None
-        self._batch_slot = 0
 
-    def on_applied(self, slot: Slot, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> None:
+    def on_applied(self, slot: Slot, commands: Sequence[Command[Any] | None]) -> None:
         """Log commands that were applied in consecutive slots, starting at `slot`."""
         lines = []
         for current_slot, command in enumerate(commands, slot):
-            if command is not None:
-                self._batch = command if type(command) is OpBatch else None
-                self._batch_slot = current_slot
-            batch, index = self._batch, current_slot - self._batch_slot
             line: dict[str, object]
-            if batch is not None and index < len(batch.ops):
-                line = {"slot": current_slot, "client": batch.client, "seq": batch.seq, "op": to_json(batch.ops[index])}
-            elif command is None or type(command) is OpBatch:
+            if command is None:
                 line = {"slot": current_slot, "op": None}
             else:
                 line = {"slot": current_slot, "client": command.client, "seq": command.seq, "op": to_json(command.op)}

@@ -19,7 +19,7 @@ from paxos_twisted.observability.trace_templates import (
     format_slots,
 )
 from paxos_twisted.observability.trace_types import DECIDED, TraceLine, Transition
-from paxos_twisted.protocol.command import Command, OpBatch, wrap_in_array
+from paxos_twisted.protocol.command import Command, RemovedBatch, wrap_in_array
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -29,7 +29,7 @@ DECODED_COMMANDS_MAX: Final = 100
 VALUE_LENGTH_MAX: Final = 24
 """Maximum number of characters shown for each operation field."""
 
-AnyCommand = Command[Any] | OpBatch[Any] | None
+AnyCommand = Command[Any] | None
 
 
 class TraceFormatter:
@@ -121,12 +121,12 @@ def describe_commands(application: Application, commands: Sequence[AnyCommand], 
     return f'"{describe_command(application, commands[0])}"{suffix}'
 
 
-def describe_command(application: Application, command: AnyCommand) -> str:
+def describe_command(application: Application, command: AnyCommand | RemovedBatch) -> str:
     """Describe one command in a few words."""
     if command is None:
         return "no-op"
-    if type(command) is OpBatch:
-        return f"a batch of {len(command.ops)}"
+    if isinstance(command, RemovedBatch):
+        return "an operation batch"
     if command.op is None:
         return "a barrier"
     if description := application.describe(command.op):

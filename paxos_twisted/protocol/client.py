@@ -5,18 +5,17 @@ encoding byte by byte.
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Final, Generic, TypeVar, cast
+from typing import Annotated, Any, Final, Generic, TypeVar
 
 import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.limits import LIMITS, NODE_ID_MAX, NODES_MAX, REQUEST_BATCH_MAX, TOPIC_CHARACTERS_MAX
 from paxos_twisted.common.types import ClientId, NodeId
-from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Rejection, Run, wrap_in_array
+from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection, Run, wrap_in_array
 
 Op = TypeVar("Op")
 Result = TypeVar("Result")
-CompactResult = TypeVar("CompactResult")
 Event = TypeVar("Event")
 
 WireClientId = Annotated[ClientId, Meta(ge=0)]
@@ -29,15 +28,6 @@ class OpReply(msgspec.Struct, Generic[Result], array_like=True, tag=2, frozen=Tr
     seq: int
     result: Result
     """The application's result, of type `Application.result_type`."""
-
-
-class OpBatchReply(msgspec.Struct, Generic[CompactResult], array_like=True, tag=12, frozen=True, gc=False):
-    """The results of an `OpBatch`, in operation order."""
-
-    client: WireClientId
-    seq: int
-    result: tuple[CompactResult, ...]
-    """One compact result per operation. See `PackedOps.expand_results`."""
 
 
 class RequestRejected(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
@@ -91,16 +81,13 @@ class ProtocolError(msgspec.Struct, array_like=True, tag=7, frozen=True, gc=Fals
     text: str
 
 
-Reply = OpReply[Any] | OpBatchReply[Any] | RequestRejected | Redirect | NoLeader | OutcomeUnknown
+Reply = OpReply[Any] | RequestRejected | Redirect | NoLeader | OutcomeUnknown
 
 REJECTION_MESSAGES: Final = {
     "invalid": "the request acknowledges its own reply",
     "expired": "the session has expired; use a new client ID",
     "stale": "the request was already acknowledged and its result has been discarded",
-    "window": (
-        f"the request is {LIMITS.session_window} or more ahead of the oldest unacknowledged request, or is an "
-        "operation batch with an unacknowledged predecessor"
-    ),
+    "window": f"the request is {LIMITS.session_window} or more ahead of the oldest unacknowledged request",
     "reused": "the sequence number was already used for a different operation",
     "quota": "quota exceeded for the cluster or for this user; delete data to free space",
     "failed": "the application raised an exception; nothing was changed",
@@ -113,6 +100,8 @@ REJECTION_MESSAGES: Final = {
     ),
 }
 """Human-readable message for each `Rejection.reason`. The replicated state stores only the codes."""
+
+REMOVED_BATCH_MESSAGE: Final = "operation batches are no longer supported; use --outstanding instead of --batch"
 
 FINAL_REJECTIONS = frozenset(REJECTION_MESSAGES)
 """Values of `RequestRejected.reason` for which a retry cannot succeed."""
@@ -252,11 +241,9 @@ def make_rejection_reply(client: ClientId, seq: int, rejection: Rejection) -> Re
     return RequestRejected(client, seq, rejection.reason, text)
 
 
-def make_reply(command: Command[Any] | OpBatch[Any], result: Any) -> Reply:
+def make_reply(command: Command[Any], result: Any) -> Reply:
     """Build the reply for a result returned by `ReplicatedState.apply`."""
     client, seq = command.client, command.seq
     if type(result) is Rejection:
         return make_rejection_reply(client, seq, result)
-    if type(command) is OpBatch:
-        return OpBatchReply(client, seq, cast(Any, msgspec.Raw(result)))
     return OpReply(client, seq, result)

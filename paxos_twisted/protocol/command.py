@@ -1,6 +1,6 @@
 """Log commands, and helpers that handle runs of commands without re-encoding them."""
 
-from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar, final
+from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -10,7 +10,6 @@ from paxos_twisted.common.limits import IDEMPOTENCY_KEY_CHARACTERS_MAX
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 
 Op = TypeVar("Op")
-Ops = TypeVar("Ops")
 
 CLIENT_ID_MAX = 2**63 - 1
 """Highest session ID of the operator. Other users have higher IDs; see `paxos_twisted.statemachine.users`."""
@@ -42,29 +41,19 @@ class KeyedCommand(Command[Op], Generic[Op], tag=25, frozen=True):
     idempotency_key: IdempotencyKey
 
 
-@final
-class OpBatch(msgspec.Struct, Generic[Ops], array_like=True, tag=11, frozen=True, gc=False, forbid_unknown_fields=True):
-    """Several operations of one session in one request, applied consecutively and exactly once.
-
-    The batch occupies one slot per operation, but is stored entirely in the first; the rest are no-ops (see
-    `pad_op_batch`). A single decision therefore covers it, and no crash or leader change can leave it partially
-    applied.
-    """
+class RemovedBatch(msgspec.Struct, array_like=True, tag=11, frozen=True, gc=False):
+    """The header of an operation batch from version 0.3.0, which is never proposed or applied. Its reply had tag 12."""
 
     client: Annotated[ClientId, Meta(ge=0)]
-    session_start: Annotated[int, Meta(ge=-1)]
-    seq: Annotated[int, Meta(ge=1)]
-    """Sequence number of the whole batch."""
-    ack: Annotated[int, Meta(ge=1)]
-    """Always equal to `seq`, so that a session caches the results of at most one batch."""
-    ops: Ops
-    """Between 1 and `OP_BATCH_MAX` operations in the application's `PackedOps` encoding."""
+    session_start: int
+    seq: int
+
+    op: ClassVar[None] = None
 
 
-def make_request_type(op_type: Any, op_batch_type: Any) -> Any:
-    """Return the type for decoding an application's requests. `op_batch_type` is None without batch support."""
-    command_type: Any = Command[op_type] | KeyedCommand[op_type]
-    return command_type if op_batch_type is None else command_type | OpBatch[op_batch_type]
+def make_request_type(op_type: Any) -> Any:
+    """Return the type for decoding an application's requests."""
+    return Command[op_type] | KeyedCommand[op_type]
 
 
 NOOP = b"\xc0"
@@ -207,11 +196,6 @@ Run = bytes
 _raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
-def pad_op_batch(raw: bytes, op_batch: "OpBatch[Any]") -> Run:
-    """Pad the encoded batch `raw` with no-ops to a run of one slot per operation."""
-    return raw + NOOP * (len(op_batch.ops) - 1)
-
-
 def wrap_in_array(body: Run, count: int) -> bytes:
     """Wrap a run in a msgpack array, so that it can be decoded in one call."""
     return b"\xdd" + count.to_bytes(4, "big") + body
@@ -230,10 +214,6 @@ def is_valid_run(body: Run, count: int) -> bool:
     """Return whether `body` contains exactly `count` msgpack values."""
     if count > len(body):
         return False
-    commands = body.rstrip(NOOP)
-    noops = len(body) - len(commands)
-    if 1 < noops < count and is_valid_run(commands, count - noops):
-        return True  # Fast path for an `OpBatch`: its padding need not be decoded.
     try:
         _raw_decoder.decode(wrap_in_array(body, count))
     except (msgspec.DecodeError, RecursionError):

@@ -13,7 +13,7 @@ UNAVAILABLE: Final = "unavailable"
 
 
 class ForwardedRun(msgspec.Struct, array_like=True, tag=220, frozen=True, gc=False):
-    """Commands of one user, or one `OpBatch`, that a follower submits to the leader for its clients."""
+    """Commands of one user that a follower submits to the leader for its clients."""
 
     sender: NodeId
     run_id: int

@@ -8,20 +8,15 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from paxos_twisted.common.limits import BATCH_OPS_PER_COST_UNIT, Limits
+from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica.interfaces import LatencyRecorder
 from paxos_twisted.statemachine.application import Application, get_cost_function
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
-Commands = Sequence[Command[Any] | OpBatch[Any] | None]
-
-
-def compute_op_batch_cost(op_batch: OpBatch[Any]) -> int:
-    """Return the cost of applying an operation batch."""
-    return 1 + len(op_batch.ops) // BATCH_OPS_PER_COST_UNIT
+Commands = Sequence[Command[Any] | None]
 
 
 class ApplyQueue:
@@ -170,10 +165,8 @@ class ApplyQueue:
         total = 0
         is_variable = self._state.application.has_variable_cost if self._has_variable_costs else None
         for count, command in enumerate(commands):
-            if command is None or command.client < 0:
+            if command is None or command.op is None:
                 cost = 0
-            elif type(command) is OpBatch:
-                cost = compute_op_batch_cost(command)
             else:
                 cost = 1 if cost_function is None else cost_function(command.op)
             if cost and total + cost > max_cost and not (may_exceed_budget and total == 0):

@@ -32,7 +32,6 @@ from paxos_twisted.protocol.command import (
     HashCheckpoint,
     InternalCommand,
     MemberInfo,
-    OpBatch,
     Reconfiguration,
     Run,
     SettingsChange,
@@ -189,15 +188,12 @@ class Driver:
         else:
             self._request_handler.redirect(commands, self.status)
 
-    def on_request(self, raw: bytes, command: Command[Any] | OpBatch[Any]) -> None:
+    def on_request(self, raw: bytes, command: Command[Any]) -> None:
         """Handle one client command, whose original encoding is `raw`."""
-        if self.accepts_commands:
-            self._request_handler.on_request(raw, command)
-        else:
-            self._request_handler.redirect((command,), self.status)
+        self.on_requests(raw, (command,))
 
-    def forward(self, body: Run, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
-        """Send commands of one user, or a single `OpBatch`, to the leader instead of redirecting their clients."""
+    def forward(self, body: Run, commands: Sequence[Command[Any]], cost: int) -> None:
+        """Send commands of one user to the leader instead of redirecting their clients."""
         if self.state.application.format < PROMPT_FORWARDING_FORMAT:
             self.expediter.request()
         self.forwarder.submit(body, commands, cost)

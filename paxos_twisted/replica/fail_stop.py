@@ -9,7 +9,7 @@ from typing import Any
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, LinkState
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.reads import ReadBatch
@@ -79,10 +79,7 @@ class FailStopDriver:
     def on_requests(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
         self.call(self.driver.on_requests, body, commands, cost)
 
-    def on_op_batch(self, raw: bytes, op_batch: OpBatch[Any]) -> None:
-        self.call(self.driver.on_request, raw, op_batch)
-
-    def forward(self, body: bytes, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
+    def forward(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
         self.call(self.driver.forward, body, commands, cost)
 
     def on_forwarded(self, run: ForwardedRun, *, is_draining: bool) -> None:

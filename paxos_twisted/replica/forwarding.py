@@ -25,8 +25,8 @@ import msgspec
 from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX, CHEAP_RESERVE_COST
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, ClientId, NodeId
 from paxos_twisted.consensus.engine import Engine, LinkState
-from paxos_twisted.protocol.client import NoLeader, OutcomeUnknown, Reply, RequestRejected
-from paxos_twisted.protocol.command import Command, OpBatch, Run, wrap_in_array
+from paxos_twisted.protocol.client import REMOVED_BATCH_MESSAGE, NoLeader, OutcomeUnknown, Reply, RequestRejected
+from paxos_twisted.protocol.command import Command, RemovedBatch, Run, wrap_in_array
 from paxos_twisted.protocol.forwarding import UNAVAILABLE, ForwardedRun, ForwardRejected
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.interfaces import Network, ReplicaIO
@@ -93,18 +93,18 @@ class Forwarder:
         self._unsent_bodies: list[Run] = []
         self._unsent_count = 0
 
-    def submit(self, body: Run, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
-        """Forward commands of one user, or a single `OpBatch`. Call `flush` at the end of the turn."""
+    def submit(self, body: Run, commands: Sequence[Command[Any]], cost: int) -> None:
+        """Forward commands of one user. Call `flush` at the end of the turn."""
         self._check_leader()
         if problem := self._describe_problem():
             text = f"node {self._node} cannot forward requests: {problem}"
             for command in commands:
                 self._clients.reply(command.client, NoLeader(command.client, command.seq, RETRY_AFTER_MS, text))
             return
-        user_id, is_op_batch = extract_user_id(commands[0].client), type(commands[0]) is OpBatch
+        user_id = extract_user_id(commands[0].client)
         cost, run = max(1, min(cost, self._run_cost_max)), self._unsent
         # Merging must not make cheap requests expensive, because a throttled leader admits only cheap ones.
-        if run is None or is_op_batch or run.user_id != user_id or run.cost + cost > CHEAP_REQUEST_COST_MAX:
+        if run is None or run.user_id != user_id or run.cost + cost > CHEAP_REQUEST_COST_MAX:
             run = self._start_run(user_id)
         run.cost += cost
         self.pending_cost += cost
@@ -116,15 +116,13 @@ class Forwarder:
                 self._finish(request, "unknown")  # The client has given up on the earlier attempt.
             self._requests[request] = run
             run.requests[request] = None
-        if is_op_batch:
-            self._send_run()
 
     def flush(self) -> None:
         """Send this turn's commands, and abandon those that went to a former leader."""
         self._send_run()
         self._check_leader()
 
-    def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> None:
+    def on_applied(self, commands: Sequence[Command[Any] | None]) -> None:
         """Stop tracking the commands whose results the driver is delivering."""
         requests = self._requests
         for command in commands:
@@ -269,10 +267,10 @@ class ForwardReceiver:
         except (ValueError, msgspec.DecodeError, RecursionError) as error:
             self._reject(run, UNAVAILABLE, f"node {self._node} cannot accept the forwarded request: {error}")
             return
-        if type(commands[0]) is OpBatch:
-            self._handler.on_request(run.body, commands[0])
-        else:
-            self._handler.on_requests(run.body, commands, run.cost)
+        if RemovedBatch in map(type, commands):
+            self._reject(run, "unsupported", REMOVED_BATCH_MESSAGE)
+            return
+        self._handler.on_requests(run.body, commands, run.cost)
         for reply in self._rejections:
             assert isinstance(reply, RequestRejected | NoLeader)
             reason = reply.reason if isinstance(reply, RequestRejected) else UNAVAILABLE
@@ -284,8 +282,6 @@ class ForwardReceiver:
         for command in commands:
             if command is None or command.client < 0 or extract_user_id(command.client) != run.user_id:
                 raise ValueError(f"it is not a command of user {run.user_id}")
-            if type(command) is OpBatch and run.count > 1:
-                raise ValueError("an operation batch must be forwarded on its own")
         return commands
 
     def _reject(self, run: ForwardedRun, reason: str, text: str, request: RequestId = (0, 0)) -> None:

@@ -14,7 +14,7 @@ from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.records import Record
 from paxos_twisted.protocol.client import Reply
-from paxos_twisted.protocol.command import Command, OpBatch, Reconfiguration
+from paxos_twisted.protocol.command import Command, Reconfiguration
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica.proposer_time import ProposerTimeSource
 
@@ -65,11 +65,11 @@ class Network(Protocol):
 class ReplySink(Protocol):
     """Destination for replies to the clients connected to this node."""
 
-    def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+    def send_results(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
         """Send results from `ReplicatedState.apply` to the clients that submitted the commands to this node.
 
         Args:
-            commands: The applied commands and batches, in order. Entries that are None are skipped.
+            commands: The applied commands, in order. Entries that are None are skipped.
             results: The result of each entry in `commands`.
         """
         ...
@@ -100,11 +100,11 @@ class EventPublisher(Protocol):
         """Whether there is at least one subscription."""
         ...
 
-    def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+    def on_applied(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
         """Mark the topics to which the applied commands added events.
 
         Args:
-            commands: The applied commands and batches, in order. Entries that are None are skipped.
+            commands: The applied commands, in order. Entries that are None are skipped.
             results: The result of each entry in `commands`.
         """
         ...
@@ -210,7 +210,7 @@ class ReplicaObservers(msgspec.Struct, frozen=True):
 
     metrics: LatencyRecorder | None = None
     subscriptions: EventPublisher | None = None
-    on_applied: Callable[[Slot, Sequence[Command[Any] | OpBatch[Any] | None]], None] | None = None
+    on_applied: Callable[[Slot, Sequence[Command[Any] | None]], None] | None = None
     """Called with the first slot and the commands of each applied run."""
     forwarded_requests: dict[str, int] | None = None
     """Counters of the requests that this node has forwarded, with the keys "applied", "rejected" and "unknown"."""

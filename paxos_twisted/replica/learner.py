@@ -31,7 +31,13 @@ from paxos_twisted.replica.peer_requests import (
     merge_peers,
 )
 from paxos_twisted.statemachine.effects import ReplayMismatchError
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, SnapshotLoader, replay
+from paxos_twisted.statemachine.replicated_state import (
+    RemovedBatchError,
+    ReplicatedState,
+    SnapshotError,
+    SnapshotLoader,
+    replay,
+)
 from paxos_twisted.statemachine.users import UserTable
 from paxos_twisted.statemachine.versions import ApplicationVersionError
 
@@ -289,10 +295,10 @@ def check_epoch(download: SnapshotDownload, epoch: int) -> None:
 
 
 def _replay_runs(state: ReplicatedState, runs: Sequence[DecidedRun]) -> str:
-    """Apply runs, and return an error message if their effects differ from those on the source."""
+    """Apply runs, and return an error message if their effects on the source cannot be reproduced."""
     try:
         for run in runs:
             replay(state, run.slot, run.count, run.body, checksum=run.checksum)
-    except ReplayMismatchError as error:
+    except (ReplayMismatchError, RemovedBatchError) as error:
         return str(error)
     return ""

@@ -8,7 +8,7 @@ from paxos_twisted.common.limits import (
 )
 from paxos_twisted.consensus.engine import Batch, Engine
 from paxos_twisted.protocol.client import NoLeader, Reply, make_reply
-from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Command, OpBatch, Run, pad_op_batch
+from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Command, Run
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.interfaces import ReplicaIO
 from paxos_twisted.replica.status import RETRY_AFTER_MS
@@ -28,7 +28,7 @@ BARRIER_STAGGER_MS = 1000
 URGENT_BARRIER_SESSIONS = 32_768
 """Number of new sessions at which replicas stop staggering barrier proposals, in case the first in line is down."""
 
-Entry = Command[Any] | OpBatch[Any] | None
+Entry = Command[Any] | None
 
 
 class ProposalQueue:
@@ -121,12 +121,6 @@ class ProposalQueue:
         self.add(raw, (command,))
         return None
 
-    def add_op_batch(self, raw: bytes, op_batch: OpBatch[Any]) -> None:
-        """Propose an operation batch as a run of its own, with one slot per operation."""
-        self.propose()
-        self._submit(pad_op_batch(raw, op_batch), [op_batch, *[None] * (len(op_batch.ops) - 1)], avoid_split=True)
-        self._flush_soon()
-
     def piggyback(self, add_command: Callable[[], None]) -> None:
         """Call `add_command` just before the next run is proposed, so that its command needs no separate write."""
         if self._piggyback is not None:
@@ -154,7 +148,7 @@ class ProposalQueue:
         self._last_run_length, self._previous_length = len(commands), 0
         self._submit(body, commands)
 
-    def _submit(self, body: bytes, commands: list[Entry], *, avoid_split: bool = False) -> None:
+    def _submit(self, body: bytes, commands: list[Entry]) -> None:
         """Submit a run directly to the engine and cache its decoded commands."""
         self.pop_decoded(body)  # A client retry may have cached identical bytes.
         self._last_proposal_ms = self._now_ms
@@ -167,7 +161,7 @@ class ProposalQueue:
             self.pop_decoded(next(iter(self._decoded)))
         self._on_proposed(len(body))
         self._engine.on_clock(now_s)
-        self._engine.on_propose(Batch(body, len(commands), avoid_split))
+        self._engine.on_propose(Batch(body, len(commands)))
 
     def pop_decoded(self, body: bytes) -> tuple[list[Entry], float] | None:
         """Remove and return a run's cached commands and proposal time, or None if it is not cached."""

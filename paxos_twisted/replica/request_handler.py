@@ -1,13 +1,11 @@
 """Handling of client commands, which are queued for proposal, rejected or redirected."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from paxos_twisted.common.limits import BYTES_PER_COST_UNIT
 from paxos_twisted.consensus.engine import ReturnedBatch
 from paxos_twisted.protocol.client import OutcomeUnknown, Reply, RequestRejected
-from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Run, split_run, wrap_in_array
-from paxos_twisted.replica.apply_queue import compute_op_batch_cost
+from paxos_twisted.protocol.command import Command, KeyedCommand, Run, split_run, wrap_in_array
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.flow_control import FlowControl
 from paxos_twisted.replica.interfaces import ReplicaIO
@@ -63,21 +61,10 @@ class RequestHandler:
             proposals.add(body, commands)
             return
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            self.on_request(raw, command)
-
-    def on_request(self, raw: bytes, command: Command[Any] | OpBatch[Any]) -> None:
-        """Handle a single request. This is the path for operation batches and timestamps."""
-        if not isinstance(command, OpBatch):
-            if (reply := self._proposals.stamp_and_add(raw, command)) is not None:
+            if (reply := proposals.stamp_and_add(raw, command)) is not None:
                 self._reply(command.client, reply)
-        elif not self._progress.quorum_has_space and self._needs_disk_space(raw, command.ops):
-            self._reject_disk_full(command)
-        else:
-            cost = compute_op_batch_cost(command) + len(raw) // BYTES_PER_COST_UNIT
-            self._flow_control.charge(len(command.ops), cost)
-            self._proposals.add_op_batch(raw, command)
 
-    def redirect(self, commands: Sequence[Command[Any] | OpBatch[Any]], status: ReplicaStatus) -> None:
+    def redirect(self, commands: Sequence[Command[Any]], status: ReplicaStatus) -> None:
         """Reply to commands that arrived while this node accepts none."""
         for command in commands:
             self._reply(command.client, status.make_redirect(command.client, command.seq))
@@ -113,16 +100,16 @@ class RequestHandler:
         """Reject the commands that need disk space, and return the rest."""
         accepted: list[tuple[bytes, Command[Any]]] = []
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            if type(command) is KeyedCommand or self._needs_disk_space(raw, (command.op,)):
+            if type(command) is KeyedCommand or self._needs_disk_space(raw, command.op):
                 self._reject_disk_full(command)
             else:
                 accepted.append((raw, command))
         return b"".join([raw for raw, _ in accepted]), [command for _, command in accepted]
 
-    def _needs_disk_space(self, raw: bytes, ops: Iterable[Any]) -> bool:
+    def _needs_disk_space(self, raw: bytes, op: Any) -> bool:
         """Return whether a command must be rejected while disk space is low."""
         is_admitted = self._flow_control.admits_on_low_space(len(raw), self._disk.free_bytes)
-        return not is_admitted or any(map(self._may_grow_state, ops))
+        return not is_admitted or self._may_grow_state(op)
 
     def _may_grow_state(self, op: Any) -> bool:
         try:
@@ -131,6 +118,6 @@ class RequestHandler:
             self._on_event(ApplicationFailed.from_exception("propose", error, op))
             return True
 
-    def _reject_disk_full(self, command: Command[Any] | OpBatch[Any]) -> None:
+    def _reject_disk_full(self, command: Command[Any]) -> None:
         text = "the disks of a majority are nearly full; only reads and operations that free space are accepted"
         self._reply(command.client, RequestRejected(command.client, command.seq, "disk-full", text))

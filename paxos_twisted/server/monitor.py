@@ -20,7 +20,6 @@ from paxos_twisted.observability.recording_segment import NodeHealth
 from paxos_twisted.observability.registry import new_registry
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.assemble import NodeComponents, peer_message_type
-from paxos_twisted.server.clients.metrics import operation_labels
 from paxos_twisted.server.flight_recorder import FlightRecorder
 from paxos_twisted.server.health import HealthMonitor
 from paxos_twisted.server.storage_service import StorageService
@@ -44,7 +43,7 @@ class MonitorService(Service):
         identity: Identity | None,
     ) -> None:
         self.registry = new_registry()
-        self.metrics = _make_metrics(config, node, self.registry, operation_labels(application))
+        self.metrics = _make_metrics(config, node, self.registry, application.op_names)
         self.metrics.collector.before_scrape.append(self.refresh_metrics)
         self.events = EventReporter(node, self.metrics, time.monotonic, time.time_ns)
         self.live_ui = LiveUi(config, clock, self._get_node_health)

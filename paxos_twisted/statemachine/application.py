@@ -1,8 +1,8 @@
 """The interface that a replicated application implements."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, ClassVar, NamedTuple, Protocol, Self, get_args
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, ClassVar, NamedTuple, get_args
 
 import msgspec
 
@@ -35,46 +35,6 @@ class Footprint(NamedTuple):
     """Whether the operation may write the keys, as opposed to only reading them."""
     everything: bool = False
     """Whether the operation accesses all keys, including those not listed."""
-
-
-class PackedOps(Protocol):
-    """A compact encoding of the 1 to `OP_BATCH_MAX` operations in an `OpBatch`.
-
-    Implementations are msgspec structs that decode much faster than a list of operations.
-    """
-
-    compact_result_type: ClassVar[Any]
-    """The type returned by `compact_result`."""
-
-    @classmethod
-    def from_ops(cls, ops: Sequence[Any]) -> Self:
-        """Pack a non-empty sequence of operations."""
-        ...
-
-    def __len__(self) -> int: ...
-
-    def __getitem__(self, index: int) -> Any: ...
-
-    def __iter__(self) -> Iterator[Any]: ...
-
-    @staticmethod
-    def compact_result(result: Any) -> Any:
-        """Reduce a result to the fields that cannot be derived from its operation."""
-        ...
-
-    def expand_results(self, compact_results: Sequence[Any]) -> tuple[Any, ...]:
-        """Reconstruct the full results from a reply.
-
-        Args:
-            compact_results: One value from `compact_result` per operation, in order.
-
-        Returns:
-            The results as `Application.apply` returned them.
-
-        Raises:
-            msgspec.ValidationError: The number of results differs from the number of operations.
-        """
-        ...
 
 
 class MetricSpec(NamedTuple):
@@ -354,27 +314,6 @@ class Application(ABC):
         """
         return ROW_OVERHEAD_BYTES * sum(map(len, self.tables()))
 
-    # Operation batches. A session caches the results of its latest batch.
-
-    op_batch_type: type[PackedOps] | None = None
-    """The type of `OpBatch.ops`, or None if batches are not supported.
-
-    Each compact result must fit in `COMPACT_RESULT_BYTES_MAX`, so that the results of a full batch fit in one reply.
-    """
-
-    def apply_batch(self, ops: Any, client: int) -> list[Any]:
-        """Execute a batch, with the same effect as calling `apply` on each operation in order.
-
-        Args:
-            ops: An instance of `op_batch_type`.
-            client: The ID of the session that sent it.
-
-        Returns:
-            One compact result per operation.
-        """
-        apply, compact_result = self.apply, ops.compact_result
-        return [compact_result(apply(op, client)) for op in ops]
-
     # Interference. Leaderless engines order two commands only if their footprints conflict.
 
     requires_leader: ClassVar[bool] = False
@@ -392,17 +331,6 @@ class Application(ABC):
             The footprint. The default conflicts with every other operation.
         """
         return Footprint(everything=True)
-
-    def batch_footprints(self, ops: Any) -> Sequence[Footprint]:
-        """Return footprints that cover all operations of a batch. Override this to avoid unpacking it.
-
-        Args:
-            ops: The batch, as an instance of `op_batch_type`.
-
-        Returns:
-            One footprint per operation by default.
-        """
-        return [self.footprint(op) for op in ops]
 
     # Reads. They can bypass the log (see `paxos_twisted.replica.reads`), and must not write to any table.
 

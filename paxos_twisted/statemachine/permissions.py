@@ -1,9 +1,8 @@
 """Redaction of results, and rejections that name the required permissions."""
 
-from collections.abc import Iterable, Sequence
 from typing import Any
 
-from paxos_twisted.protocol.command import OpBatch, Rejection
+from paxos_twisted.protocol.command import Rejection
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.sessions import FORBIDDEN
 from paxos_twisted.statemachine.users import UserTable
@@ -25,21 +24,9 @@ class PermissionFilter:
             else application.redact(op, result)
         )
 
-    def execute_batch(self, user_id: int, op_batch: OpBatch[Any]) -> Sequence[Any]:
-        """Apply a batch and return its compact results, using a slower path if any must be redacted."""
-        application, ops = self._application, op_batch.ops
-        if not user_id or self._users.has_permission(
-            user_id, {permission for op in ops for permission in application.result_permissions(op)}
-        ):
-            return application.apply_batch(ops, op_batch.client)
-        return [ops.compact_result(self.redact(user_id, op, application.apply(op, op_batch.client))) for op in ops]
-
-    def make_rejection(self, ops: Iterable[Any]) -> Rejection:
-        """Build a "forbidden" rejection that lists the permissions required by `ops`."""
-        return Rejection(
-            "forbidden",
-            tuple(dict.fromkeys(permission for op in ops for permission in self._application.required_permissions(op))),
-        )
+    def make_rejection(self, op: Any) -> Rejection:
+        """Build a "forbidden" rejection that lists the permissions required by `op`."""
+        return Rejection("forbidden", tuple(dict.fromkeys(self._application.required_permissions(op))))
 
     def annotate_rejection(self, command: Any, result: Any) -> Any:
         """Add the required permissions to a `FORBIDDEN` result, and return other results unchanged.
@@ -48,4 +35,4 @@ class PermissionFilter:
         """
         if result is not FORBIDDEN:
             return result
-        return self.make_rejection(command.ops if type(command) is OpBatch else (command.op,))
+        return self.make_rejection(command.op)

@@ -1,8 +1,7 @@
 """The replicated state machine, which applies decided commands, and its snapshots."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, cast
 from zlib import crc32
 
 import msgspec
@@ -18,10 +17,11 @@ from paxos_twisted.protocol.command import (
     Barrier,
     Command,
     HashCheckpoint,
+    InternalCommand,
     KeyedCommand,
-    OpBatch,
     Reconfiguration,
     Rejection,
+    RemovedBatch,
     SettingsChange,
     UserChange,
     make_request_type,
@@ -33,7 +33,7 @@ from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.idempotency import IdempotencyStore, compute_fingerprint
 from paxos_twisted.statemachine.permissions import PermissionFilter
 from paxos_twisted.statemachine.quotas import QuotaTracker
-from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, SessionManager
+from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, RejectionCode, SessionManager
 from paxos_twisted.statemachine.settings import ReplicatedSettings
 from paxos_twisted.statemachine.table import EncodedRows, ShardedTable, UndoEntry, roll_back
 from paxos_twisted.statemachine.users import UserTable, extract_user_id
@@ -59,6 +59,17 @@ class SnapshotError(Exception):
 
 class UnsupportedCommandError(Exception):
     """A log contains a command that this version of the application cannot decode."""
+
+
+class RemovedBatchError(UnsupportedCommandError):
+    """A log contains an operation batch that no snapshot covers."""
+
+    def __init__(self, location: str) -> None:
+        super().__init__(
+            f"{location} contains an operation batch (`bankclient --batch`), which only version 0.3.0 can apply. "
+            "Stop the clients that send batches, run this node on 0.3.0 until it has caught up, run `paxosctl "
+            "snapshot all`, and upgrade again. To restore an archive, use the `paxosctl` of 0.3.0"
+        )
 
 
 _OTHER_VERSION_HINT: Final = "use the version that wrote the data to export it (see CHANGELOG.md)"
@@ -117,15 +128,10 @@ class ReplicatedState:
         self.application_version = self.installed_versions.newest
         self.limits = limits
         self.is_ordered = is_ordered
-        outcome_type: Any = application.result_type
         self._result_decoder = _make_result_decoder(application)
-        if application.op_batch_type is not None:
-            # Batches support neither timestamps nor subscriptions.
-            assert not (application.uses_timestamps or application.event_type)
-            outcome_type |= bytes
         self._normalize_op = self._strip_timestamp if application.uses_timestamps else None
         self.sessions = SessionManager(
-            outcome_type,
+            application.result_type,
             session_ttl_slots,
             uses_generations=not is_ordered,
             normalize_op=self._normalize_op,
@@ -160,7 +166,6 @@ class ReplicatedState:
         """Size of the last installed snapshot."""
         self.slots_from_snapshot = 0
         """Slots skipped by snapshots. With `commands_applied`, `duplicates` and `noops`, it sums to `applied + 1`."""
-        self._batch_progress: tuple[bool, int] | None = None  # (is new, remaining slots) of the current batch.
         self.is_awaited: Callable[[int], bool] = lambda client: True
         """Predicate for whether a client awaits its reply on this node. Other clients' logged reads are skipped."""
         self.on_hash_checkpoint: Callable[[str, Slot], None] = lambda nonce, slot: None
@@ -174,16 +179,17 @@ class ReplicatedState:
         """Set up everything that depends on the active version of the application."""
         application = self.application
         command_type = (
-            make_request_type(application.op_type, application.op_batch_type)
+            make_request_type(application.op_type)
             | HashCheckpoint
             | Reconfiguration
             | UserChange
             | SettingsChange
+            | RemovedBatch  # Harmless unless it is applied: logs retain slots that a snapshot covers.
             | None
         )
         if not self.is_ordered:
             command_type |= Barrier
-        self.decoder: msgspec.msgpack.Decoder[list[Command[Any] | OpBatch[Any] | None]] = msgspec.msgpack.Decoder(
+        self.decoder: msgspec.msgpack.Decoder[list[Command[Any] | None]] = msgspec.msgpack.Decoder(
             list[command_type]  # type: ignore[valid-type]
         )
         """Decoder for a run that has been passed through `wrap_in_array`."""
@@ -208,7 +214,7 @@ class ReplicatedState:
             self.application_version = version
             self._attach_application()
 
-    def apply(self, slot: Slot, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> list[Any]:
+    def apply(self, slot: Slot, commands: Sequence[Command[Any] | InternalCommand | RemovedBatch | None]) -> list[Any]:
         """Apply the commands of consecutive slots.
 
         Args:
@@ -216,81 +222,39 @@ class ReplicatedState:
             commands: The decoded commands, with None for a no-op.
 
         Returns:
-            One entry per command: the result, a `Rejection`, or the encoded results of a batch. It is None for no-ops,
-            internal commands and reads that no local client awaits. The list ends early at a reconfiguration.
+            One entry per command: the result or a `Rejection`. It is None for no-ops, internal commands and reads that
+            no local client awaits. The list ends early at a reconfiguration.
+
+        Raises:
+            RemovedBatchError: A command is a `RemovedBatch`. The state must then be discarded.
         """
         assert slot == self.applied + 1, f"slot {slot} does not follow slot {self.applied}"
-        if not self.is_ordered:
-            return self._apply_in_generations(commands)
-        claim, execute, read_types = self.sessions.claim, self._select_executor(), self.application.read_types
-        normalize_op, undo_log, retain = self._normalize_op, self._undo_log, self._retain_result
-        maintenance_slot = slot + -slot % self.limits.shards
-        fast_path_count = 0
+        is_ordered, apply_command, execute = self.is_ordered, self._apply_command, self._select_executor()
+        # Without a total order, slots differ between replicas, so the state may depend only on the generation.
+        generation = NO_SLOT if is_ordered else self.sessions.generation
+        maintenance_slot = slot + -slot % self.limits.shards if is_ordered else NO_SLOT
         results: list[Any] = []
-        remaining = iter(commands)
-        for command in remaining:
+        for command in commands:
             if slot == maintenance_slot:
                 self._run_maintenance(slot)
                 execute = self._select_executor()
                 maintenance_slot += self.limits.shards
-            if type(command) is Command:
-                op = command.op
-                result_cache = None if type(op) in read_types else claim(slot, command)
-                if result_cache is None:
-                    result = self._apply_slow_path(slot, command)
-                else:
-                    op_checksum = crc32(_encode(op if normalize_op is None else normalize_op(op)))
-                    try:
-                        result = execute(op, command.client)
-                        cached = result if retain is None else retain(result)
-                    except Exception as error:
-                        cached = self._handle_failure(slot, command, error)
-                        result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
-                    result_cache[command.seq] = op_checksum, cached
-                    self.checksum += checksum_effects(command.client + command.seq, cached, undo_log)
-                    if undo_log:
-                        undo_log.clear()
-                    fast_path_count += 1
-                self._batch_progress = None
-                results.append(result)
-            elif command is None:
-                if self._batch_progress is None:
-                    self.noops += 1
-                else:
-                    self._count_batch_slots(self._batch_progress, 1)
-                results.append(None)
-            elif type(command) is KeyedCommand:
-                self._batch_progress = None
-                results.append(self._apply_slow_path(slot, command))
-            elif isinstance(command, Reconfiguration):
-                results.append(self._apply_reconfiguration(command))
-                if self.reconfiguration is not None:
-                    slot += 1
-                    break
-            elif isinstance(command, HashCheckpoint):
-                results.append(self._apply_hash_checkpoint(command, slot))
-            elif isinstance(command, UserChange):
-                results.append(self._apply_user_change(command))
-                execute = self._select_executor()
-            elif isinstance(command, SettingsChange):
-                results.append(self._apply_settings_change(command))
-                execute = self._select_executor()
+            if isinstance(command, Command):
+                results.append(apply_command(slot if is_ordered else generation, command, execute))
             else:
-                assert type(command) is OpBatch
-                results.append(self._apply_batch(slot, command))
-                noops = commands[len(results) : len(results) + len(command.ops) - 1]
-                if noops.count(None) == len(noops):  # Fast path: skip the batch's padding in one step.
-                    results += islice(remaining, len(noops))
-                    self._skip_padding(slot + 1, len(noops))
-                    execute = self._select_executor()
-                    slot += len(noops)
-                    maintenance_slot = slot + 1 + -(slot + 1) % self.limits.shards
+                self.noops += 1
+                results.append(None)
+                if command is not None:
+                    self._apply_internal(slot, command)
+                    if self.reconfiguration is not None:
+                        break
+                    execute, generation = self._select_executor(), self.sessions.generation
             slot += 1
-        self.applied = slot - 1
-        self.commands_applied += fast_path_count
+        self._slots_since_barrier += len(results)
+        self.applied += len(results)
         return results
 
-    def decode_run(self, slot: Slot, count: int, body: bytes) -> list[Command[Any] | OpBatch[Any] | None]:
+    def decode_run(self, slot: Slot, count: int, body: bytes) -> list[Command[Any] | None]:
         """Decode the `count` decided commands that start at `slot`.
 
         Raises:
@@ -312,7 +276,7 @@ class ReplicatedState:
             if client > CLIENT_ID_MAX and not self.users.has_permission(
                 extract_user_id(client), self.application.required_permissions(op)
             ):
-                return self._permissions.make_rejection((op,))
+                return self._permissions.make_rejection(op)
             result = self._execute(op, client)
             assert not self._undo_log, "a read-only operation modified the state"
             return result if client <= CLIENT_ID_MAX else self._permissions.redact(extract_user_id(client), op, result)
@@ -324,75 +288,62 @@ class ReplicatedState:
             self.failures.append(ApplicationFailed.from_exception("read", error, op))
             return FAILED
 
-    def _apply_slow_path(self, position: Slot, command: Command[Any]) -> Any:
-        """Apply a command that may be a duplicate, the first of its session, or an uncached read."""
-        result = self.sessions.find(command)
-        if result is not None:
+    def _apply_command(self, position: Slot, command: Command[Any], execute: Callable[[Any, int], Any]) -> Any:
+        """Apply a client's command at a slot or generation, unless it is a duplicate or a read that nobody awaits."""
+        op, undo_log = command.op, self._undo_log
+        should_cache, is_keyed = type(op) not in self.application.read_types, type(command) is KeyedCommand
+        # The shortcut halves the cost. It does not count results, which is needed to schedule barriers.
+        claimed = self.sessions.claim(position, command) if should_cache and self.is_ordered and not is_keyed else None
+        if claimed is not None:
+            op_checksum = crc32(_encode(op if self._normalize_op is None else self._normalize_op(op)))
+        elif (result := self.sessions.find(command)) is not None:
             self.duplicates += 1
             return self._permissions.annotate_rejection(command, result)
         self.commands_applied += 1
-        should_cache = type(command.op) not in self.application.read_types
         if not should_cache and not self.is_awaited(command.client):
             return None
         try:
-            if type(command) is KeyedCommand and not self.application.is_read(command.op):
-                result = self._execute_once(command)
+            if is_keyed and not self.application.is_read(op):
+                result = self._execute_once(cast("KeyedCommand[Any]", command))
             else:
-                result = self._select_executor()(command.op, command.client)
+                result = execute(op, command.client)
             # Other replicas skip this read, so its writes must be rolled back.
-            assert should_cache or not self._undo_log, "a read-only operation modified the state"
-            cached = self.application.retain_result(result) if should_cache else None
+            assert should_cache or not undo_log, "a read-only operation modified the state"
+            cached = result if self._retain_result is None or not should_cache else self._retain_result(result)
         except Exception as error:
-            cached = self._handle_failure(position, command, error)
+            cached = self._handle_failure(command, error).value
             result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
         if should_cache:
-            self.checksum += checksum_effects(command.client + command.seq, cached, self._undo_log)
-            self.sessions.store(position, command, cached)
-        self._undo_log.clear()
+            self.checksum += checksum_effects(command.client + command.seq, cached, undo_log)
+            if claimed is None:
+                self.sessions.store(position, command, cached)
+            else:
+                claimed[command.seq] = op_checksum, cached
+        if undo_log:
+            undo_log.clear()
         return result
 
-    def _apply_batch(self, slot: Slot, op_batch: OpBatch[Any]) -> Any:
-        """Apply all operations of a batch at its first slot."""
-        outcome = self._permissions.annotate_rejection(op_batch, self.sessions.find(op_batch))
-        if outcome is None and op_batch.ack != op_batch.seq:
-            outcome = Rejection("window")
-        is_new = outcome is None
-        cached: Any
-        if is_new:
-            try:
-                user_id, required_permissions = extract_user_id(op_batch.client), self.application.required_permissions
-                if user_id and not self.users.has_permission(
-                    user_id, {permission for op in op_batch.ops for permission in required_permissions(op)}
-                ):
-                    raise _PermissionDeniedError
-                if self._is_over_quota(user_id) and any(map(self.application.would_grow_state, op_batch.ops)):
-                    raise _QuotaExceededError
-                outcome = cached = _encode(self._permissions.execute_batch(user_id, op_batch))
-                self.quotas.record_writes(user_id, self._undo_log)
-            except Exception as error:
-                rejection_index = cached = self._handle_failure(slot, op_batch, error)
-                outcome = self._permissions.annotate_rejection(op_batch, CACHED_REJECTIONS[rejection_index])
-            self.checksum += checksum_effects(op_batch.client + op_batch.seq, cached, self._undo_log)
-            self._undo_log.clear()
-            self.sessions.store(slot, op_batch, cached)
-        self._batch_progress = is_new, len(op_batch.ops)
-        self._count_batch_slots(self._batch_progress, 1)
-        return outcome
-
-    def _apply_reconfiguration(self, reconfiguration: Reconfiguration) -> None:
-        self._batch_progress = None
-        self.noops += 1
-        if reconfiguration.epoch == self.epoch:
-            self.reconfiguration = reconfiguration
-
-    def _apply_hash_checkpoint(self, checkpoint: HashCheckpoint, slot: Slot) -> None:
-        self._batch_progress = None
-        self.noops += 1
-        self.on_hash_checkpoint(checkpoint.nonce, slot)
+    def _apply_internal(self, slot: Slot, command: InternalCommand | RemovedBatch) -> None:
+        match command:
+            case Barrier():
+                self._slots_since_barrier = 0
+                self.sessions.end_generation(command.oldest_generation, slot - 1)
+                self.idempotency.end_generation()
+                self.quotas.update_quota_flags()
+                self._update_quota_status()
+            case Reconfiguration():
+                if command.epoch == self.epoch:
+                    self.reconfiguration = command
+            case HashCheckpoint():
+                self.on_hash_checkpoint(command.nonce, slot if self.is_ordered else NO_SLOT)
+            case UserChange():
+                self._apply_user_change(command)
+            case SettingsChange():
+                self._apply_settings_change(command)
+            case RemovedBatch():
+                raise RemovedBatchError(f"slot {slot}")
 
     def _apply_user_change(self, change: UserChange) -> None:
-        self._batch_progress = None
-        self.noops += 1
         if change.kind != "usage":
             self.users.apply(change)
         if change.kind == "delete" and self.users.get_user_id(change.name):
@@ -401,8 +352,6 @@ class ReplicatedState:
 
     def _apply_settings_change(self, change: SettingsChange) -> None:
         """Change the settings and reevaluate the quotas, so that the very next command is subject to them."""
-        self._batch_progress = None
-        self.noops += 1
         self.settings.apply(change)
         self._propagate_settings()
         self.quotas.update_quota_flags()
@@ -500,21 +449,21 @@ class ReplicatedState:
                 self.failures.append(ApplicationFailed.from_exception("apply", error, "computing the state size"))
             return None
 
-    def _handle_failure(self, slot: Slot, command: Command[Any] | OpBatch[Any], error: Exception) -> int:
-        """Roll back a failed operation and return the index of its rejection in `CACHED_REJECTIONS`."""
+    def _handle_failure(self, command: Command[Any], error: Exception) -> RejectionCode:
+        """Roll back a failed operation and return the reason for its rejection."""
         if isinstance(error, _QuotaExceededError):
-            return 1
+            return RejectionCode.QUOTA
         if isinstance(error, _PermissionDeniedError):
-            return 2
+            return RejectionCode.FORBIDDEN
         if isinstance(error, _KeyReusedError):
-            return 3
+            return RejectionCode.KEY_REUSED
         if isinstance(error, _KeysFullError):
-            return 4
+            return RejectionCode.KEYS_FULL
         _reraise_if_nondeterministic(error)
         roll_back(self._undo_log)
         self._rebuild_indexes()
         self.failures.append(ApplicationFailed.from_exception("apply", error, command))
-        return 0
+        return RejectionCode.FAILED
 
     def _rebuild_indexes(self) -> None:
         """Rebuild the application's indexes. If they are tables, those writes must not count as an operation's."""
@@ -528,61 +477,6 @@ class ReplicatedState:
         except Exception as error:
             _reraise_if_nondeterministic(error)
             return op
-
-    def _skip_padding(self, slot: Slot, count: int) -> None:
-        """Account for `count` padding slots of a batch, running any maintenance that is due in them."""
-        if count:
-            assert self._batch_progress is not None
-            self._count_batch_slots(self._batch_progress, count)
-            for maintenance_slot in range(slot + -slot % self.limits.shards, slot + count, self.limits.shards):
-                self._run_maintenance(Slot(maintenance_slot))
-
-    def _count_batch_slots(self, progress: tuple[bool, int], count: int) -> None:
-        is_new, slots = progress
-        if is_new:
-            self.commands_applied += count
-        else:
-            self.duplicates += count
-        self._batch_progress = (is_new, slots - count) if slots > count else None
-
-    def _apply_in_generations(self, commands: Sequence[Command[Any] | OpBatch[Any] | None]) -> list[Any]:
-        """Apply commands without letting the replicated state depend on slots, which differ between replicas."""
-        sessions = self.sessions
-        results: list[Any] = []
-        for command in commands:
-            result: Any = None
-            if command is None:
-                if self._batch_progress is None:
-                    self.noops += 1
-                else:
-                    self._count_batch_slots(self._batch_progress, 1)
-            elif isinstance(command, Barrier):
-                self.noops += 1
-                self._slots_since_barrier = 0
-                sessions.end_generation(command.oldest_generation, self.applied + len(results))
-                self.idempotency.end_generation()
-                self.quotas.update_quota_flags()
-                self._update_quota_status()
-            elif isinstance(command, Reconfiguration):
-                results.append(self._apply_reconfiguration(command))
-                if self.reconfiguration is not None:
-                    break
-                continue
-            elif isinstance(command, HashCheckpoint):
-                self._apply_hash_checkpoint(command, NO_SLOT)
-            elif isinstance(command, UserChange):
-                self._apply_user_change(command)
-            elif isinstance(command, SettingsChange):
-                self._apply_settings_change(command)
-            elif type(command) is OpBatch:
-                result = self._apply_batch(Slot(sessions.generation), command)
-            else:
-                self._batch_progress = None
-                result = self._apply_slow_path(Slot(sessions.generation), command)
-            results.append(result)
-        self._slots_since_barrier += len(results)
-        self.applied += len(results)
-        return results
 
     def finish_epoch(self, reconfiguration: Reconfiguration) -> None:
         """Convert the state after a reconfiguration into the initial state of the next epoch."""
@@ -687,7 +581,6 @@ class ReplicatedState:
         self.is_full = self.sessions.is_full
         self.snapshot_bytes = loader.size
         self.slots_from_snapshot += loader.slot - self.applied
-        self._batch_progress = None
         self.applied = loader.slot
         self.engine_state = loader.engine_state
         self.set_checksum_base(loader.slot, loader.digest, self.checksum)

@@ -36,6 +36,8 @@ used again, which takes about a tenth of the memory.
 
 from collections import Counter, deque
 from collections.abc import Callable
+from contextlib import suppress
+from enum import IntEnum
 from itertools import islice
 from typing import Any, Final, Generic, Self, TypeVar
 from zlib import crc32
@@ -44,7 +46,7 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Rejection
+from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection
 from paxos_twisted.statemachine.table import EncodedRows, ShardedTable
 from paxos_twisted.statemachine.users import extract_user_id, select_evictions
 
@@ -63,7 +65,7 @@ PACK_AFTER_SLOTS = 100_000
 
 
 UNPACKED_RESULT_BYTES = 32
-"""Accounted size of an unpacked result. Batch results count at their encoded size."""
+"""Accounted size of an unpacked result. A `bytes` result counts at its length."""
 
 
 class Session(msgspec.Struct, Generic[Result], array_like=True, gc=False):
@@ -95,6 +97,16 @@ FAILED: Final = Rejection("failed")
 FORBIDDEN: Final = Rejection("forbidden")
 CACHED_REJECTIONS: Final = (FAILED, Rejection("quota"), FORBIDDEN, Rejection("key-reused"), Rejection("keys-full"))
 """State-dependent rejections, which are cached like results so that a retry has the same outcome."""
+
+
+class RejectionCode(IntEnum):
+    """An index into `CACHED_REJECTIONS`. Sessions and snapshots store it as a plain `int`."""
+
+    FAILED = 0
+    QUOTA = 1
+    FORBIDDEN = 2
+    KEY_REUSED = 3
+    KEYS_FULL = 4
 
 
 class SessionTable(ShardedTable[int, Any]):
@@ -153,6 +165,9 @@ class SessionManager:
         limits: Limits = LIMITS,
     ) -> None:
         self.limits = limits
+        # Snapshots from version 0.3.0 can hold the encoded results of operation batches, unless that union is invalid.
+        with suppress(TypeError):
+            result_type = msgspec.msgpack.Decoder(result_type | bytes).type
         self.table = SessionTable(tuple[int, int | Session[result_type]], limits.shards)
         self._results_decoder: msgspec.msgpack.Decoder[dict[int, Any]] = msgspec.msgpack.Decoder(
             dict[int, tuple[int, result_type | int]]
@@ -181,14 +196,12 @@ class SessionManager:
         self.ttl_slots = ttl_slots
         self.barrier_interval_slots = max(ttl_slots // BARRIERS_PER_TTL, 1)
 
-    def compute_op_checksum(self, command: Command[Any] | OpBatch[Any]) -> int:
+    def compute_op_checksum(self, command: Command[Any]) -> int:
         """Return a checksum that identifies the command's operation."""
-        if type(command) is OpBatch:
-            return ~crc32(_encode(command.ops))  # Negative, so it never matches a single operation.
         checksum = crc32(_encode(command.op if self._normalize_op is None else self._normalize_op(command.op)))
         return crc32(command.idempotency_key.encode(), checksum) if type(command) is KeyedCommand else checksum
 
-    def find(self, command: Command[Any] | OpBatch[Any]) -> Any:
+    def find(self, command: Command[Any]) -> Any:
         """Return the cached result or a `Rejection` for `command`, or None if it should be applied."""
         client, seq = command.client, command.seq
         index = client % self.limits.shards
@@ -213,7 +226,7 @@ class SessionManager:
             min_seq = max(min_seq, command.ack)
         return Rejection("window") if seq >= min_seq + self.limits.session_window else None
 
-    def store(self, slot: Slot, command: Command[Any] | OpBatch[Any], result: Any) -> None:
+    def store(self, slot: Slot, command: Command[Any], result: Any) -> None:
         """Cache the result of a command that was applied at `slot` after `find` returned None."""
         client, ack = command.client, command.ack
         cached = self.compute_op_checksum(command), result

@@ -114,7 +114,6 @@ def check_version_history(newest_class: type[Application]) -> None:
             "all result types": {*get_union_members(old.result_type)} <= {*get_union_members(new.result_type)},
             "the read types": old_ops & {*old.read_types} == old_ops & {*new.read_types},
             "the names, types and order of the tables": new_tables[: len(old_tables)] == old_tables,
-            "the op_batch_type": old.op_batch_type is new.op_batch_type,
             "the timestamps": new.uses_timestamps or not old.uses_timestamps,
         }
         if missing := " and ".join(aspect for aspect in is_kept if not is_kept[aspect]):

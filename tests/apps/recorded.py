@@ -32,7 +32,7 @@ from paxos_twisted.apps.generator import WorkloadProfile  # noqa: E402
 from paxos_twisted.apps.kv import state_machine as kv  # noqa: E402
 from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS  # noqa: E402
 from paxos_twisted.common.types import ClientId, Slot  # noqa: E402
-from paxos_twisted.protocol.command import Command, OpBatch  # noqa: E402
+from paxos_twisted.protocol.command import Command  # noqa: E402
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks  # noqa: E402
 
 RECORDED_APPS: Final = (*BUILTIN_APPS, "etcd")
@@ -175,7 +175,7 @@ class EdgeCaseGenerator:
         )
 
 
-def generate_commands(make_op: Callable[[], Any], rng: random.Random) -> Iterator[Command[Any] | OpBatch[Any] | None]:
+def generate_commands(make_op: Callable[[], Any], rng: random.Random) -> Iterator[Command[Any] | None]:
     """Yield commands that include duplicates, reused sequence numbers, no-ops and arbitrary acknowledgments."""
     sent: list[Command[Any]] = []
     seqs = dict.fromkeys(range(20), 0)
@@ -201,11 +201,7 @@ def record() -> None:
     for name in RECORDED_APPS:
         rng = random.Random(name)
         make_op = getattr(EdgeCaseGenerator(rng), name)
-        log: list[Command[Any] | OpBatch[Any] | None] = list(generate_commands(make_op, rng))
-        if name == "bank":
-            for seq in range(1, 30):
-                ops = [make_op() for _ in range(rng.randint(1, 20))]
-                log += [OpBatch(ClientId(50), -1, seq, seq, bank.BankOpBatch.from_ops(ops)), *[None] * (len(ops) - 1)]
+        log: list[Command[Any] | None] = list(generate_commands(make_op, rng))
         runs = [msgspec.msgpack.encode(log[start : start + 50]) for start in range(0, len(log), 50)]
         (LOG_DIR / f"{name}.log").write_bytes(zlib.compress(msgspec.msgpack.encode(runs), 9))
 

@@ -12,7 +12,6 @@ from paxos_twisted.apps.bank.state_machine import (
     WITHDRAW,
     Bank,
     BankOp,
-    BankOpBatch,
     BankResult,
 )
 
@@ -213,21 +212,3 @@ def test_money_is_conserved_and_balances_stay_in_range(start: dict[int, int], op
             }
         untouched = after.keys() - {op.account, op.to}
         assert all(before[account] == after[account] for account in untouched)
-
-
-@given(
-    st.dictionaries(accounts, st.sampled_from([0, 100, BANK_BALANCE_MAX - 100, BANK_BALANCE_MAX])),
-    st.lists(ops, min_size=1),
-    st.booleans(),
-)
-def test_batch_matches_sequential_execution(before: dict[int, int], batch: list[BankOp], has_snapshot: bool) -> None:
-    start = {f"a{account}": balance for account, balance in before.items()}
-    sequential, batched = make_bank(**start), make_bank(**start)
-    snapshot = batched.accounts.freeze() if has_snapshot else None
-    packed = BankOpBatch.from_ops(batch)
-    compact_results = batched.apply_batch(packed, CLIENT)
-    assert packed.expand_results(compact_results) == tuple([sequential.apply(op, CLIENT) for op in batch])
-    assert list(packed) == batch
-    assert get_balances(batched) == get_balances(sequential)
-    if snapshot is not None:
-        assert dict(row for rows in snapshot for row in batched.accounts.decode(rows)) == before

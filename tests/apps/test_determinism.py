@@ -115,5 +115,3 @@ def test_operation_nesting_is_bounded(name: str) -> None:
     """A stack overflow must stop the node, because it would occur at different depths on different replicas."""
     application = APPLICATIONS[name].state_machine()
     assert get_depth(inspect.type_info(application.op_type)) <= (5 if name == "etcd" else 3)
-    if application.op_batch_type is not None:
-        assert get_depth(inspect.type_info(application.op_batch_type)) == 2

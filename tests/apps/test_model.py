@@ -9,7 +9,7 @@ from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_loaded_history
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from tests.apps import recorded
 
 
@@ -17,11 +17,11 @@ from tests.apps import recorded
 def test_model_accepts_state_machine_results_for_edge_cases(name: str) -> None:
     app = APPLICATIONS[name]
     application, history = app.state_machine(), History[Any, Any]()
-    command_type = Command[application.op_type] | OpBatch[application.op_batch_type] | None  # type: ignore[name-defined]
+    command_type = Command[application.op_type] | None  # type: ignore[name-defined]
     for run in msgspec.msgpack.decode(recorded.read_log(name), type=list[bytes]):
         for command in msgspec.msgpack.decode(run, type=list[command_type]):
-            for op in () if command is None else command.ops if isinstance(command, OpBatch) else (command.op,):
-                seq = len(history.operations) + 1
+            if command is not None:
+                op, seq = command.op, len(history.operations) + 1
                 history.invoke(1, 1, seq, op, 2 * seq)
                 history.ok(1, 1, seq, application.apply(op, 1), 2 * seq + 1)
     verdict = check_loaded_history(app.make_model(), history)

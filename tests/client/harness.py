@@ -16,7 +16,7 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.protocol.client import EnableForwarding, NoLeader, OpReply, Redirect, RequestBatch
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io
@@ -27,7 +27,7 @@ from paxos_twisted_client.core.timeouts import Timeouts
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(
-    Command[Bank.op_type] | OpBatch[Bank.op_batch_type] | RequestBatch[Bank.op_type] | ClientHello | EnableForwarding
+    Command[Bank.op_type] | RequestBatch[Bank.op_type] | ClientHello | EnableForwarding
 ).decode
 
 OP = BankOp(DEPOSIT, 17, 100)

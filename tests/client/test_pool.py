@@ -1,6 +1,5 @@
 """Tests for pipelining, session multiplexing and operation batches."""
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -8,13 +7,11 @@ from twisted.logger import globalLogPublisher
 
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.common.limits import LIMITS
-from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import NoLeader, OpBatchReply, OpReply, OutcomeUnknown, RequestRejected
-from paxos_twisted.protocol.command import OpBatch
+from paxos_twisted.protocol.client import OpReply
 from paxos_twisted_client.core.connection import REDIRECT
 from paxos_twisted_client.core.session import WindowFullError
 from paxos_twisted_client.limits import OUTSTANDING_MAX
-from tests.client.harness import OP, ClientHarness, FakeNode, count_reconnects, encode_message
+from tests.client.harness import OP, ClientHarness, count_reconnects, encode_message
 
 
 def test_requests_in_one_turn_are_coalesced(harness: ClientHarness) -> None:
@@ -160,66 +157,3 @@ def test_close_during_dial_leaks_nothing(accepted: bool) -> None:
         harness.nodes[0].accept()
     harness.end()
     assert (request.outcome, request.reason) == ("failed", "closed")
-
-
-def test_batch_waits_for_earlier_requests() -> None:
-    harness = ClientHarness()
-    node = harness.nodes[0]
-    session = harness.pool.open_session()
-    single = harness.submit(session, OP)
-    first, second = harness.submit(session, (OP, OP)), harness.submit(session, (OP,))
-    node.welcome()
-    (command,) = node.read_commands()
-    assert command.seq == single.seq
-    node.send_result(command)
-    (batch,) = (message for message in node.read_messages() if isinstance(message, OpBatch))
-    assert (batch.seq, batch.ack, len(batch.ops)) == (first.seq, first.seq, 2)
-    node.send(OpBatchReply(batch.client, batch.seq, (1, 2)))
-    assert first.result == (BankResult(17, 1), BankResult(17, 2))
-    (batch,) = (message for message in node.read_messages() if isinstance(message, OpBatch))
-    assert (batch.seq, batch.ack) == (second.seq, second.seq)
-
-
-def test_incomplete_batch_reply_causes_retry(harness: ClientHarness) -> None:
-    first, second, _ = harness.nodes
-    request = harness.submit(harness.pool.open_session(), (OP, OP))
-    first.welcome()
-    (batch,) = (message for message in first.read_messages() if isinstance(message, OpBatch))
-    first.send(OpBatchReply(batch.client, batch.seq, (1,)))
-    assert not first.is_connected
-    assert "1 results for 2 operations" in harness.pool.last_error
-    second.welcome()
-    (resent,) = (message for message in second.read_messages() if isinstance(message, OpBatch))
-    second.send(OpBatchReply(resent.client, resent.seq, (1, 2)))
-    assert request.result == (BankResult(17, 1), BankResult(17, 2))
-
-
-RETRY_TRIGGERS: dict[str, Callable[[FakeNode, OpBatch[Any]], FakeNode]] = {
-    "redirect": lambda node, batch: node.send(node.make_redirect(node, batch.client, batch.seq)),
-    "no leader": lambda node, batch: node.send(NoLeader(batch.client, batch.seq, 0, "election in progress")),
-    "unknown": lambda node, batch: node.send(OutcomeUnknown(batch.client, batch.seq, "no longer leads")),
-    "overloaded": lambda node, batch: node.send(RequestRejected(batch.client, batch.seq, "overloaded", "later")),
-    "lost": lambda node, batch: node,
-}
-
-
-@pytest.mark.parametrize("trigger_retry", RETRY_TRIGGERS.values(), ids=RETRY_TRIGGERS)
-def test_batch_is_retried_before_later_batches(
-    trigger_retry: Callable[[FakeNode, OpBatch[Any]], FakeNode],
-) -> None:
-    harness = ClientHarness(nodes=1, read_s=0.1)
-    node = harness.nodes[0]
-    session = harness.pool.open_session()
-    requests = [harness.submit(session, (OP,)) for _ in range(3)]
-    node.welcome()
-    (batch,) = (message for message in node.read_messages() if isinstance(message, OpBatch))
-    trigger_retry(node, batch)
-    for _ in range(10):
-        harness.advance(0.05)
-        node.send(OpReply(ClientId(1), 1, BankResult(17, 1)))  # A reply to another client prevents a read timeout.
-    for request in requests:
-        resent = next(message for message in node.read_messages() if isinstance(message, OpBatch))
-        assert resent.seq == request.seq
-        node.send(OpBatchReply(resent.client, resent.seq, (1,)))
-        assert request.outcome == "ok"
-    harness.end()

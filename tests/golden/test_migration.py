@@ -1,6 +1,6 @@
 """Migration from 0.2.0, whose data directories are unsupported but whose JSON exports can be restored.
 
-The files in `unsupported` were written by 0.2.0 (commit 744a54e9). `0.2.0.tar.xz` has the database of a node that
+The 0.2.0 files in `unsupported` were written by commit 744a54e9. `0.2.0.tar.xz` has the database of a node that
 stopped cleanly, and `0.2.0-killed.tar.xz` has the directory of one that received SIGKILL, without its ballast file.
 The exports are the output of `paxosctl export` for backups of running nodes.
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, BankOp, BankOpBatch, BankResult
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, BankOp, BankResult
 from paxos_twisted.apps.chat.state_machine import Message
 from paxos_twisted.apps.kv.state_machine import Get
 from paxos_twisted.cli.docgen import find_messages
@@ -22,7 +22,6 @@ from paxos_twisted.protocol.client import (
     Events,
     MembershipUpdate,
     NoLeader,
-    OpBatchReply,
     OpReply,
     OutcomeUnknown,
     ProtocolError,
@@ -37,7 +36,7 @@ from paxos_twisted.protocol.client import (
     Unsubscribe,
     extract_run,
 )
-from paxos_twisted.protocol.command import NOOP, Command, KeyedCommand, OpBatch
+from paxos_twisted.protocol.command import NOOP, Command, KeyedCommand
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
     ClientHandshakeReply,
@@ -63,18 +62,6 @@ GOLDEN = [
         OpReply[BankResult],
         "94 02 07 03 94 11 64 c0 c0",
         id="OpReply with a balance",
-    ),
-    pytest.param(
-        OpBatch(7, 41, 3, 3, BankOpBatch.from_ops([BankOp(DEPOSIT, 17, 100), BankOp(TRANSFER, 17, 90, 18)])),  # type: ignore[arg-type]
-        OpBatch[BankOpBatch],
-        "96 0b 07 29 03 03 94 92 01 03 92 11 11 92 64 5a 92 00 12",
-        id="OpBatch of two transactions",
-    ),
-    pytest.param(
-        OpBatchReply(7, 3, (100, (10, 0, 90))),  # type: ignore[arg-type]
-        OpBatchReply[BankOpBatch.compact_result_type],
-        "94 0c 07 03 92 64 93 0a 00 5a",
-        id="OpBatchReply with a balance and a transfer",
     ),
     pytest.param(
         RequestBatch((Command(7, 41, 3, 2, BankOp(TRANSFER, 17, 100, 18)), Command(8, 41, 1, 1, BankOp(0, 17)))),  # type: ignore[arg-type]

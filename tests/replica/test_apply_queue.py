@@ -6,11 +6,11 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankOpBatch
-from paxos_twisted.common.limits import BATCH_OPS_PER_COST_UNIT, LIMITS, OP_BATCH_MAX, Limits
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp
+from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.consensus.engine import DecidedRun
-from paxos_twisted.protocol.command import NOOP, Command, OpBatch, pad_op_batch
+from paxos_twisted.protocol.command import NOOP, Command
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -89,13 +89,3 @@ def test_callback_runs_before_later_commands_are_applied() -> None:
     while queue.command_count:
         run_turn(queue)
     assert calls == ["immediately", 2]
-
-
-def test_largest_op_batch_is_applied_in_one_turn() -> None:
-    queue, _ = make_queue(Bank())
-    op_batch = OpBatch(ClientId(1), -1, 1, 1, BankOpBatch.from_ops([BankOp(DEPOSIT, 1, 1)] * OP_BATCH_MAX))
-    queue.add(DecidedRun(Slot(0), OP_BATCH_MAX, pad_op_batch(encode(op_batch), op_batch)), None)
-    commands = run_turn(queue)
-    cost = LIMITS.apply_cost_per_turn - queue.remaining_budget
-    assert len(commands) == OP_BATCH_MAX
-    assert LIMITS.apply_cost_per_turn < cost == 1 + OP_BATCH_MAX // BATCH_OPS_PER_COST_UNIT

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankOpBatch
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp
 from paxos_twisted.common.limits import ADMIN_RESERVE_BYTES, CHEAP_RESERVE_COST, DISK_RESERVE_BYTES, LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Slot
 from paxos_twisted.consensus.engine import DecidedRun, DiskState, LinkState
@@ -30,7 +30,6 @@ from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import SnapshotData, SnapshotOffer, Throttle
 from paxos_twisted.protocol.client import (
     NoLeader,
-    OpBatchReply,
     OpReply,
     OutcomeUnknown,
     Redirect,
@@ -38,7 +37,7 @@ from paxos_twisted.protocol.client import (
     RequestRejected,
     make_reply,
 )
-from paxos_twisted.protocol.command import Command, OpBatch, UserChange
+from paxos_twisted.protocol.command import Command, UserChange
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica import flow_control, proposal_queue
 from paxos_twisted.replica.build import build_replica
@@ -85,7 +84,7 @@ class FakeHost:
         for receiver in receivers:
             self.cluster.messages.append((self.node, receiver, message))
 
-    def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+    def send_results(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
         for command, result in zip(commands, results, strict=True):
             if command is not None:
                 self.reply(command.client, make_reply(command, result))
@@ -486,21 +485,24 @@ def start_low_space_cluster(free_bytes: int) -> tuple[InMemoryCluster, Driver, F
 
 
 def withdraw(driver: Driver, seq: int, count: int) -> None:
-    request = OpBatch(CLIENT, 0, seq, seq, BankOpBatch.from_ops([BankOp(WITHDRAW, 1, 5)] * count))
-    driver.on_request(msgspec.msgpack.encode(request), request)
+    requests = [Command(ClientId(CLIENT + n), 0, seq, seq, BankOp(WITHDRAW, 1, 5)) for n in range(count)]
+    driver.on_requests(b"".join(map(msgspec.msgpack.encode, requests)), requests)
 
 
 @pytest.mark.parametrize(
-    ("free_bytes", "count", "reply_type"),
+    ("free_bytes", "size_max", "reply_type"),
     [
-        pytest.param(ADMIN_RESERVE_BYTES, 2, OpBatchReply, id="small request is accepted"),
-        pytest.param(ADMIN_RESERVE_BYTES, 2000, RequestRejected, id="large request is rejected"),
-        pytest.param(ADMIN_RESERVE_BYTES - 1, 2, RequestRejected, id="admin reserve is protected"),
+        pytest.param(ADMIN_RESERVE_BYTES, 100, OpReply, id="small request is accepted"),
+        pytest.param(ADMIN_RESERVE_BYTES, 5, RequestRejected, id="large request is rejected"),
+        pytest.param(ADMIN_RESERVE_BYTES - 1, 100, RequestRejected, id="admin reserve is protected"),
     ],
 )
-def test_low_disk_space_limits_non_growing_requests(free_bytes: int, count: int, reply_type: type) -> None:
+def test_low_disk_space_limits_non_growing_requests(
+    monkeypatch: pytest.MonkeyPatch, free_bytes: int, size_max: int, reply_type: type
+) -> None:
+    monkeypatch.setattr("paxos_twisted.replica.flow_control.LOW_SPACE_COMMAND_BYTES_MAX", size_max)
     cluster, driver, host = start_low_space_cluster(free_bytes)
-    withdraw(driver, 1, count)
+    withdraw(driver, 1, 1)
     cluster.run(TICK_MS)
     assert [type(reply) for reply in host.replies] == [reply_type]
 
@@ -513,13 +515,13 @@ def test_low_disk_space_blocks_writes_until_snapshot_completes(monkeypatch: pyte
     for seq in range(1, 10):
         withdraw(driver, seq, 100)
         cluster.run(3 * TICK_MS)
-    assert [type(host.replies[index]) for index in (0, -1)] == [OpBatchReply, RequestRejected]
+    assert [type(host.replies[index]) for index in (0, -1)] == [OpReply, RequestRejected]
     slow_host.is_disk_stalled = False
     cluster.run(10 * TICK_MS)
     assert all(node_driver.snapshots.latest is not None for node_driver in cluster.drivers.values())
     withdraw(driver, 10, 100)
     cluster.settle()
-    assert type(host.replies[-1]) is OpBatchReply
+    assert type(host.replies[-1]) is OpReply
 
 
 def test_request_is_rejected_when_all_disks_are_full() -> None:
@@ -735,55 +737,6 @@ def test_batching_delay_is_at_most_one_tick() -> None:
     assert voted_runs_after(start_slot, host) == [(1, 1), (2, 2)]
 
 
-def make_op_batch(seq: int, count: int) -> tuple[bytes, OpBatch[BankOpBatch]]:
-    request = OpBatch(CLIENT, 0, seq, seq, BankOpBatch.from_ops([BankOp(DEPOSIT, 1, 10)] * count))
-    return msgspec.msgpack.encode(request), request
-
-
-def test_op_batch_gets_own_run_and_single_reply() -> None:
-    _, driver, host = start_cluster()
-    start_slot = driver.state.applied
-    driver.on_request(*make_command(1))
-    driver.on_request(*make_op_batch(2, 100))
-    driver.on_request(*make_command(3))
-    host.cluster.settle()
-    assert voted_runs_after(start_slot, host) == [(1, 1), (2, 100), (102, 1)]
-    assert driver.state.applied == start_slot + 102
-    first, batch_reply, last = [reply for reply in host.replies if isinstance(reply, OpReply | OpBatchReply)]
-    assert isinstance(first, OpReply)
-    assert isinstance(batch_reply, OpBatchReply)
-    assert isinstance(last, OpReply)
-    balances = msgspec.msgpack.decode(msgspec.msgpack.encode(batch_reply), type=OpBatchReply[int]).result
-    assert list(balances) == [10 * number for number in range(2, 102)]
-    assert (first.result.balance, last.result.balance) == (10, 1020)
-
-
-def test_op_batch_is_applied_once_across_leader_change() -> None:
-    cluster, driver, host = start_cluster()
-    driver.on_request(*make_op_batch(1, 1000))
-    driver.flush()
-    for src, dst, message in [m for m in cluster.messages if isinstance(m[2], Accept)]:
-        # Both followers accept, but the leader fails before learning of it.
-        cluster.drivers[dst].on_message(src, message)
-    cluster.messages.clear()
-    cluster.isolated.add(driver.node)
-    for node, other in cluster.drivers.items():
-        if node != driver.node:
-            other.on_link(driver.node, LinkState.LOST)
-            other.on_link(driver.node, LinkState.REFUSED)
-    cluster.run(2000)
-    new_leader = cluster.drivers[cluster.leader]
-    assert new_leader.node != driver.node
-    host = cluster.hosts[new_leader.node]
-    host.replies.clear()
-    new_leader.on_request(*make_op_batch(1, 1000))
-    cluster.settle()
-    batch_reply = [reply for reply in host.replies if isinstance(reply, OpBatchReply)][-1]
-    balances = msgspec.msgpack.decode(msgspec.msgpack.encode(batch_reply), type=OpBatchReply[int]).result
-    assert list(balances) == [10 * number for number in range(1, 1001)]
-    assert new_leader.state.application.accounts.get(1) == 10_000  # type: ignore[attr-defined]
-
-
 class FailingPublisher:
     """Event publisher whose methods all raise."""
 
@@ -860,8 +813,7 @@ def test_failing_growth_check_rejects_request_on_low_disk_space(monkeypatch: pyt
     monkeypatch.setattr(Bank, "may_grow_state", may_grow_state)
     raw, request = make_command(1)
     driver.on_requests(raw, [request])
-    driver.on_request(*make_op_batch(2, 3))
-    assert [reply.reason for reply in host.replies if isinstance(reply, RequestRejected)] == ["disk-full"] * 2
+    assert [reply.reason for reply in host.replies if isinstance(reply, RequestRejected)] == ["disk-full"]
     assert {event.phase for event in host.events if isinstance(event, ApplicationFailed)} == {"propose"}
 
 

@@ -9,7 +9,6 @@ from paxos_twisted.replica.fail_stop import FailStopDriver
 
 ENTRY_POINTS: dict[str, Callable[[Any], None]] = {
     "on_requests": lambda inputs: inputs.on_requests(b"", [], 0),
-    "on_request": lambda inputs: inputs.on_op_batch(b"", None),
     "forward": lambda inputs: inputs.forward(b"", [], 0),
     "on_forwarded": lambda inputs: inputs.on_forwarded(None, is_draining=False),
     "request": lambda inputs: inputs.expedite_decisions(),

@@ -5,13 +5,14 @@ import pytest
 
 from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX, LIMITS
 from paxos_twisted.consensus.engine import LinkState
-from paxos_twisted.protocol.client import NoLeader, OpBatchReply, OpReply, OutcomeUnknown, RequestRejected
+from paxos_twisted.protocol.client import NoLeader, OpReply, OutcomeUnknown, RequestRejected
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.protocol.forwarding import UNAVAILABLE, ForwardedRun, ForwardRejected
 from paxos_twisted.replica import forwarding
 from paxos_twisted.replica.forwarding import FORWARD_TIMEOUT_MS
 from paxos_twisted.statemachine.users import make_session_id
-from tests.replica.test_driver import CLIENT, MEMBERS, make_command, make_op_batch, start_cluster
+from tests.golden.test_removed_batches import BATCH
+from tests.replica.test_driver import CLIENT, MEMBERS, make_command, start_cluster
 
 
 class Route:
@@ -125,15 +126,15 @@ def test_invalid_run_is_rejected(changes: dict[str, object]) -> None:
     assert route.reply_types == [NoLeader]
 
 
-@pytest.mark.parametrize("kind", ["another user", "operation batch"])
-def test_every_command_of_a_run_is_validated(kind: str) -> None:
+@pytest.mark.parametrize(("kind", "reply_type"), [("another user", NoLeader), ("operation batch", RequestRejected)])
+def test_every_command_of_a_run_is_validated(kind: str, reply_type: type) -> None:
     route = Route()
     route.forward(1)
     foreign = msgspec.structs.replace(make_command(2)[1], client=make_session_id(5, 77))
-    second = msgspec.msgpack.encode(foreign) if kind == "another user" else make_op_batch(2, 1)[0]
+    second = msgspec.msgpack.encode(foreign) if kind == "another user" else BATCH
     route.queue[0] = msgspec.structs.replace(route.queue[0], body=route.queue[0].body + second, count=2)
     route.admit()
-    assert (route.reply_types, route.leader.state.commands_applied) == ([NoLeader], 0)
+    assert (route.reply_types, route.leader.state.commands_applied) == ([reply_type], 0)
 
 
 def test_rejection_that_arrives_after_the_timeout_is_ignored() -> None:
@@ -185,17 +186,6 @@ def test_duplicate_of_a_queued_run_is_dropped_after_its_id_is_forgotten(monkeypa
     route.forward(2)
     route.leader.on_message(route.follower.node, route.queue[0])
     assert (len(route.queue), len(route.leader._forward_receiver._recent)) == (2, 1)
-
-
-def test_op_batch_is_forwarded_and_proposed_in_a_run_of_its_own() -> None:
-    route = Route()
-    for raw, command in make_op_batch(1, 3), make_command(2):
-        route.follower.forward(raw, (command,), 1)
-    route.cluster.settle()
-    assert [run.count for run in route.queue] == [1, 1]
-    route.admit()
-    assert route.reply_types == [OpBatchReply, OpReply]
-    assert route.leader.state.applied == 3, "each operation has a slot"
 
 
 def test_command_is_refused_without_a_connection_to_the_leader() -> None:

@@ -42,7 +42,7 @@ from paxos_twisted.config.render import make_config
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.protocol.client import ReadRequest, Subscribe, encode_read_batch, encode_request_batch
-from paxos_twisted.protocol.command import NOOP, Command, KeyedCommand, OpBatch, UserChange, wrap_in_array
+from paxos_twisted.protocol.command import Command, KeyedCommand, UserChange, wrap_in_array
 from paxos_twisted.protocol.frames import FrameError, FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PeerHello
 from paxos_twisted.protocol.json_lines import to_json_line
@@ -195,8 +195,7 @@ def request_target(name: str, *, json_lines: bool = False) -> FuzzTarget:
     def apply(command: Any) -> None:
         if application.uses_timestamps:
             command = msgspec.structs.replace(command, op=application.stamp(command.op, NOW_MS + len(log)))
-        count = len(command.ops) if isinstance(command, OpBatch) else 1
-        run = incremental.decoder.decode(wrap_in_array(encode(command) + NOOP * (count - 1), count))
+        run = incremental.decoder.decode(wrap_in_array(encode(command), 1))
         log.extend(run)
         server.clients.pending.send_results(run, incremental.apply(Slot(incremental.applied + 1), run))
         if len(log) % 16 == 0:

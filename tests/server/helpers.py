@@ -22,7 +22,7 @@ from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest, Learn, Message
 from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.observability.metric_types import Histogram
-from paxos_twisted.protocol.command import Command, OpBatch, split_run
+from paxos_twisted.protocol.command import Command, split_run
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import (
@@ -34,7 +34,6 @@ from paxos_twisted.protocol.handshake import (
     PeerWelcome,
 )
 from paxos_twisted.replica.reads import ReadBatch
-from paxos_twisted.server.clients.metrics import operation_labels
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.connections import ConnectionRegistry
@@ -178,7 +177,7 @@ class FakeRequestSink:
         self.submitted: list[tuple[bytes, Any]] = []
         self.forwarded: list[bytes] = []
         self.read_batches: list[ReadBatch] = []
-        self.on_command: Callable[[Command[Any] | OpBatch[Any]], None] = lambda command: None
+        self.on_command: Callable[[Command[Any]], None] = lambda command: None
 
     @property
     def admission_budget(self) -> int:
@@ -186,9 +185,10 @@ class FakeRequestSink:
 
     def on_requests(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            self.on_op_batch(raw, command)
+            self.submitted.append((raw, command))
+            self.on_command(command)
 
-    def forward(self, body: bytes, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
+    def forward(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
         self.forwarded.append(body)
 
     def on_forwarded(self, run: ForwardedRun, *, is_draining: bool) -> None:
@@ -200,17 +200,13 @@ class FakeRequestSink:
     def on_reads(self, batch: ReadBatch) -> None:
         self.read_batches.append(batch)
 
-    def on_op_batch(self, raw: bytes, op_batch: Command[Any] | OpBatch[Any]) -> None:
-        self.submitted.append((raw, op_batch))
-        self.on_command(op_batch)
-
 
 class FakeMetrics:
     """An in-memory implementation of `ClientMetrics`."""
 
     def __init__(self) -> None:
         self.client_requests: dict[tuple[str, str], int] = {}
-        names = [name for app in APPLICATIONS.values() for name in operation_labels(app.state_machine())]
+        names = [name for app in APPLICATIONS.values() for name in app.state_machine().op_names]
         outcomes = ("ok", "rejected", "redirected", "no_leader", "overloaded", "disk_full", "failed", "unknown")
         self.client_requests.update({(name, outcome): 0 for name in names for outcome in outcomes})
         self.client_redirects = {"connect": 0, "request": 0}

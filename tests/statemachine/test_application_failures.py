@@ -12,14 +12,13 @@ from paxos_twisted.api import Message, Table
 from paxos_twisted.apps.auction import state_machine as auction
 from paxos_twisted.apps.auction.limits import AUCTION_EVENTS_MAX
 from paxos_twisted.apps.auction.state_machine import AuctionHouse, Auctions, Bid, Close, Remove, Start, Status
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankOpBatch
 from paxos_twisted.apps.chat import state_machine as chat
 from paxos_twisted.apps.chat.state_machine import Chat, History, Post, Rooms
 from paxos_twisted.apps.chat.state_machine import Remove as RemoveRoom
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyValueStore, List, Put
 from paxos_twisted.common.types import ClientId, Slot
-from paxos_twisted.protocol.command import Command, OpBatch, Rejection
+from paxos_twisted.protocol.command import Command, Rejection
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.sessions import FAILED
@@ -199,30 +198,6 @@ def test_failing_size_method_does_not_stop_replica(is_ordered: bool, monkeypatch
     assert results == [[kv.Stored()]] * 9
     assert not state.needs_barrier
     assert "computing the state size" in state.failures[0].text
-
-
-class FailingBank(Bank):
-    """Bank that logs every write for rollback, and raises on an amount of 13."""
-
-    def apply(self, op: BankOp, client: int) -> Any:
-        self.accounts[op.account] = self.accounts.get(op.account, 0)
-        result = super().apply(op, client)
-        if op.amount == 13:
-            raise InjectedError
-        return result
-
-    def apply_batch(self, ops: Any, client: int) -> Any:
-        return Application.apply_batch(self, ops, client)
-
-
-def test_op_batch_fails_atomically() -> None:
-    state = ReplicatedState(FailingBank(), 10**6)
-    ops = [BankOp(DEPOSIT, account, amount) for account, amount in ((1, 5), (2, 6), (3, 13), (4, 7))]
-    op_batch: OpBatch[Any] = OpBatch(CLIENT, -1, 1, 1, BankOpBatch.from_ops(ops))
-    assert apply_commands(state, op_batch, None, None, None) == [FAILED, None, None, None]
-    assert not state.application.accounts  # type: ignore[attr-defined]
-    assert apply_commands(state, op_batch, None, None, None) == [FAILED, None, None, None]
-    assert (state.commands_applied, state.duplicates) == (4, 4)
 
 
 # Sequence number reuse

@@ -12,14 +12,13 @@ from paxos_twisted.apps.bank.state_machine import (
     WITHDRAW,
     Bank,
     BankOp,
-    BankOpBatch,
     BankResult,
 )
 from paxos_twisted.apps.kv.limits import KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyValueStore, Put, Value
 from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES, STATE_QUOTA_OVERSHOOT_MIB
 from paxos_twisted.common.types import ClientId, Slot
-from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Barrier, Command, OpBatch, UserChange, wrap_in_array
+from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Barrier, Command, UserChange, wrap_in_array
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     compute_snapshot_digest,
@@ -108,13 +107,6 @@ def test_full_bank_serves_existing_accounts() -> None:
     assert replica.execute(BankOp(TRANSFER, 1, 1, 9)) == "quota"
     assert replica.execute(BankOp(DEPOSIT, 1, 10)).balance == 20
     assert replica.execute(BankOp(WITHDRAW, 1, 20)).balance == 0
-    replica.seq += 1
-    op_batch = OpBatch(
-        ClientId(1), -1, replica.seq, replica.seq, BankOpBatch.from_ops([BankOp(DEPOSIT, 1, 1), BankOp(DEPOSIT, 9, 1)])
-    )
-    result, _ = replica.state.apply(Slot(replica.state.applied + 1), [op_batch, None])
-    assert result.reason == "quota"
-    assert replica.execute(BankOp(BALANCE, 1)).balance == 0, "a batch is rejected as a whole"
 
 
 def test_logged_read_is_executed_only_where_awaited() -> None:
@@ -221,14 +213,13 @@ def test_operation_that_creates_account_has_write_footprint(kind: int) -> None:
     bank, op = Bank(), BankOp(kind, 17, 1)
     bank.apply(op, 1)
     assert bank.accounts.get(17) is not None
-    for footprints in [bank.footprint(op)], bank.batch_footprints(BankOpBatch.from_ops([op])):
-        assert any(footprint.writes and 17 in footprint.keys for footprint in footprints)
+    assert bank.footprint(op).writes
+    assert 17 in bank.footprint(op).keys
 
 
-@pytest.mark.parametrize("is_batch", [False, True])
-def test_row_ownership_is_independent_of_snapshot_timing(is_batch: bool) -> None:
+def test_row_ownership_is_independent_of_snapshot_timing() -> None:
     ann, op = make_session_id(1, 1), BankOp(DEPOSIT, 17, 1)
-    deposit = OpBatch(ann, -1, 1, 1, BankOpBatch.from_ops([op])) if is_batch else Command(ann, -1, 1, 1, op)
+    deposit = Command(ann, -1, 1, 1, op)
     first, second = (ReplicatedState(Bank(), 10**6) for _ in range(2))
     for state in first, second:
         state.apply(0, [UserChange("", 1, "set", "ann"), Command(ClientId(1), -1, 1, 1, op)])

@@ -1,6 +1,5 @@
 """Tests for replicated users, permissions and revocation."""
 
-import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import (
@@ -9,14 +8,12 @@ from paxos_twisted.apps.bank.state_machine import (
     TRANSFER,
     WITHDRAW,
     BankOp,
-    BankOpBatch,
     BankResult,
-    CompactResult,
 )
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.types import NO_SLOT, ClientId, Slot
-from paxos_twisted.protocol.command import Command, OpBatch, Rejection, UserChange
+from paxos_twisted.protocol.command import Command, Rejection, UserChange
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.users import User, UserChangeOutcome, extract_user_id, implies, make_session_id
 
@@ -65,17 +62,12 @@ def test_forbidden_request_and_its_retries_are_rejected() -> None:
     assert change_user(state, "set", "ann") == "done"
     forbidden = Rejection("forbidden", ("account 17",))
     assert apply_withdrawal(state, 1) == forbidden
-    op_batch = OpBatch(
-        ClientId(make_session_id(1, 6)), NO_SLOT, 1, 1, BankOpBatch.from_ops([BankOp(WITHDRAW, 17, 100)] * 2)
-    )
-    assert state.apply(state.applied + 1, [op_batch, None])[0] == forbidden
     assert state.read(BankOp(BALANCE, 17), make_session_id(1, 5), int) == forbidden
     assert change_user(state, "set", "ann", "account 17") == "done"
     assert apply_withdrawal(state, 1) == forbidden, "a retry gets the cached rejection"
     assert apply_withdrawal(state, 1, 2) == BankResult(17, 0, "funds")
 
 
-@pytest.mark.parametrize("is_batch", [False, True])
 @pytest.mark.parametrize(
     ("op", "expected"),
     [
@@ -86,19 +78,13 @@ def test_forbidden_request_and_its_retries_are_rejected() -> None:
         (BankOp(TRANSFER, 17, 5, 19), BankResult(17, 95, None, 105)),
     ],
 )
-def test_balance_is_redacted_for_non_owners(op: BankOp, expected: BankResult, is_batch: bool) -> None:
-    state, ops = make_state(), BankOpBatch.from_ops([op])
+def test_balance_is_redacted_for_non_owners(op: BankOp, expected: BankResult) -> None:
+    state = make_state()
     state.apply(Slot(0), [Command(ClientId(n), NO_SLOT, 1, 1, BankOp(DEPOSIT, n, 100)) for n in (17, 18, 19)])
     change_user(state, "set", "ann", "account 17", "account 19")
-    command = (
-        OpBatch(make_session_id(1, 5), NO_SLOT, 1, 1, ops)
-        if is_batch
-        else Command(make_session_id(1, 5), NO_SLOT, 1, 1, op)
-    )
+    command = Command(make_session_id(1, 5), NO_SLOT, 1, 1, op)
     for result in state.apply(state.applied + 1, [command, command]):  # The duplicate's result is redacted too.
-        assert (
-            ops.expand_results(msgspec.msgpack.decode(result, type=list[CompactResult]))[0] if is_batch else result
-        ) == expected
+        assert result == expected
 
 
 def test_permission_takes_effect_at_its_slot() -> None:

@@ -29,8 +29,6 @@ class BenchPlan:
     """The number of requests in flight per client. The course's synchronous client uses 1."""
     rate: float | None = None
     """The total requests per second, sent regardless of replies (open loop), or None for a closed loop."""
-    batch: int = 1
-    """The number of operations per request. Above 1, request counts and latencies refer to whole batches."""
     seed: int = 0
     target: str = "first"
     """The node selection strategy; see `paxos_twisted_client.node_selection`."""
@@ -59,10 +57,7 @@ class BenchClient:
     def __init__(self, bench: "Bench", process: int, pools: Sequence[Pool]) -> None:
         self.process = process
         self.pools = pools
-        # A session can have only one batch in flight, so concurrent batches need a session each.
-        self.sessions = [
-            pool.open_session() for pool in pools for _ in range(bench.plan.outstanding if bench.is_batched else 1)
-        ]
+        self.sessions = [pool.open_session() for pool in pools]
         self.rtts_ns = array("q")  # Round-trip times, in completion order.
         self.gap = GapMeter()
         self.sent = 0
@@ -72,9 +67,7 @@ class BenchClient:
         self.failed = 0  # Requests that failed without being applied.
         self.unknown = 0  # Requests that may or may not have been applied.
         self._bench = bench
-        next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next
-        batch = range(bench.plan.batch)
-        self._next_op: Callable[[], Any] = (lambda: tuple([next_op() for _ in batch])) if bench.is_batched else next_op
+        self._next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next
         self._callback = self._on_done  # Avoid creating a bound method for each request.
         self._retry_op: Any = None  # Generated, but not submitted because the window was full.
 
@@ -139,8 +132,8 @@ class BenchClient:
             self.gap.on_reply(finished_ns, request.sent_ns)
             if request.command is None:
                 self.reads += 1
-            if count := bench.count_rejections(request.op, request.result):
-                self.rejected += count
+            if bench.app_cli.is_rejected(request.op, request.result):
+                self.rejected += 1
         else:
             self._on_failure(request)
         for observer in bench.observers:
@@ -170,7 +163,7 @@ class BenchClient:
         # Replace the session if it has expired.
         for index, session in enumerate(self.sessions):
             if session.is_expired and session.client == request.client:
-                self.sessions[index] = self.pools[index * len(self.pools) // len(self.sessions)].renew(session)
+                self.sessions[index] = self.pools[index].renew(session)
 
 
 class Bench:
@@ -194,7 +187,6 @@ class Bench:
         self.plan = plan
         self.is_out_of_time = False
         """Whether `plan.duration_s` has passed, so that only the requests in flight remain."""
-        self.is_batched = plan.batch > 1
         self.app_cli = app_cli
         self.pools = pools
         self.now_ns = pools[0].now_ns
@@ -290,11 +282,6 @@ class Bench:
         self._clients_left = sum(1 for client in self.clients if client.in_flight)
         if not self._clients_left:
             self.stop()
-
-    def count_rejections(self, op: Any, result: Any) -> int:
-        """Count the operations in a request that the application rejected."""
-        is_rejected = self.app_cli.is_rejected
-        return sum(map(is_rejected, op, result)) if self.is_batched else is_rejected(op, result)
 
     def on_client_done(self) -> None:
         """Record that a client has finished, and stop after the last one."""

@@ -58,7 +58,6 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         params["clients"],
         params["outstanding"],
         params["rate"],
-        params.get("batch", 1),
         seed,
         target=params["target"],
         pools_per_client=pools_per_client,

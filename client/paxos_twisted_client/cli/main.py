@@ -18,7 +18,7 @@ from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand,
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.click_support import add_completion_command, add_help_command
 from paxos_twisted.common.lazy_module import LazyModule
-from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX, OP_BATCH_MAX
+from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX
 from paxos_twisted_client.cli.arguments import DataCommand, list_value_options
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
@@ -184,20 +184,6 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
             show_default=True,
             cls=BenchOption,
             help=f"Bench: {units} in flight per client.",
-        ),
-        *(
-            [
-                click.option(
-                    "--batch",
-                    type=click.IntRange(1, OP_BATCH_MAX),
-                    default=1,
-                    show_default=True,
-                    cls=BenchOption,
-                    help=f"Bench: {units} in each request; -n, --outstanding and --rate then count requests.",
-                )
-            ]
-            if APPLICATIONS[app_cli.application].state_machine().op_batch_type is not None
-            else []
         ),
         click.option(
             "--rate",

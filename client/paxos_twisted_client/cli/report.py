@@ -44,7 +44,6 @@ def build_json_report(bench: Bench) -> dict[str, Any]:
             "requests_per_client": plan.requests,
             "clients": plan.clients,
             "outstanding": plan.outstanding,
-            "batch": plan.batch,
             "rate": plan.rate,
             "seed": plan.seed,
             "shared_connection": shared,
@@ -62,7 +61,7 @@ def build_json_report(bench: Bench) -> dict[str, Any]:
         "clock": {"monotonic_ns": now_ns, "unix_ns": to_wall_time_ns(now_ns)},
         "started_ns": bench.started_ns,
         "seconds": round(bench.seconds, 6),
-        "throughput_per_s": round(answered * plan.batch / bench.seconds, 1) if bench.seconds else 0.0,
+        "throughput_per_s": round(answered / bench.seconds, 1) if bench.seconds else 0.0,
         "cpu_s": round(bench.cpu_s, 3),
         "clients": [_client_to_json(bench, client) for client in bench.clients],
         "totals": _count_outcomes(bench, bench.clients)
@@ -118,9 +117,8 @@ def print_json(bench: Bench, console: Console) -> None:
 def print_tables(bench: Bench, console: Console) -> None:
     """Print the latency table, followed by throughput and request outcomes."""
     plan = bench.plan
-    batches = f"batches of {plan.batch:,} " if bench.is_batched else ""
     amount = f"up to {plan.duration_s:g} s of" if plan.duration_s else plan.requests
-    size = f"{plan.clients} client{'s' * (plan.clients != 1)} x {amount} {batches}{bench.app_cli.unit}s"
+    size = f"{plan.clients} client{'s' * (plan.clients != 1)} x {amount} {bench.app_cli.unit}s"
     load = f"{plan.outstanding} in flight per client" if plan.rate is None else f"{plan.rate:g} per second, open loop"
     if plan.workload:
         load += f", {bench.app_cli.describe_workload(plan.workload)}"
@@ -135,7 +133,7 @@ def print_tables(bench: Bench, console: Console) -> None:
     console.print(table)
     console.print(Text("Round-trip times in ms; sample (n-1) standard deviation; nearest-rank p99.", "dim"))
     console.print()
-    _print_summary(bench, console, total.count * plan.batch)
+    _print_summary(bench, console, total.count)
 
 
 def _print_summary(bench: Bench, console: Console, completed: int) -> None:

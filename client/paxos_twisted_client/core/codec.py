@@ -1,6 +1,5 @@
 """MessagePack encoding of requests and decoding of replies, using the application's types."""
 
-from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -11,7 +10,6 @@ from paxos_twisted.protocol.client import (
     Events,
     MembershipUpdate,
     NoLeader,
-    OpBatchReply,
     OpReply,
     OutcomeUnknown,
     ProtocolError,
@@ -19,13 +17,12 @@ from paxos_twisted.protocol.client import (
     ReplyBatch,
     RequestRejected,
 )
-from paxos_twisted.statemachine.application import PackedOps
 
 
 class Codec:
     """The request encoder and reply decoder for one application."""
 
-    __slots__ = ("_batch_type", "_decode_op", "application", "decode", "encode", "is_read")
+    __slots__ = ("_decode_op", "application", "decode", "encode", "is_read")
 
     def __init__(self, application: str) -> None:
         """Create a codec for the application registered under the name `application`."""
@@ -35,12 +32,9 @@ class Codec:
             OpReply[result_type] | ReplyBatch[result_type] | RequestRejected | Redirect | NoLeader | OutcomeUnknown
         )
         reply_type |= MembershipUpdate | ProtocolError
-        if state_machine.op_batch_type is not None:
-            reply_type |= OpBatchReply[state_machine.op_batch_type.compact_result_type]  # type: ignore[name-defined]
         if state_machine.event_type is not None:
             reply_type |= Events[state_machine.event_type]  # type: ignore[name-defined]
         self.application = application
-        self._batch_type = state_machine.op_batch_type
         self._decode_op = msgspec.msgpack.Decoder(state_machine.op_type).decode
         self.is_read = state_machine.is_read
         """Return whether an operation is read-only."""
@@ -59,11 +53,6 @@ class Codec:
             self._decode_op(msgspec.msgpack.encode(op))
         except msgspec.ValidationError as error:
             raise TypeError(f"{op}: {error}") from None
-
-    def pack_batch(self, ops: Sequence[Any]) -> PackedOps:
-        """Convert operations to the application's batch format. The application must support batches."""
-        assert self._batch_type is not None
-        return self._batch_type.from_ops(ops)
 
 
 def validate_idempotency_key(key: object) -> None:

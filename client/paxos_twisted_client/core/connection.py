@@ -14,7 +14,6 @@ from paxos_twisted.protocol.client import (
     Events,
     MembershipUpdate,
     NoLeader,
-    OpBatchReply,
     OpReply,
     OutcomeUnknown,
     ProtocolError,
@@ -27,7 +26,7 @@ from paxos_twisted.protocol.client import (
     Subscribe,
     Unsubscribe,
 )
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameError, FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import (
     PROTOCOL_VERSION,
@@ -57,7 +56,7 @@ TIMEOUT_CAUSES: Final = frozenset({TIMEOUT_DIAL, TIMEOUT_READ, TIMEOUT_WRITE})
 _handshake_decoder = msgspec.msgpack.Decoder(ClientHandshakeReply)
 NS_PER_S: Final = 1_000_000_000
 
-StandaloneMessage = OpBatch[Any] | Subscribe | Unsubscribe
+StandaloneMessage = Subscribe | Unsubscribe
 """A message that is sent in its own frame, unlike commands and reads, which are batched."""
 
 HANDSHAKE_ROUND_TRIPS: Final = 4
@@ -418,12 +417,12 @@ class NodeConnection:
             if not reply.replies and not self._loss:
                 self._busy_until_ns = self._now_ns() + int(self._timeouts.read_s * NS_PER_S)
             self._on_results(reply.replies)
-        elif type(reply) is OpReply or type(reply) is OpBatchReply:
+        elif type(reply) is OpReply:
             self._on_results((reply,))
         elif not self._simulate_loss():
             self._on_reply(reply)
 
-    def _on_results(self, replies: Iterable[OpReply[Any] | OpBatchReply[Any]]) -> None:
+    def _on_results(self, replies: Iterable[OpReply[Any]]) -> None:
         if self._loss:
             replies = [reply for reply in replies if not self._simulate_loss()]
             if not replies:

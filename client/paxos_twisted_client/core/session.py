@@ -27,7 +27,7 @@ from paxos_twisted.protocol.client import (
     Redirect,
     RequestRejected,
 )
-from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, KeyedCommand, OpBatch
+from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, KeyedCommand
 from paxos_twisted.statemachine.users import extract_user_id, make_session_id
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.connection import NS_PER_S, NodeConnection
@@ -97,7 +97,7 @@ class Request:
         self.backoff_count = 0  # Number of retryable rejections.
         self.in_doubt = False  # An attempt is unaccounted for. Never reset.
         # Built once, so that all attempts are identical. None for reads that bypass the log.
-        self.command: Command[Any] | OpBatch[Any] | None = None
+        self.command: Command[Any] | None = None
         self.connection: NodeConnection | None = None  # Set while an attempt is in flight.
         self.sent_ns = 0
 
@@ -157,11 +157,10 @@ class Session:
         """Send an operation, retrying until it completes or times out.
 
         Args:
-            op: An operation, or a tuple of operations to apply consecutively as a batch. A batch is sent only after all
-                earlier requests have completed, and its result is a tuple.
+            op: The operation.
             on_done: Called with the request when it completes, never from within this call.
             started_ns: The time from which the timeout and the latency count. The default is now.
-            idempotency_key: A key that deduplicates the operation across sessions. A batch cannot have one.
+            idempotency_key: A key that deduplicates the operation across sessions.
 
         Returns:
             The pending request.
@@ -177,7 +176,6 @@ class Session:
         now_ns = self._now_ns()
         request = Request(self.client, seq, op, now_ns if started_ns is None else started_ns, on_done)
         if idempotency_key is not None:
-            assert type(op) is not tuple
             request.idempotency_key = idempotency_key
         self._next_seq = seq + 1
         outstanding[seq] = request
@@ -283,18 +281,11 @@ class Session:
     # Replies
 
     def end(self, seq: int, result: Any, outcome: Outcome = OK) -> None:
-        """Complete request `seq` and invoke its callback. A result from any attempt is accepted.
-
-        Raises:
-            msgspec.ValidationError: A batch result does not match the request, which stays pending.
-        """
+        """Complete request `seq` and invoke its callback. A result from any attempt is accepted."""
         request = self._outstanding.get(seq)
         if request is None or (outcome == OK and not request.attempts):  # An unsent request cannot have a result.
             self.stray_replies += 1
             return
-        if type(request.op) is tuple and outcome == OK:
-            assert type(request.command) is OpBatch
-            result = request.command.ops.expand_results(result)
         del self._outstanding[seq]
         request.outcome, request.result = outcome, result
         request.finished_ns = self._now_ns()
@@ -328,14 +319,13 @@ class Session:
     def _try_send(self, connection: NodeConnection, request: Request, oldest: int, now_ns: int) -> bool:
         """Send one attempt, or return False if the connection is paused or the window is full.
 
-        `oldest` is the lowest pending sequence number. A batch is sent only when it is the oldest request.
+        `oldest` is the lowest pending sequence number.
         """
         seq, op = request.seq, request.op
-        is_batch = type(op) is tuple
-        if connection.is_paused or seq >= oldest + (1 if is_batch else connection.window):
+        if connection.is_paused or seq >= oldest + connection.window:
             return False
         command = request.command
-        if command is None and connection.supports_read_index and not is_batch and self._codec.is_read(op):
+        if command is None and connection.supports_read_index and self._codec.is_read(op):
             connection.send_read(ReadRequest(self.client, seq, op))
             request.attempts += 1
             request.sent_ns = now_ns
@@ -344,9 +334,7 @@ class Session:
         if command is None:
             if self.session_start is None:
                 self.session_start = connection.applied_slot
-            if is_batch:
-                command = OpBatch(self.client, self.session_start, seq, oldest, self._codec.pack_batch(op))
-            elif request.idempotency_key is not None:
+            if request.idempotency_key is not None:
                 command = KeyedCommand(self.client, self.session_start, seq, oldest, op, request.idempotency_key)
             else:
                 command = Command(self.client, self.session_start, seq, oldest, op)

@@ -31,9 +31,6 @@ class NextVersionBank(Bank):
             op = msgspec.structs.replace(op, amount=op.amount + 1)
         return super().apply(op, client)
 
-    def apply_batch(self, ops: Any, client: int) -> list[Any]:
-        return (Application if self.format >= NEXT_FORMAT else Bank).apply_batch(self, ops, client)
-
 
 class FaultyStore(KeyValueStore):
     """A key-value store that raises after certain writes, to simulate an application bug.

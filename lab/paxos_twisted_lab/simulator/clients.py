@@ -52,7 +52,6 @@ class SimClient:
         self._remaining = profile.requests
         application = env.spec.workload.make_application()
         self._is_read = application.is_read
-        self._batch_type = application.op_batch_type
         self._dial = dial(env, index, name, profile.proxy_to)
         self._start_process()
 
@@ -138,7 +137,7 @@ class SimClient:
         self._remaining -= 1
         op, key = (self._generate_op(), None) if self.generate_keyed is None else self.generate_keyed()
         # Stale reads are not linearizable, so the history omits them.
-        is_stale = bool(self._max_staleness_ms) and type(op) is not tuple and self._is_read(op)
+        is_stale = bool(self._max_staleness_ms) and self._is_read(op)
         self.pending += 1
         request = self._session.submit(op, partial(self._on_completed, is_stale=is_stale), idempotency_key=key)
         if not is_stale:
@@ -146,16 +145,12 @@ class SimClient:
         self._env.tracer.log(lambda: f"client {self.index} sends {request.client}/{request.seq}: {op!r}")
 
     def _generate_op(self) -> Any:
-        """Generate an operation or a batch of operations."""
         profile, rand, generate = self.profile, self._rng.random, self._env.spec.workload.generate
         if self._reads is not None:
             while self._is_read(op := generate(rand, profile, self.index)) is not self._reads:
                 pass
             return op
-        if not profile.batch_share or rand() >= profile.batch_share:
-            return generate(rand, profile, self.index)
-        length = 2 + int(rand() * (profile.batch_size_max - 1))
-        return tuple([generate(rand, profile, self.index) for _ in range(length)])
+        return generate(rand, profile, self.index)
 
     def _on_completed(self, request: Request, *, is_stale: bool) -> None:
         self.pending -= 1
@@ -168,21 +163,13 @@ class SimClient:
             pass
         elif request.outcome == OK:
             self.reply_count += 1
-            result = self._to_model_result(request)
-            self.replies.append((client, seq, result))
-            env.history.ok(client, client, seq, result, end_ns)
+            self.replies.append((client, seq, request.result))
+            env.history.ok(client, client, seq, request.result, end_ns)
         elif request.outcome == FAILED:
             env.history.fail(client, client, seq, request.reason, end_ns)
         else:
             env.history.unknown(client, client, seq, request.reason, end_ns)
         env.scheduler.after(int(self._rng.random() * self.profile.think_ms), self._send_next)
-
-    def _to_model_result(self, request: Request) -> Any:
-        """Return the result in the reference model's form, which for a batch is an encoded list."""
-        if type(request.op) is not tuple:
-            return request.result
-        assert self._batch_type is not None
-        return msgspec.msgpack.encode([self._batch_type.compact_result(result) for result in request.result])
 
     # Client crashes
 

@@ -86,15 +86,15 @@ class InstrumentedState(ReplicatedState):
         self.invariants.on_applied(self._node, slot, applied, observed)
         return [None if type(result) is _SkippedRead else result for result in results]
 
-    def _apply_slow_path(self, position: Slot, command: Command[Any]) -> Any:
+    def _apply_command(self, position: Slot, command: Command[Any], execute: Callable[[Any, int], Any]) -> Any:
         """Repeat a read that was skipped, because the checker needs its result. The driver does not receive it."""
-        result = super()._apply_slow_path(position, command)
+        result = super()._apply_command(position, command, execute)
         if result is not None or not self._is_reporting or self.is_awaited(command.client):
             return result
         if type(command.op) not in self.application.read_types:
             return result
         is_awaited, self.is_awaited = self.is_awaited, lambda client: True
-        result = super()._apply_slow_path(position, command)
+        result = super()._apply_command(position, command, execute)
         self.is_awaited = is_awaited
         self.commands_applied -= 1
         return _SkippedRead(result)

@@ -17,7 +17,7 @@ that its disk reports as durable, and the commands that it applies with their re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from operator import gt
-from typing import Any, ClassVar, Final, cast
+from typing import Any, ClassVar, Final
 
 import msgspec
 
@@ -26,8 +26,8 @@ from paxos_twisted.consensus.events import Event
 from paxos_twisted.consensus.node_metadata import DIVERGED_REASON
 from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, ReadIndex
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
-from paxos_twisted.protocol.client import OpBatchReply, OpReply, Redirect, Reply, RequestBatch
-from paxos_twisted.protocol.command import HASH_CHECKPOINT_PREFIX, NOOP, Command, OpBatch, Reconfiguration
+from paxos_twisted.protocol.client import OpReply, Redirect, Reply, RequestBatch
+from paxos_twisted.protocol.command import HASH_CHECKPOINT_PREFIX, NOOP, Command, Reconfiguration
 from paxos_twisted.statemachine.table import ShardedTable
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.roles.loader import RoleError
@@ -36,8 +36,8 @@ from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 RECONFIGURATION_PREFIX = msgspec.msgpack.encode(Reconfiguration(0, (), NO_SLOT))[:2]
 """The prefix of an encoded reconfiguration command. No client command starts with it."""
 
-AnyCommand = Command[Any] | OpBatch[Any] | None
-"""The content of a slot. A batch takes one slot per operation and is stored in the first."""
+AnyCommand = Command[Any] | None
+"""The content of a slot."""
 
 Subject = tuple[str, Any]
 """The kind of a promise or vote, and the slot or instance that it applies to, or None if it applies to all."""
@@ -265,9 +265,9 @@ class Invariants:
         """Check that a reply carries the result of its request, and that `node` has applied that request."""
         if type(reply) is Redirect:
             self.attempts[reply.client, reply.seq] -= 1
-        if not isinstance(reply, OpReply | OpBatchReply):
+        if not isinstance(reply, OpReply):
             return
-        actual = extract_result(reply)
+        actual = reply.result
         effect = self.model.find_effect(reply.client, reply.seq, actual)
         if effect is None:
             raise InvariantError(
@@ -508,11 +508,6 @@ class LogInvariants(Invariants):
                 ) from error
             slot += 1
         view.applied = slot - 1
-
-
-def extract_result(reply: OpReply[Any] | OpBatchReply[Any]) -> Any:
-    """Return a reply's result in the reference model's form, which for a batch is an encoded list."""
-    return reply.result if isinstance(reply, OpReply) else bytes(cast(msgspec.Raw, reply.result))
 
 
 def encode_command(command: AnyCommand) -> bytes:

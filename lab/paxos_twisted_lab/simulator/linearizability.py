@@ -6,17 +6,13 @@ request. The general search in `paxos_twisted.checker` needs no witness and also
 """
 
 from bisect import bisect_left
-from typing import Any, cast
-
-import msgspec
+from typing import Any
 
 from paxos_twisted.apps.model import Model as CheckModel
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.linearizability import check_linearizable
 from paxos_twisted.checker.verdict import Outcome
-from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.statemachine.application import PackedOps
 from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.model import ReferenceModel
 
@@ -102,32 +98,6 @@ def _check_stale_reads(ack_times: list[tuple[int, Slot]], model: ReferenceModel,
                 slots=[slot, ack_times[index - 1][1]],
                 request=f"@{time_ms}",
             )
-
-
-def expand_batches(history: History[Any, Any], batch_type: type[PackedOps] | None) -> History[Any, Any]:
-    """Return the history with each batch split into one request per operation, as the search requires.
-
-    The operations share the batch's invocation and completion times. The reference model checks their atomicity.
-    """
-    if batch_type is None:
-        return history
-    expanded: History[Any, Any] = History()
-    decode = msgspec.msgpack.Decoder(list[batch_type.compact_result_type]).decode  # type: ignore[name-defined]
-    for event in history.events():
-        operation = history.operations[event if event >= 0 else ~event]
-        is_batch = type(operation.op) is tuple
-        first_seq = operation.seq * OP_BATCH_MAX
-        if event >= 0:
-            for seq, op in enumerate(operation.op if is_batch else (operation.op,), first_seq):
-                expanded.invoke(operation.process, operation.client, seq, op, operation.call)
-        else:
-            assert operation.end is not None
-            results = (operation.result,)
-            if is_batch:
-                results = batch_type.from_ops(operation.op).expand_results(decode(cast(bytes, operation.result)))
-            for seq, result in enumerate(results, first_seq):
-                expanded.ok(operation.process, operation.client, seq, result, operation.end)
-    return expanded
 
 
 SEARCH_STEPS_MAX = 100_000

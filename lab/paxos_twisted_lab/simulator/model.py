@@ -10,11 +10,9 @@ from collections.abc import Iterable
 from operator import itemgetter
 from typing import Any
 
-import msgspec
-
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, InternalCommand, KeyedCommand, OpBatch, UserChange
+from paxos_twisted.protocol.command import Command, InternalCommand, KeyedCommand, UserChange
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import is_rejection
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
@@ -78,7 +76,7 @@ class ReferenceModel:
         """Create a model that has exclusive use of a fresh `application`."""
         self.application = application
         self.first_executions: dict[tuple[int, int], tuple[Slot, Any]] = {}
-        """Maps (client, seq) to the slot and result of its first execution. A batch's result is an encoded list."""
+        """Maps (client, seq) to the slot and result of its first execution."""
         self.rereads: dict[tuple[int, int], list[tuple[Slot, Any]]] = {}
         """Maps (client, seq) of a logged read to the slot and result of each repeated execution."""
         self.reads: dict[tuple[int, int], list[tuple[Slot, Any]]] = {}
@@ -97,7 +95,7 @@ class ReferenceModel:
         """The IDs of the current users, by name."""
         self._forbidden: set[tuple[int, int]] = set()
 
-    def check(self, slot: Slot, command: Command[Any] | OpBatch[Any] | InternalCommand | None, result: Any) -> None:
+    def check(self, slot: Slot, command: Command[Any] | InternalCommand | None, result: Any) -> None:
         """Compare a replica's result with the model. The first replica to reach a slot advances the model.
 
         Raises:
@@ -114,7 +112,7 @@ class ReferenceModel:
             return
         assert slot == len(results)
         results.append(result)
-        if not isinstance(command, Command | OpBatch):
+        if not isinstance(command, Command):
             if result is not None:
                 raise ModelError("state-equality", f"a no-op in slot {slot} had the result {result!r}", slots=[slot])
             if isinstance(command, UserChange):
@@ -122,15 +120,14 @@ class ReferenceModel:
             return
         key = (command.client, command.seq)
         previous = self.first_executions.get(key)
-        is_cached = isinstance(command, OpBatch) or type(command.op) not in self._read_types
-        ops = command.ops if isinstance(command, OpBatch) else (command.op,)
+        is_cached = type(command.op) not in self._read_types
         if is_rejection(result):
             if result.reason == "key-reused" and key not in self.rejection_reasons:
                 assert isinstance(command, KeyedCommand)
                 self.idempotency.check_conflict(slot, command)
             self.rejection_reasons[key] = result.reason
             if result.reason == "forbidden" and not (is_cached and key in self._forbidden):
-                if self._is_authorized(command.client, ops) or (is_cached and previous is not None):
+                if self._is_authorized(command.client, command.op) or (is_cached and previous is not None):
                     raise ModelError(
                         "exactly-once",
                         f"slot {slot} denies an operation to a user who has permission for it [{command!r}]",
@@ -148,21 +145,16 @@ class ReferenceModel:
                     slots=[previous[0], slot],
                 )
             return
-        if (is_cached and key in self._forbidden) or not self._is_authorized(command.client, ops):
+        if (is_cached and key in self._forbidden) or not self._is_authorized(command.client, command.op):
             raise ModelError(
                 "exactly-once",
                 f"slot {slot} executes an operation without the required permission [{command!r}: {result!r}]",
                 slots=[slot],
             )
-        execute = self._execute
-        if isinstance(command, OpBatch):  # The whole batch executes in its first slot.
-            expected = msgspec.msgpack.encode(
-                [command.ops.compact_result(execute(op, command.client)) for op in command.ops]
-            )
-        elif isinstance(command, KeyedCommand) and self.idempotency.check_replay(slot, command, result):
+        if isinstance(command, KeyedCommand) and self.idempotency.check_replay(slot, command, result):
             expected = result
         else:
-            expected = execute(command.op, command.client)
+            expected = self._execute(command.op, command.client)
         if result != expected:
             raise ModelError(
                 "exactly-once", f"slot {slot} ({command!r}) returned {result!r}, expected {expected!r}", slots=[slot]
@@ -192,10 +184,8 @@ class ReferenceModel:
             else application.redact(op, result)
         )
 
-    def _is_authorized(self, client: int, ops: Iterable[Any]) -> bool:
-        return self._has_permissions(
-            client, [permission for op in ops for permission in self.application.required_permissions(op)]
-        )
+    def _is_authorized(self, client: int, op: Any) -> bool:
+        return self._has_permissions(client, self.application.required_permissions(op))
 
     def _has_permissions(self, client: int, required: Iterable[str]) -> bool:
         user_id = extract_user_id(client)
@@ -214,7 +204,7 @@ class ReferenceModel:
         """
         if slot == len(self.results) - 1 and not is_rejection(result):
             expected = self._execute(op, client)
-            if result != expected or not self._is_authorized(client, (op,)):
+            if result != expected or not self._is_authorized(client, op):
                 raise ModelError(
                     "exactly-once",
                     f"a read at slot {slot} is inconsistent with the log [{op!r}: {result!r}, {expected!r}]",

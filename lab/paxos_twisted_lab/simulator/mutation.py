@@ -213,22 +213,11 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
         return msgspec.structs.replace(
             plan, limits=limits, session_ttl_slots=10, clients=6, mix=mix, fault_interval_ms=80
         )
-    if mutation.stress == "batches":
-        profile = msgspec.structs.replace(
-            plan.profile,
-            batch_share=0.8,
-            batch_size_max=4,
-            outstanding=4,
-            think_ms=5,
-            accounts=2,
-            private_key_share=0.0,
-        )
-        return msgspec.structs.replace(plan, profile=profile)
     if mutation.stress == "frames":
         # Change leaders repeatedly while many proposals are in flight.
         limits = msgspec.structs.replace(plan.limits, **SMALL_FRAMES | {"frame_bytes": 900})
         settings = msgspec.structs.replace(plan.settings, alpha=64)
-        profile = msgspec.structs.replace(plan.profile, outstanding=16, think_ms=1, requests=100, batch_share=0.0)
+        profile = msgspec.structs.replace(plan.profile, outstanding=16, think_ms=1, requests=100)
         mix = msgspec.structs.replace(LEADER_CHURN_MIX, leader_churn=6.0, messages=2.0, partition=2.0)
         return msgspec.structs.replace(
             plan, nodes=3, clients=6, settings=settings, profile=profile, mix=mix, fault_interval_ms=60, limits=limits
@@ -250,7 +239,7 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
     if mutation.stress == "quota":
         # New accounts exceed the quota between two measurements, and a restarted node replays them in larger groups.
         limits = msgspec.structs.replace(plan.limits, state_quota_mib=0.001, apply_cost_per_turn=20, shards=64)
-        profile = msgspec.structs.replace(plan.profile, accounts=50, outstanding=4, batch_share=0.0)
+        profile = msgspec.structs.replace(plan.profile, accounts=50, outstanding=4)
         return msgspec.structs.replace(plan, limits=limits, profile=profile, mix=FaultMix(kill=4.0))
     if mutation.stress == "crashes":
         return msgspec.structs.replace(plan, mix=FaultMix(kill=4.0, power=4.0, power_all=1.0), fault_interval_ms=100)

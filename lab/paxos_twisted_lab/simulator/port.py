@@ -8,9 +8,8 @@ from typing import Any
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.protocol.client import ReadRequest, Reply, make_reply
-from paxos_twisted.protocol.command import Command, MemberInfo, OpBatch
+from paxos_twisted.protocol.command import Command, MemberInfo
 from paxos_twisted.server.clients.interfaces import ReplyChannel
-from paxos_twisted.server.clients.metrics import operation_labels
 from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
 from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.turn import TurnScheduler
@@ -91,7 +90,7 @@ class InstrumentedRequests(PendingRequests):
         cluster_time: Callable[[], int],
         trace_read: Callable[[NodeId, Slot, str, str], None] | None,
     ) -> None:
-        super().__init__(state.application, _StubMetrics(operation_labels(state.application)), turn)
+        super().__init__(state.application, _StubMetrics(state.application.op_names), turn)
         self._node = node
         self._state = state
         self._cluster_time = cluster_time
@@ -111,7 +110,7 @@ class InstrumentedRequests(PendingRequests):
                     self._state.invariants.on_abandoned(self._node, key ^ self.hash_mask, seq)
         super().abort_all(detail, redirect_target)
 
-    def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+    def send_results(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
         for command, result in zip(commands, results, strict=True):
             if command is not None and self.is_connected(command.client):
                 self._on_reply(make_reply(command, result))

@@ -275,12 +275,7 @@ class Recorder:
             execution = self._membership.invariants.model.first_executions.get((operation.client, operation.seq))
             end_ms = None if operation.end is None else operation.end // 1_000_000
             command = Command(ClientId(operation.client), Slot(-1), operation.seq, 1, operation.op)
-            is_batch = isinstance(operation.op, tuple)
-            description = (
-                f"a batch of {len(operation.op)}"
-                if is_batch
-                else describe_commands(application, [command], 1).strip('"')
-            )
+            description = describe_commands(application, [command], 1).strip('"')
             slot = -1 if execution is None else execution[0]
             recording.calls.append(
                 RecordedCall(client, operation.seq, description, operation.call // 1_000_000, end_ms, slot)

@@ -68,7 +68,6 @@ STRESS_OVERRIDES: Final = {
         cluster={"snapshot_interval_slots": 3},
     ),
     "sessions": StressOverrides(make_reduced_limits(sessions_per_shard=1, shards=1), cluster={"session_ttl_slots": 3}),
-    "batches": StressOverrides(profile={"batch_share": 0.8, "batch_size_max": 3}),
 }
 """The adjustments by stress profile."""
 

@@ -25,7 +25,7 @@ from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.environment import make_rng
 from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
-from paxos_twisted_lab.simulator.linearizability import expand_batches, search_order
+from paxos_twisted_lab.simulator.linearizability import search_order
 from paxos_twisted_lab.simulator.majority import check_bare_majority
 from paxos_twisted_lab.simulator.nemesis import MAINTENANCE_MIX, FaultMix, Nemesis
 from paxos_twisted_lab.simulator.recorder import Recorder
@@ -179,11 +179,6 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
     mix = FaultMix().randomize(rng, make_rng(cluster_seed, "forgetful disks"))
     if rand() < 0.12:
         mix = msgspec.structs.replace(mix, corruption=0.6)
-    # Separate generators keep these choices from affecting the rest of the plan. Their names are part of the seed.
-    rand_batches = make_rng(cluster_seed, "series").random
-    batch_share = (0.0, 0.05, 0.3, 0.8)[int(rand_batches() * 4)]
-    if APPLICATIONS[config.application].state_machine().op_batch_type is None:
-        batch_share = 0.0
     plan = RunPlan(
         engine=config.engine,
         application=config.application,
@@ -199,9 +194,6 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
             think_ms=10 + int(rand() * 90),
             timeout_ms=300 + int(rand() * 500),
             accounts=2 + int(rand() * 8),
-            batch_share=batch_share,
-            # With alpha = 1, a long batch would block the log for longer than the client timeout.
-            batch_size_max=20 if alpha > 1 else 4,
             private_key_share=0.0 if adapter.has_leader else (0.0, 0.5, 0.9, 1.0)[int(rand() * 4)],
             restart_share=(0.03, 0.03, 0.3)[int(rand() * 3)],
             short_timeout_share=0.3,
@@ -311,8 +303,7 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
         run.settled_ms = cluster.finish()
         # The checker's model does not cover the hypothetical next format.
         if seed % SEARCH_INTERVAL == 0 and cluster.model.application.format == LATEST_FORMAT:
-            history = expand_batches(cluster.history, cluster.workload.make_application().op_batch_type)
-            search_order(history, cluster.workload.get_checker_model())
+            search_order(cluster.history, cluster.workload.get_checker_model())
     except OutputError:  # The trace output was closed.
         raise
     except Exception as error:  # Report any exception as a failure of this seed.

@@ -5,14 +5,13 @@ Balances are integers in the smallest currency unit. An account is created with 
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from typing import Annotated, Any, ClassVar, Final, Self
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX
 from paxos_twisted.apps.row_validation import InvalidRow
-from paxos_twisted.common.limits import OP_BATCH_MAX
 from paxos_twisted.statemachine.application import Application, Footprint
 from paxos_twisted.statemachine.table import Table
 
@@ -54,74 +53,6 @@ class BankResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The destination's balance after a transfer that succeeded or failed with "full". Only its owners see it."""
 
 
-ERROR_CODES: Final = (None, "unknown", "amount", "funds", "full")
-"""The values of `BankResult.error`. Batch replies use indexes into this tuple to stay smaller than their requests."""
-
-CompactResult = int | tuple[int | None, int, int | None]
-"""A result in a batch reply: either just the balance, or (balance, index into `ERROR_CODES`, to_balance)."""
-
-
-class BankOpBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
-    """A batch of transactions in columnar form.
-
-    Decoding and freeing thousands of small structs would take longer than applying the transactions.
-    """
-
-    compact_result_type: ClassVar[Any] = CompactResult
-
-    kinds: Annotated[tuple[int, ...], Meta(min_length=1, max_length=OP_BATCH_MAX)]
-    accounts: tuple[Account, ...]
-    amounts: tuple[int, ...]
-    to: tuple[Account, ...]
-
-    def __post_init__(self) -> None:
-        if not len(self.kinds) == len(self.accounts) == len(self.amounts) == len(self.to):
-            raise ValueError("all columns of a batch must have the same length")
-
-    @classmethod
-    def from_ops(cls, ops: Sequence[BankOp]) -> Self:
-        return cls(
-            tuple([op.kind for op in ops]),
-            tuple([op.account for op in ops]),
-            tuple([op.amount for op in ops]),
-            tuple([op.to for op in ops]),
-        )
-
-    def __len__(self) -> int:
-        return len(self.kinds)
-
-    def __getitem__(self, index: int) -> BankOp:
-        return BankOp(self.kinds[index], self.accounts[index], self.amounts[index], self.to[index])
-
-    def __iter__(self) -> Iterator[BankOp]:
-        return map(BankOp, self.kinds, self.accounts, self.amounts, self.to)
-
-    @staticmethod
-    def compact_result(result: BankResult) -> CompactResult:
-        """Reduce a result to its balance, or to a tuple if the balance alone is not enough."""
-        if result.error is None and result.to_balance is None and result.balance is not None:
-            return result.balance
-        return result.balance, ERROR_CODES.index(result.error), result.to_balance
-
-    def expand_results(self, compact_results: Sequence[CompactResult]) -> tuple[BankResult, ...]:
-        """Expand compact results, taking each account number from the corresponding transaction."""
-        if len(compact_results) != len(self):
-            raise msgspec.ValidationError(f"{len(compact_results)} results for {len(self)} operations")
-        pairs = zip(self.accounts, compact_results, strict=True)
-        return tuple(
-            [
-                BankResult(account, entry) if isinstance(entry, int) else _expand_result(account, *entry)
-                for account, entry in pairs
-            ]
-        )
-
-
-def _expand_result(account: int, balance: int | None, error: int, to_balance: int | None) -> BankResult:
-    if not 0 <= error < len(ERROR_CODES):
-        raise msgspec.ValidationError(f"unknown error code {error}")
-    return BankResult(account, balance, ERROR_CODES[error], to_balance)
-
-
 class Bank(Application):
     """The state machine for accounts and their balances.
 
@@ -132,7 +63,6 @@ class Bank(Application):
     op_type = BankOp
     result_type = BankResult
     op_names: tuple[str, ...] = (*KIND_NAMES, "unknown")
-    op_batch_type = BankOpBatch
 
     def __init__(self) -> None:
         self.accounts: Table[int, int] = Table("accounts", int, int, validate=False)
@@ -190,14 +120,6 @@ class Bank(Application):
             return Footprint((op.account, op.to))
         return Footprint((op.account,), writes=op.kind != BALANCE)
 
-    def batch_footprints(self, ops: BankOpBatch) -> Sequence[Footprint]:
-        """Return one footprint for the accounts that are written and one for those that are only read."""
-        written = {account for kind, account in zip(ops.kinds, ops.accounts, strict=True) if kind != BALANCE}
-        if TRANSFER in ops.kinds:
-            written.update([to for kind, to in zip(ops.kinds, ops.to, strict=True) if kind == TRANSFER])
-        read = set(ops.accounts) - written
-        return Footprint(tuple(written)), Footprint(tuple(read), writes=False)
-
     def apply(self, op: BankOp, client: int) -> BankResult:
         """Apply a transaction. A rejected transaction changes no balance, but still creates its account."""
         account, amount, kind = op.account, op.amount, op.kind
@@ -229,29 +151,6 @@ class Bank(Application):
             shard[account] = balance = balance - amount
             return BankResult(account, balance)
         return self._transfer(op, balance)
-
-    def apply_batch(self, ops: BankOpBatch, client: int) -> list[CompactResult]:
-        """Apply a batch in order, with an inlined fast path for valid deposits and withdrawals."""
-        amounts, accounts, balance_max = ops.amounts, self.accounts, BANK_BALANCE_MAX
-        if min(amounts) < 0 or max(amounts) > BANK_AMOUNT_MAX:
-            return super().apply_batch(ops, client)
-        bounds, shards, is_shared = accounts.bounds, accounts.shards, accounts.is_shared
-        compact_results: list[CompactResult] = []
-        for kind, account, amount in zip(ops.kinds, ops.accounts, amounts, strict=True):
-            shard_index = bisect_right(bounds, account)
-            stored = shards[shard_index].get(account)
-            if DEPOSIT <= kind <= WITHDRAW:
-                balance = (stored or 0) + (amount if kind == DEPOSIT else -amount)
-                if 0 <= balance <= balance_max:
-                    if stored is None:
-                        accounts[account] = balance
-                    else:
-                        shard = accounts.copy_shard(shard_index) if is_shared[shard_index] else shards[shard_index]
-                        shard[account] = balance
-                    compact_results.append(balance)
-                    continue
-            compact_results.append(ops.compact_result(self.apply(ops[len(compact_results)], client)))
-        return compact_results
 
     def _transfer(self, op: BankOp, balance: int) -> BankResult:
         accounts = self.accounts

@@ -18,23 +18,18 @@ from typing import NamedTuple
 
 from paxos_twisted.common.limits import EPAXOS_INFLIGHT_MAX, EPAXOS_INFLIGHT_PER_KEY_MAX, LIMITS, Limits
 from paxos_twisted.consensus.engine import Batch
-from paxos_twisted.consensus.epaxos.interference import EMPTY_ACCESS, AccessSet, FootprintDecoder, Key, merge_accesses
-from paxos_twisted.protocol.command import NOOP, split_run
+from paxos_twisted.consensus.epaxos.interference import AccessSet, FootprintDecoder, Key, merge_accesses
+from paxos_twisted.protocol.command import split_run
 
 _WILDCARD_KEY: Key = ()
 """Pseudo-key for commands that interfere with everything."""
 
 
 class QueueEntry(NamedTuple):
-    """A queued command with its trailing no-op padding.
-
-    The two stay together, because an instance with only no-ops could be mistaken for the result of a recovery.
-    """
+    """A queued command."""
 
     raw: bytes
     access: AccessSet
-    slots: int = 1
-    """The number of slots, including padding."""
 
 
 class ProposalQueue:
@@ -61,7 +56,7 @@ class ProposalQueue:
     @property
     def parked_count(self) -> int:
         """The number of commands parked at a key."""
-        return sum(entry.slots for entries in self._parked.values() for entry in entries)
+        return sum(map(len, self._parked.values()))
 
     def add(self, batch: Batch) -> None:
         """Append a batch to the queue.
@@ -186,7 +181,7 @@ class ProposalQueue:
         """Park the blocked commands and return the rest, or None if all are blocked."""
         limit, in_flight = self._per_key_limit, self._in_flight_by_key
         unblocked: list[QueueEntry] = []
-        for entry in _split_entries(batch, accesses):
+        for entry in map(QueueEntry, split_run(batch.body, batch.count), accesses):
             access = entry.access
             blocking_key = next(
                 (self._parked_clients[key][0] for key in access.writes if key in self._parked_clients), None
@@ -223,8 +218,7 @@ class ProposalQueue:
         entries = self._parked.pop(blocking_key)
         self._unpark_clients(entries)
         for run in reversed(list(_split_runs(entries, self._limits.run_bytes))):
-            accesses = [access for entry in run for access in (entry.access, *[EMPTY_ACCESS] * (entry.slots - 1))]
-            self._ready.appendleft((_make_batch(run), accesses))
+            self._ready.appendleft((_make_batch(run), [entry.access for entry in run]))
 
     def _unpark_clients(self, entries: Sequence[QueueEntry]) -> None:
         """Decrement the per-client parked counts for `entries`."""
@@ -250,15 +244,6 @@ def _limited_keys(access: AccessSet) -> list[Key]:
     return keys
 
 
-def _split_entries(batch: Batch, accesses: list[AccessSet]) -> Iterator[QueueEntry]:
-    commands = split_run(batch.body, batch.count)
-    first = 0
-    for end in range(1, batch.count + 1):
-        if end == batch.count or commands[end] != NOOP:
-            yield QueueEntry(b"".join(commands[first:end]), accesses[first], end - first)
-            first = end
-
-
 def _split_runs(entries: list[QueueEntry], run_bytes: int) -> Iterator[list[QueueEntry]]:
     """Split entries into runs of at most `run_bytes`. An oversized entry gets a run of its own."""
     first = size = 0
@@ -271,7 +256,7 @@ def _split_runs(entries: list[QueueEntry], run_bytes: int) -> Iterator[list[Queu
 
 
 def _make_batch(entries: list[QueueEntry]) -> Batch:
-    return Batch(b"".join(entry.raw for entry in entries), sum(entry.slots for entry in entries))
+    return Batch(b"".join(entry.raw for entry in entries), len(entries))
 
 
 def _concatenate(batches: list[Batch]) -> Batch:

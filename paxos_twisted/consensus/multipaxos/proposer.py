@@ -56,7 +56,7 @@ class Proposer:
         self.promises: dict[NodeId, Promise] = {}
         """The promises counted in `crnd`. The engine clears them once the slots that they bound are decided."""
         self._bound_accepts: deque[Accept] = deque()
-        self._queue = BatchQueue(alpha, limits.run_bytes, honor_avoid_split=True)
+        self._queue = BatchQueue(alpha, limits.run_bytes)
         self._next_slot: Slot = NO_SLOT
         self.in_flight: RunMap[Accept] = RunMap()
         """Accepts that were sent but are not yet in the decided prefix."""
@@ -227,8 +227,6 @@ class Proposer:
         self._next_slot = max(self._next_slot, self.adu + 1)
         while self._queue.count:
             free_slots = self.adu + self.alpha + 1 - self._next_slot
-            if self._queue.must_wait(free_slots):
-                return
             if self.skipped_slots:
                 free_slots = self._skip_slots(free_slots)
             if free_slots <= 0 or in_flight_bytes >= self._limits.window_bytes:

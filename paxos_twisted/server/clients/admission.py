@@ -12,7 +12,6 @@ from typing import Any, Final
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.limits import (
-    BYTES_PER_COST_UNIT,
     CHEAP_REQUEST_COST_MAX,
     CHEAP_RESERVE_COST,
     LIMITS,
@@ -23,13 +22,12 @@ from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.client import (
     LEADER_ONLY,
 )
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame, UsageTracker
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
-    EncodedOpBatch,
     PeerSource,
     QueueSource,
     ReadRun,
@@ -230,7 +228,6 @@ class AdmissionController:
         bodies: list[bytes] = []
         commands: list[Command[Any]] = []
         total_cost = decode_cost = forwarded_cost = 0
-        op_batch: tuple[RequestSource, EncodedOpBatch] | None = None
         while total_cost + forwarded_cost < budget and decode_cost < self._turn_budget:
             if queued_frames:
                 if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
@@ -259,9 +256,6 @@ class AdmissionController:
                 request = source.decode(payload)
                 if request is None:
                     decode_cost += 1
-                elif isinstance(request, EncodedOpBatch):
-                    op_batch = source, request
-                    break
                 elif request.cost > estimated_cost:
                     self._requeue(source, payload, request, received_at)
                 elif source.uses_forwarding and isinstance(request, CommandRun) and self._is_serving_follower:
@@ -290,8 +284,6 @@ class AdmissionController:
             if pending.observer is not None:
                 pending.observer.on_calls_submitted(commands)
             self._request_sink.on_requests(b"".join(bodies), commands, total_cost)
-        if op_batch is not None:  # An OpBatch can be very slow, so earlier commands are submitted first.
-            self._admit_op_batch(*op_batch, received_at)
 
     @property
     def _is_serving_follower(self) -> bool:
@@ -348,19 +340,6 @@ class AdmissionController:
                     self._pending.observer.on_calls_submitted(batch.reads)
                 self._request_sink.on_reads(batch)
 
-    def _admit_op_batch(self, source: RequestSource, request: EncodedOpBatch, received_at: float) -> None:
-        if self.availability.is_draining:
-            self._reject_draining(source, (request.op_batch,))
-        elif self._pending.add_op_batch(source, request.op_batch, received_at):
-            self._turn_budget -= request.cost
-            if self._pending.observer is not None:
-                self._pending.observer.on_calls_submitted((request.op_batch,))
-            if source.uses_forwarding and self._is_serving_follower:
-                cost = request.cost + len(request.body) // BYTES_PER_COST_UNIT
-                self._request_sink.forward(request.body, (request.op_batch,), cost)
-            else:
-                self._request_sink.on_op_batch(request.body, request.op_batch)
-
-    def _reject_draining(self, source: RequestSource, calls: Sequence[Command[Any] | OpBatch[Any]]) -> None:
+    def _reject_draining(self, source: RequestSource, calls: Sequence[Command[Any]]) -> None:
         for call in calls:
             self._pending.reject(source, self.availability.make_draining_reply(call.client, call.seq))

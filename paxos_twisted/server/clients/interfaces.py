@@ -14,7 +14,7 @@ from paxos_twisted.protocol.client import (
     ReadRequest,
     Reply,
 )
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica.reads import ReadBatch
 
@@ -37,15 +37,7 @@ class ReadRun(msgspec.Struct, gc=False):
     cost: int
 
 
-class EncodedOpBatch(msgspec.Struct, gc=False):
-    """An `OpBatch` with its log encoding, which is at most `COMMAND_BYTES_MAX` long. It cannot be split."""
-
-    body: bytes
-    op_batch: OpBatch[Any]
-    cost: int
-
-
-Request = CommandRun | ReadRun | EncodedOpBatch
+Request = CommandRun | ReadRun
 
 
 class ReplyChannel(Protocol):
@@ -162,12 +154,8 @@ class RequestSink(Protocol):
         """Submit commands with their concatenated encoding and total cost. Each gets exactly one reply."""
         ...
 
-    def on_op_batch(self, raw: bytes, op_batch: OpBatch[Any]) -> None:
-        """Submit an `OpBatch` with its encoding. It gets exactly one reply."""
-        ...
-
-    def forward(self, body: bytes, commands: Sequence[Command[Any] | OpBatch[Any]], cost: int) -> None:
-        """Submit commands of one user, or a single `OpBatch`, through the leader."""
+    def forward(self, body: bytes, commands: Sequence[Command[Any]], cost: int) -> None:
+        """Submit commands of one user through the leader."""
         ...
 
     def on_forwarded(self, run: ForwardedRun, *, is_draining: bool) -> None:
@@ -190,10 +178,10 @@ class RequestObserver(Protocol):
         """Handle a new client connection."""
         ...
 
-    def on_calls_submitted(self, calls: Sequence[Command[Any] | OpBatch[Any] | ReadRequest[Any]]) -> None:
+    def on_calls_submitted(self, calls: Sequence[Command[Any] | ReadRequest[Any]]) -> None:
         """Handle calls that are about to be submitted to the driver."""
         ...
 
-    def on_calls_completed(self, calls: Sequence[Command[Any] | OpBatch[Any] | ReadRequest[Any] | None]) -> None:
+    def on_calls_completed(self, calls: Sequence[Command[Any] | ReadRequest[Any] | None]) -> None:
         """Handle completed calls, including those received by other nodes. None marks a slot without a call."""
         ...

@@ -1,7 +1,7 @@
 """The metrics of client requests, and their labels."""
 
 from collections.abc import Mapping
-from typing import Final, Protocol
+from typing import Protocol
 
 from twisted.logger import Logger
 
@@ -11,13 +11,9 @@ from paxos_twisted.protocol.client import (
     Reply,
     RequestRejected,
 )
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import format_failure
 
 _log = Logger()
-
-OP_BATCH_LABEL: Final = "series"
-"""The operation label under which metrics report an `OpBatch` request."""
 
 
 class DurationHistogram(Protocol):
@@ -44,11 +40,6 @@ class ClientMetrics(Protocol):
     def client_request_duration(self) -> Mapping[str, DurationHistogram]:
         """Histograms of the time from a request's arrival to its result, by operation."""
         ...
-
-
-def operation_labels(application: Application) -> tuple[str, ...]:
-    """Return all values of the metrics' operation label for an application."""
-    return application.op_names if application.op_batch_type is None else (*application.op_names, OP_BATCH_LABEL)
 
 
 def classify_error(reply: Reply) -> str:

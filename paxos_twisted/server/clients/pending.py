@@ -10,7 +10,6 @@ from paxos_twisted.common.limits import (
 )
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import (
-    OpBatchReply,
     OpReply,
     OutcomeUnknown,
     ReadRequest,
@@ -19,13 +18,13 @@ from paxos_twisted.protocol.client import (
     make_rejection_reply,
     make_reply,
 )
-from paxos_twisted.protocol.command import Command, MemberInfo, OpBatch, Rejection
+from paxos_twisted.protocol.command import Command, MemberInfo, Rejection
 from paxos_twisted.server.clients.interfaces import (
     ReadRun,
     ReplyChannel,
     RequestObserver,
 )
-from paxos_twisted.server.clients.metrics import OP_BATCH_LABEL, ClientMetrics, classify_error, report_application_error
+from paxos_twisted.server.clients.metrics import ClientMetrics, classify_error, report_application_error
 from paxos_twisted.server.clients.reply_delay import ReplyDelay
 from paxos_twisted.server.turn import TurnScheduler
 from paxos_twisted.statemachine.application import Application
@@ -164,13 +163,6 @@ class PendingRequests:
             pending[command.seq] = arrival
         return True
 
-    def add_op_batch(self, channel: ReplyChannel, op_batch: OpBatch[Any], received_at: float) -> bool:
-        """Track an `OpBatch`, and return whether its session could be attached to `channel`."""
-        session = self.attach_session(channel, op_batch.client)
-        if session is not None:
-            session.pending[op_batch.seq] = ArrivalInfo(OP_BATCH_LABEL, received_at)
-        return session is not None
-
     def check_reads(self, channel: ReplyChannel, reads: Sequence[ReadRequest[Any]]) -> bool:
         """Return whether `channel` may submit these operations as reads, and fail it otherwise."""
         for read in reads:
@@ -183,7 +175,7 @@ class PendingRequests:
         return True
 
     def reject(self, channel: ReplyChannel, reply: Reply) -> None:
-        """Answer a command or `OpBatch` that will not be submitted."""
+        """Answer a command that will not be submitted."""
         if not channel.is_closed and self.attach_session(channel, reply.client) is not None:
             self.reply(reply.client, reply)
 
@@ -194,7 +186,7 @@ class PendingRequests:
 
     # Replies
 
-    def send_results(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+    def send_results(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
         """Send the results of applied commands to the clients connected to this node. This never raises."""
         sessions, hash_mask = self.sessions, self.hash_mask
         if not sessions:
@@ -219,7 +211,7 @@ class PendingRequests:
             seq = command.seq
             arrival = pending.get(seq)
             is_read = arrival is not None and arrival.is_read
-            if type(result) is Rejection or type(command) is OpBatch or is_delayed or is_read:
+            if type(result) is Rejection or is_delayed or is_read:
                 self.reply(client, make_reply(command, result))
                 continue
             reply = OpReply(client, seq, result)
@@ -319,9 +311,8 @@ class PendingRequests:
         reply = session.channel.send(reply, is_read=arrival is not None and arrival.is_read)
         if arrival is None:
             return
-        if type(reply) is OpReply or type(reply) is OpBatchReply:
-            is_op_batch = arrival.operation == OP_BATCH_LABEL
-            self._record_results(arrival, "ok" if is_op_batch else self._classify_result(reply.result), 1)
+        if type(reply) is OpReply:
+            self._record_results(arrival, self._classify_result(reply.result), 1)
             return
         self._record_error(arrival.operation, reply)
 

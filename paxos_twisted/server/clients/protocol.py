@@ -5,7 +5,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from paxos_twisted.common.limits import (
-    BATCH_OPS_PER_COST_UNIT,
     CLIENT_BUFFER_BYTES_MAX,
     CLIENT_READ_REPLY_BYTES_MAX,
     NATIVE_COMMAND_BYTES_MAX,
@@ -13,6 +12,7 @@ from paxos_twisted.common.limits import (
 )
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.protocol.client import (
+    REMOVED_BATCH_MESSAGE,
     EnableForwarding,
     OpReply,
     ProtocolError,
@@ -27,14 +27,13 @@ from paxos_twisted.protocol.client import (
     format_subscription_denial,
     make_rejection_reply,
 )
-from paxos_twisted.protocol.command import Command, KeyedCommand, OpBatch, Rejection, split_run
+from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection, RemovedBatch, split_run
 from paxos_twisted.protocol.frames import FrameError
 from paxos_twisted.server.clients.admission import FRAMES_PER_TURN_MAX, AdmissionController
 from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.server.clients.denials import wait_until_current
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
-    EncodedOpBatch,
     ReadRun,
     Request,
 )
@@ -152,9 +151,9 @@ class ClientProtocol:
             if len(message.reads) > 1:
                 self.accepts_batches = True
             return ReadRun(message.reads, message.max_staleness_ms, codec.compute_cost(body, message.reads))
-        elif type(message) is OpBatch:
-            cost = len(message.ops) // BATCH_OPS_PER_COST_UNIT
-            return EncodedOpBatch(body, message, cost) if self._check_size(body, message) else None
+        elif type(message) is RemovedBatch:
+            self.send(RequestRejected(message.client, message.seq, "unsupported", REMOVED_BATCH_MESSAGE))
+            return None
         elif type(message) is EnableForwarding:
             self.uses_forwarding = True
             return None
@@ -275,7 +274,7 @@ class ClientProtocol:
             self.send(make_rejection_reply(call.client, call.seq, Rejection("unsupported")))
         return self.decode(remainder) if remainder else None
 
-    def _check_size(self, encoded: bytes, call: Command[Any] | OpBatch[Any]) -> bool:
+    def _check_size(self, encoded: bytes, call: Command[Any]) -> bool:
         """Return whether a call fits in a log entry, and reject it otherwise."""
         if len(encoded) <= NATIVE_COMMAND_BYTES_MAX:
             return True

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
-from paxos_twisted.protocol.command import Command, OpBatch, Rejection
+from paxos_twisted.protocol.command import Command, Rejection
 from paxos_twisted.server.clients.metrics import ClientMetrics, report_application_error
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.users import UserTable
@@ -153,12 +153,12 @@ class SubscriptionManager:
         """Whether any subscription exists."""
         return bool(self._topics)
 
-    def on_applied(self, commands: Sequence[Command[Any] | OpBatch[Any] | None], results: Sequence[Any]) -> None:
+    def on_applied(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
         """Mark the topics affected by applied commands as dirty, or all topics if the application raises."""
         affected_topics, topics, dirty_topics = self._application.affected_topics, self._topics, self._dirty_topics
         try:
             for command, result in zip(commands, results, strict=True):
-                if command is not None and type(command) is not OpBatch and type(result) is not Rejection:
+                if command is not None and type(result) is not Rejection:
                     for topic in affected_topics(command.op, result):
                         if topic in topics:
                             dirty_topics[topic] = None

@@ -6,16 +6,14 @@ import pytest
 from benchmarks.compiled import pack_ragged
 from benchmarks.load import LoadError
 from benchmarks.systems.paxos_protocol import (
-    BatchSession,
     PaxosSession,
-    encode_deposit_batch,
     encode_deposits,
 )
-from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp, BankOpBatch, BankResult
+from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp, BankResult
 from paxos_twisted.apps.kv.state_machine import Put, Stored
 from paxos_twisted.common.types import ClientId, NodeId, Slot
-from paxos_twisted.protocol.client import OpBatchReply, OpReply, Redirect, ReplyBatch, RequestBatch, RequestRejected
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.client import OpReply, Redirect, ReplyBatch, RequestBatch, RequestRejected
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientWelcome
 from tests.benchmarks.fake_socket import install_fake_socket
@@ -34,12 +32,10 @@ def encode(message: object) -> bytes:
     return encode_frame(msgspec.msgpack.encode(message))
 
 
-def open_session(
-    monkeypatch: pytest.MonkeyPatch, session_class: type[PaxosSession] = PaxosSession, trailing: bytes = b""
-) -> PaxosSession:
+def open_session(monkeypatch: pytest.MonkeyPatch, trailing: bytes = b"") -> PaxosSession:
     """Return a session that has completed its handshake and also received `trailing`."""
     fake = install_fake_socket(monkeypatch)
-    session = session_class(("h", 1), 1.0, "c", "bank", pack_ragged([b"?"]), 0)
+    session = PaxosSession(("h", 1), 1.0, "c", "bank", pack_ragged([b"?"]), 0)
     session._client = ClientId(LARGE_CLIENT_ID)
     fake.incoming = [encode(ClientWelcome(PROTOCOL_VERSION, "c", NodeId(1), Slot(300), 100)) + trailing]
     session.finish_handshake()
@@ -78,14 +74,6 @@ def test_multiple_requests_share_one_frame(monkeypatch: pytest.MonkeyPatch) -> N
     assert [command.op.key for command in commands[:3]] == ["a", "b", "a"]
 
 
-def test_batch_session_sends_operation_batch(monkeypatch: pytest.MonkeyPatch) -> None:
-    session = open_session(monkeypatch, BatchSession)
-    bodies = [encode_deposit_batch(range(1000, 1400))]
-    (payload,) = split_frames(encode_requests(session.codec, session.header, bodies, first=4, count=1))
-    sent = msgspec.msgpack.decode(payload, type=OpBatch[BankOpBatch])
-    assert (sent.seq, sent.ack, len(sent.ops), sent.ops[399]) == (5, 5, 400, BankOp(DEPOSIT, 1399, 1))
-
-
 @pytest.mark.parametrize(
     ("data", "request_ids"),
     [
@@ -95,7 +83,6 @@ def test_batch_session_sends_operation_batch(monkeypatch: pytest.MonkeyPatch) ->
             id="bank",
         ),
         pytest.param([OpReply(ClientId(7), seq, Stored()) for seq in (9, 300, 70_000)], [8, 299, 69_999], id="kv"),
-        pytest.param([OpBatchReply(ClientId(7), 3, (*RESULTS, 2**40, 0, 17) * 20)], [2], id="operation batch"),
         pytest.param(
             [ReplyBatch(tuple(OpReply(ClientId(7), seq, RESULTS[0]) for seq in range(1, n))) for n in (4, 40)],
             [*range(3), *range(39)],

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp, BankOpBatch
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
 from paxos_twisted.consensus.epaxos.interference import (
     EMPTY_ACCESS,
@@ -14,7 +14,7 @@ from paxos_twisted.consensus.epaxos.interference import (
     make_footprint_decoder,
     merge_accesses,
 )
-from paxos_twisted.protocol.command import NOOP, Barrier, Command, OpBatch
+from paxos_twisted.protocol.command import NOOP, Barrier, Command
 from paxos_twisted.statemachine.application import Application, Footprint
 
 N = 3
@@ -64,13 +64,6 @@ def test_batch_interferes_if_any_command_does() -> None:
     assert batch.interferes(access(BankOp(BALANCE, 2), 9))
     assert batch.interferes(access(BankOp(DEPOSIT, 1), 9))
     assert not batch.interferes(access(BankOp(BALANCE, 1), 9))
-
-
-@given(st.lists(st.builds(BankOp, st.integers(-1, 5), st.integers(0, 9), st.just(1), st.integers(0, 9)), min_size=1))
-def test_op_batch_accesses_union_of_its_operations(ops: list[BankOp]) -> None:
-    batch = OpBatch(1, 0, 1, 1, BankOpBatch.from_ops(ops))
-    (access_set,) = decode_footprints(msgspec.msgpack.encode(batch), 1)
-    assert access_set == merge_accesses([access(op) for op in ops])
 
 
 def test_default_footprint_accesses_everything() -> None:

@@ -5,13 +5,13 @@ from random import Random
 import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, Bank, BankOp, BankOpBatch
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, Bank, BankOp
 from paxos_twisted.common.limits import EPAXOS_INFLIGHT_MAX, EPAXOS_INFLIGHT_PER_KEY_MAX, LIMITS, Limits
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.epaxos.interference import AccessSet, make_footprint_decoder
 from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
-from paxos_twisted.protocol.command import NOOP, Barrier, Command, OpBatch, pad_op_batch, split_run
+from paxos_twisted.protocol.command import Barrier, Command, KeyedCommand, split_run
 
 
 def make_command(account: int, client: int, seq: int = 1, kind: int = DEPOSIT, to: int = 0) -> bytes:
@@ -100,24 +100,6 @@ def test_client_command_order_is_preserved() -> None:
     assert replica.started[-2:] == [make_command(7, 99, 1), make_command(8, 99, 2)]
 
 
-def test_op_batch_stays_with_its_padding() -> None:
-    """An instance with only the padding could be mistaken for a recovered no-op."""
-    replica = FakeReplica()
-    for client in range(EPAXOS_INFLIGHT_PER_KEY_MAX):
-        replica.add(make_command(7, client))
-    op_batch = OpBatch(ClientId(99), 0, 1, 1, BankOpBatch.from_ops([BankOp(DEPOSIT, 7, 1)] * 5))
-    run = pad_op_batch(msgspec.msgpack.encode(op_batch), op_batch)
-    replica.queue.add(Batch(run, 5, avoid_split=True))
-    replica.add(make_command(8, 50))
-    replica.start_ready()
-    assert NOOP not in replica.started
-    assert replica.started[-1] == make_command(8, 50)
-    assert replica.queue.queued_count == replica.queue.parked_count == 5
-    replica.execute()
-    assert replica.in_flight[-1][0] == Batch(run, 5)
-    assert replica.queue.queued_count == replica.queue.parked_count == 0
-
-
 def test_hot_key_backlog_is_split_at_run_bytes() -> None:
     """A single instance with the whole backlog could exceed the frame size limit."""
     run_bytes = 4 * len(make_command(7, 1))
@@ -133,19 +115,19 @@ def test_hot_key_backlog_is_split_at_run_bytes() -> None:
     assert replica.queue.queued_count == 0
 
 
-def test_oversized_op_batch_gets_own_instance() -> None:
+def test_oversized_command_gets_own_instance() -> None:
     replica = FakeReplica(run_bytes=4 * len(make_command(7, 1)))
     for client in range(EPAXOS_INFLIGHT_PER_KEY_MAX + 1):
         replica.add(make_command(7, client))
-    op_batch = OpBatch(ClientId(99), 0, 1, 1, BankOpBatch.from_ops([BankOp(DEPOSIT, 7, 1)] * 500))
-    run = pad_op_batch(msgspec.msgpack.encode(op_batch), op_batch)
-    replica.queue.add(Batch(run, 500, avoid_split=True))
+    oversized = msgspec.msgpack.encode(KeyedCommand(ClientId(99), 0, 1, 1, BankOp(DEPOSIT, 7, 1), "k" * 60))
+    assert len(oversized) > 4 * len(make_command(7, 1))
+    replica.add(oversized)
     replica.add(make_command(7, 50))
     instance_sizes = []
     while replica.in_flight:
         instance_sizes.append(replica.in_flight[0][0].count)
         replica.execute()
-    assert instance_sizes == [1] * EPAXOS_INFLIGHT_PER_KEY_MAX + [1, 500, 1]
+    assert instance_sizes == [1] * EPAXOS_INFLIGHT_PER_KEY_MAX + [1, 1, 1]
 
 
 def test_hot_key_backlogs_do_not_starve_other_keys() -> None:

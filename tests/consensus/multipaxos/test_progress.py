@@ -329,15 +329,6 @@ def test_malformed_promise_is_not_counted() -> None:
     assert elect_monarch((Vote(0, 1, b"\x01", 2),)).role == "candidate"
 
 
-def test_batch_that_avoids_splitting_waits_for_the_window() -> None:
-    engine = elect_monarch(alpha=3)
-    engine.on_propose(Batch(b"\x01", 1))
-    engine.on_propose(Batch(b"\x02\x03\x04", 3, avoid_split=True))
-    assert list_proposals(engine) == [(0, b"\x01")]
-    engine.on_message(FOLLOWER, Learn(FOLLOWER, 0, engine.round))
-    assert list_proposals(engine) == [(1, b"\x02\x03\x04")]
-
-
 def test_queued_batches_are_merged_up_to_the_run_size() -> None:
     engine = elect_monarch((Vote(0, 1, b"\x00\x00\x00", 3),), alpha=3, limits=Limits(run_bytes=2))
     for command in (b"\x01", b"\x02", b"\x03"):

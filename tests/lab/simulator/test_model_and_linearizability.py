@@ -1,18 +1,17 @@
 """Tests of the reference model and the log-based linearizability check."""
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.apps.bank.model import BankModel
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankOpBatch, BankResult
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.checker.history import History
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.command import Command, OpBatch
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator.invariants import InvariantError
-from paxos_twisted_lab.simulator.linearizability import check_order, expand_batches, search_order
+from paxos_twisted_lab.simulator.linearizability import check_order, search_order
 from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
 
 OPS = st.builds(BankOp, st.integers(0, 3), st.integers(0, 3), st.integers(-5, 30), st.integers(0, 3))
@@ -28,66 +27,6 @@ def test_model_matches_replicated_state(requests: list[tuple[int, int, BankOp]])
         (result,) = state.apply(slot, [command])
         model.check(slot, command, result)
     model.check_state(state.application)
-
-
-@given(st.lists(st.tuples(st.integers(0, 2), st.integers(1, 12), st.lists(OPS, min_size=1, max_size=4)), max_size=30))
-def test_model_matches_replicated_state_for_batches(
-    requests: list[tuple[int, int, list[BankOp]]],
-) -> None:
-    state, model = ReplicatedState(Bank(), 10**6), ReferenceModel(Bank())
-    originals: dict[tuple[int, int], list[BankOp]] = {}
-    for client, seq, generated in requests:
-        ops = originals.setdefault((client, seq), generated)
-        command = OpBatch(ClientId(client), -1, seq, seq, BankOpBatch.from_ops(ops))
-        commands = [command, *[None] * (len(ops) - 1)]
-        slot = state.applied + 1
-        for current_slot, (entry, result) in enumerate(zip(commands, state.apply(slot, commands), strict=True), slot):
-            model.check(current_slot, entry, result)
-    model.check_state(state.application)
-
-
-BATCH_OPS = (BankOp(DEPOSIT, 1, 10), BankOp(DEPOSIT, 2, 10))
-BATCH = OpBatch(ClientId(1), -1, 1, 1, BankOpBatch.from_ops(BATCH_OPS))
-BATCH_RESULT = msgspec.msgpack.encode([10, 10])
-
-
-@pytest.mark.parametrize(
-    ("first_result", "retry_result"),
-    [
-        pytest.param(msgspec.msgpack.encode([10]), None, id="only the first half was applied"),
-        pytest.param(BATCH_RESULT, msgspec.msgpack.encode([20, 20]), id="applied twice"),
-        pytest.param(BATCH_RESULT, msgspec.msgpack.encode([10]), id="the cached result was truncated"),
-    ],
-)
-def test_partial_or_repeated_batch_is_detected(first_result: bytes, retry_result: bytes | None) -> None:
-    model = ReferenceModel(Bank())
-    with pytest.raises(ModelError, match="exactly-once"):
-        model.check(0, BATCH, first_result)
-        model.check(1, None, None)
-        model.check(2, BATCH, retry_result)
-
-
-def test_batches_are_expanded_for_search() -> None:
-    history: History[object, object] = History()
-    history.invoke(1, 1, 1, BATCH_OPS, 0)
-    history.ok(1, 1, 1, BATCH_RESULT, 5)
-    history.invoke(2, 2, 1, BATCH_OPS, 1)
-    history.unknown(2, 2, 1, "timeout", 7)
-    history.invoke(3, 3, 1, BankOp(DEPOSIT, 1, 5), 8)
-    history.ok(3, 3, 1, BankResult(1, 25), 9)
-    expanded = expand_batches(history, BankOpBatch)
-    assert [operation.op for operation in expanded.operations] == [*BATCH_OPS, *BATCH_OPS, BankOp(DEPOSIT, 1, 5)]
-    assert [operation.result for operation in expanded.operations] == [
-        BankResult(1, 10),
-        BankResult(2, 10),
-        None,
-        None,
-        BankResult(1, 25),
-    ]
-    search_order(expanded, BankModel())
-    expanded.operations[-1].result = BankResult(1, 35)
-    with pytest.raises(InvariantError, match="linearizability"):
-        search_order(expanded, BankModel())
 
 
 @pytest.mark.parametrize("account", [1, 2])

@@ -2,13 +2,12 @@
 
 from collections.abc import Callable
 
-import msgspec
 import pytest
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankOpBatch, BankResult
+from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.common.types import ClientId, NodeId
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
-from paxos_twisted.protocol.command import Barrier, Command, OpBatch
+from paxos_twisted.protocol.command import Barrier, Command
 from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants
 from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.model import ReferenceModel
@@ -52,36 +51,6 @@ def test_independent_commands_may_execute_in_any_order() -> None:
     assert invariants.has_executed(NODE_2, 3, 1)
 
 
-def make_batch(client: int, *ops: BankOp) -> OpBatch[BankOpBatch]:
-    return OpBatch(ClientId(client), -1, 1, 1, BankOpBatch.from_ops(ops))
-
-
-def make_batch_result(*accounts: int) -> bytes:
-    """Encode a batch result in which each account has a balance of 10."""
-    return msgspec.msgpack.encode([10 for _ in accounts])
-
-
-def test_batch_is_ordered_once_for_each_key_it_writes() -> None:
-    invariants = make_checker()
-    batch = make_batch(3, BankOp(DEPOSIT, 1, 10), BankOp(BALANCE, 1), BankOp(DEPOSIT, 2, 10))
-    invariants.on_applied(
-        NODE_1, 0, [batch, None, None, make_deposit(1, 4)], [make_batch_result(1, 1, 2), None, None, make_result(4)]
-    )
-    invariants.on_applied(
-        NODE_2, 0, [make_deposit(1, 4), batch, None, None], [make_result(4), make_batch_result(1, 1, 2), None, None]
-    )
-    assert invariants.has_converged((NODE_1, NODE_2))
-    invariants.on_applied(NODE_1, 4, [make_deposit(2, 2)], [make_result(2, 2)])
-    assert invariants.writers[1] == [(3, 1, 0)]
-    assert invariants.writers[2] == [(3, 1, 0), (2, 1, 0)]
-
-
-def reorder_batch_and_write(checker: PartialOrderInvariants) -> None:
-    batch = make_batch(3, BankOp(DEPOSIT, 1, 10), BankOp(BALANCE, 2))
-    checker.on_applied(NODE_1, 0, [batch, None], [msgspec.msgpack.encode([10, 0]), None])
-    checker.on_applied(NODE_2, 0, [make_deposit(2, 2), batch, None], [make_result(2), make_batch_result(1, 2), None])
-
-
 def reorder_writes(checker: PartialOrderInvariants) -> None:
     checker.on_applied(NODE_1, 0, [make_deposit(1, 1), make_deposit(2, 1)], [make_result(1), make_result(1, 2)])
     checker.on_applied(NODE_2, 0, [make_deposit(2, 1)], [make_result(1)])
@@ -107,7 +76,6 @@ def reorder_barrier(checker: PartialOrderInvariants) -> None:
     [
         pytest.param(reorder_writes, id="two writes of a key in two orders"),
         pytest.param(reorder_read_and_write, id="a read before and after a write"),
-        pytest.param(reorder_batch_and_write, id="a batch before and after a write that it reads"),
         pytest.param(reorder_client_commands, id="two commands of one client in two orders"),
         pytest.param(reorder_barrier, id="a barrier after different commands"),
     ],

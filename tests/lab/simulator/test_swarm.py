@@ -13,7 +13,6 @@ from msgspec.structs import asdict, replace
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.observability.recording import RecordedVote
 from paxos_twisted.observability.trace_types import TraceLine
-from paxos_twisted.protocol.command import OpBatch
 from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted.replica.reads import PendingReadIndex
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
@@ -22,7 +21,7 @@ from paxos_twisted_lab.simulator.cluster import PROBE_PROFILE, SimCluster
 from paxos_twisted_lab.simulator.counterexample import _describe_conflict, find_counterexample
 from paxos_twisted_lab.simulator.gallery import build_entries
 from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
-from paxos_twisted_lab.simulator.invariants import InvariantError, LogInvariants
+from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.main import cli
 from paxos_twisted_lab.simulator.majority import check_bare_majority, choose_majority
 from paxos_twisted_lab.simulator.mutants import MUTANTS
@@ -394,37 +393,6 @@ def test_exercise_solution_matches_sheet(monkeypatch: pytest.MonkeyPatch) -> Non
     assert solution is not None
     assert f"- **{solution[1]}** {search.call_args.args[0].rule}\n" in result.stdout
     assert "Accept: proposes" in result.stdout.partition("## Run 1")[2]
-
-
-@pytest.mark.parametrize("engine", sorted(ADAPTERS))
-def test_each_batch_operation_takes_one_slot(engine: str) -> None:
-    """Run without faults, because other commands may take a batch's padding slots after a failover."""
-    cluster = SimCluster(1, ClusterSpec(engine=engine))
-    cluster.start()
-    clients = cluster.add_clients(
-        3, WorkloadProfile(requests=20, batch_share=0.7, private_key_share=0.5, restart_share=0.0)
-    )
-    cluster.run_until(lambda: all(client.is_done for client in clients), 10_000, "all requests complete")
-    cluster.finish()
-    # A request sent during bootstrap may be rejected.
-    sent = [operation.op for operation in cluster.history.operations if operation.outcome == "ok"]
-    lengths = [len(op) for op in sent if type(op) is tuple]
-    assert len(lengths) > 20
-    assert {min(lengths), max(lengths)} <= set(range(2, 21))
-    for node in cluster.nodes.values():
-        assert node.state is not None
-        assert node.state.commands_applied == sum(lengths) + len(sent) - len(lengths) - len(cluster.model.reads)
-    if isinstance(cluster.invariants, LogInvariants):
-        log = cluster.invariants.commands
-        for slot, command in enumerate(log):
-            if isinstance(command, OpBatch):
-                assert not any(log[slot + 1 : slot + len(command.ops)])
-
-
-def test_batches_are_generated_only_for_applications_that_support_them() -> None:
-    shares = {generate_plan(seed).profile.batch_share for seed in range(20)}
-    assert {0.0, 0.8} < shares
-    assert {generate_plan(seed, SimConfig(application="kv")).profile.batch_share for seed in range(20)} == {0.0}
 
 
 def test_membership_changes_option_reconfigures_a_run_that_otherwise_has_none() -> None:

@@ -59,7 +59,6 @@ from paxos_twisted.protocol.command import (
     Command,
     InternalCommand,
     KeyedCommand,
-    OpBatch,
     make_request_type,
     split_run,
     wrap_in_array,
@@ -69,7 +68,7 @@ from paxos_twisted.statemachine.replicated_state import ENGINE_STATE_ID
 from paxos_twisted.statemachine.users import extract_user_id
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
-from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants, get_operations
+from paxos_twisted_lab.simulator.adapters.order import PartialOrderInvariants
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, Strength, Subject
 from paxos_twisted_lab.simulator.model import ReferenceModel
 
@@ -176,7 +175,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         """The number of committed instances that contain each `(client, seq)` request."""
         self._accesses: dict[InstanceId, ReferenceAccess] = {}
         self._by_key: dict[Any, list[InstanceId]] = {}
-        command_type = make_request_type(application.op_type, application.op_batch_type)
+        command_type = make_request_type(application.op_type)
         self._decode: Callable[[bytes], list[Any]] = msgspec.msgpack.Decoder(
             list[command_type | InternalCommand | None]  # type: ignore[valid-type]
         ).decode
@@ -563,7 +562,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         writes: set[Any] = set()
         reads_all = writes_all = False
         for command in self._decode(wrap_in_array(initial.body, initial.command_count)):
-            if not isinstance(command, Command | OpBatch):
+            if not isinstance(command, Command):
                 writes_all = writes_all or command is not None
                 continue
             request_id = (command.client, command.seq)
@@ -571,11 +570,10 @@ class EPaxosInvariants(PartialOrderInvariants):
             writes.add(("client", command.client))
             if isinstance(command, KeyedCommand):
                 writes.add(("idempotency", extract_user_id(command.client), command.idempotency_key))
-            for op in get_operations(command):
-                footprint: Footprint = self._footprint(op)
-                (writes if footprint.writes else reads).update(("key", key) for key in footprint.keys)
-                if footprint.everything:
-                    writes_all, reads_all = writes_all or footprint.writes, reads_all or not footprint.writes
+            footprint: Footprint = self._footprint(command.op)
+            (writes if footprint.writes else reads).update(("key", key) for key in footprint.keys)
+            if footprint.everything:
+                writes_all, reads_all = writes_all or footprint.writes, reads_all or not footprint.writes
         return ReferenceAccess(frozenset(reads), frozenset(writes), reads_all, writes_all)
 
     def _conflict_candidates(self, access: ReferenceAccess) -> set[InstanceId]:
@@ -588,7 +586,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         )
         return candidates
 
-    def on_command(self, node: NodeId, command: Command[Any] | OpBatch[Any], execution_count: int) -> None:
+    def on_command(self, node: NodeId, command: Command[Any], execution_count: int) -> None:
         """Check that a command is not executed more often than it is committed."""
         request_id = (command.client, command.seq)
         if execution_count > self.commit_counts.get(request_id, 0):

@@ -13,7 +13,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
-from paxos_twisted.protocol.command import Command, InternalCommand, OpBatch
+from paxos_twisted.protocol.command import Command, InternalCommand
 from paxos_twisted.statemachine.application import Footprint
 from paxos_twisted.statemachine.table import ShardedTable
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, NodeView
@@ -51,11 +51,6 @@ class ReplicaView(NodeView):
         self.writes_hash = other.writes_hash
         self.count = other.count
         self.barriers = other.barriers
-
-
-def get_operations(command: Command[Any] | OpBatch[Any]) -> tuple[Any, ...]:
-    """Return the operations in a request."""
-    return tuple(command.ops) if isinstance(command, OpBatch) else (command.op,)
 
 
 class PartialOrderInvariants(Invariants):
@@ -118,7 +113,7 @@ class PartialOrderInvariants(Invariants):
         self,
         node: NodeId,
         slot: Slot,
-        commands: Sequence[Command[Any] | OpBatch[Any] | InternalCommand | None],
+        commands: Sequence[Command[Any] | InternalCommand | None],
         results: list[Any],
     ) -> None:
         """Check that applied commands have consecutive positions, a consistent order and correct results."""
@@ -131,21 +126,21 @@ class PartialOrderInvariants(Invariants):
         view.applied += len(commands)
 
     def _on_command(
-        self, node: NodeId, view: ReplicaView, command: Command[Any] | OpBatch[Any] | InternalCommand, result: Any
+        self, node: NodeId, view: ReplicaView, command: Command[Any] | InternalCommand, result: Any
     ) -> None:
         if isinstance(command, InternalCommand):
             key: tuple[int, int] = (BARRIER_CLIENT, view.barriers)
             view.barriers += 1
-            footprints = [Footprint(everything=True)]
+            footprint = Footprint(everything=True)
         else:
             key = (command.client, command.seq)
-            footprints = [self._footprint(op) for op in get_operations(command)]
+            footprint = self._footprint(command.op)
         prior_executions = view.execution_counts.get(key, 0)
         view.execution_counts[key] = prior_executions + 1
         if not isinstance(command, InternalCommand):
             self.on_command(node, command, prior_executions + 1)
         execution_id = (*key, prior_executions)
-        self._check_order(node, view, execution_id, footprints)
+        self._check_order(node, view, execution_id, footprint)
         if execution_id in self.outcomes:
             if self.outcomes[execution_id] != result:
                 raise InvariantError(
@@ -161,30 +156,18 @@ class PartialOrderInvariants(Invariants):
         except ModelError as error:
             raise InvariantError(error.invariant, f"{error.description} (node {node})", slots=error.slots) from error
 
-    def on_command(self, node: NodeId, command: Command[Any] | OpBatch[Any], execution_count: int) -> None:
+    def on_command(self, node: NodeId, command: Command[Any], execution_count: int) -> None:
         """Check that `node` may execute `command` this many times. Subclasses override this hook."""
 
-    def _check_order(
-        self, node: NodeId, view: ReplicaView, execution_id: ExecutionId, footprints: Sequence[Footprint]
-    ) -> None:
-        """Check that a command follows the same writes to its keys on every replica.
-
-        `footprints` has one entry per operation. All operations of a batch share one position in the order.
-        """
-        accesses_all = any(footprint.everything for footprint in footprints)
-        writes = any(footprint.writes for footprint in footprints)
+    def _check_order(self, node: NodeId, view: ReplicaView, execution_id: ExecutionId, footprint: Footprint) -> None:
+        """Check that a command follows the same writes to its keys on every replica."""
+        accesses_all, writes = footprint.everything, footprint.writes
         client_key = ("client", execution_id[0])
-        written: set[Any] = {client_key}
-        keys: dict[Any, None] = {client_key: None}
-        for footprint in footprints:
-            if not footprint.everything:
-                keys.update(dict.fromkeys(footprint.keys))
-                if footprint.writes:
-                    written.update(footprint.keys)
+        keys = dict.fromkeys((client_key, *(() if accesses_all else footprint.keys)))
         positions: dict[Any, int] = {}
         for key in keys:
             position = positions[key] = view.write_counts.get(key, 0)
-            if key not in written:
+            if not writes and key != client_key:
                 continue
             writers = self.writers.setdefault(key, [])
             if position == len(writers):

@@ -6,7 +6,6 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.epaxos import (
     execution,
     gossip,
@@ -14,7 +13,6 @@ from paxos_twisted.consensus.epaxos import (
     journal,
     overdue,
     proposal,
-    proposal_queue,
     replica,
 )
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
@@ -43,7 +41,6 @@ from paxos_twisted.consensus.epaxos.quorums import thrifty_peers
 from paxos_twisted.consensus.epaxos.recovery import Recovery, RecoveryPhase
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.records import InstanceRecord
-from paxos_twisted.protocol.command import split_run
 from paxos_twisted.replica.snapshots import SnapshotReceiver
 from paxos_twisted_lab.simulator.mutation import mutant
 
@@ -812,19 +809,3 @@ def _closure_ignored(patch: Any) -> None:
 )
 def _components_unsorted(patch: Any) -> None:
     patch(execution, "_execution_key", lambda instance: 0)
-
-
-@epaxos(
-    "epaxos-batch-split",
-    "An operation batch and its padding slots stay in one instance.",
-    300,
-    "batches",
-    caught_by={"dependency-visibility"},
-)
-def _batch_split(patch: Any) -> None:
-    def mutated(batch: Batch, accesses: list[AccessSet]) -> list[proposal_queue.QueueEntry]:
-        return [
-            proposal_queue.QueueEntry(*pair) for pair in zip(split_run(batch.body, batch.count), accesses, strict=True)
-        ]
-
-    patch(proposal_queue, "_split_entries", mutated)

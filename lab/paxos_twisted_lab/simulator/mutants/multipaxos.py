@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp, BankResult
+from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NO_ROUND, NodeId, Slot
 from paxos_twisted.consensus.engine import ReturnedBatch
@@ -20,7 +20,7 @@ from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.readiness import ReadinessTracker
 from paxos_twisted.consensus.records import PromiseRecord, VoteRecord
 from paxos_twisted.protocol.client import OpReply
-from paxos_twisted.protocol.command import NOOP, Command, OpBatch, split_run, wrap_in_array
+from paxos_twisted.protocol.command import NOOP, Command, split_run, wrap_in_array
 from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.request_handler import RequestHandler
@@ -504,45 +504,6 @@ def _expired_session_accepted(patch: Any) -> None:
 def _snapshot_without_sessions(patch: Any) -> None:
     """Omit the session table from snapshots, so that retried requests look new."""
     patch(ReplicatedState, "tables", lambda self: dict(enumerate(self.application.tables())))
-
-
-@mutant(
-    "batch-not-deduplicated",
-    "Operation batches are deduplicated like other requests.",
-    80,
-    "batches",
-    caught_by={"exactly-once"},
-)
-def _batch_not_deduplicated(patch: Any) -> None:
-    """Execute retried operation batches again instead of deduplicating them."""
-    find = SessionManager.find
-
-    def mutated(self: SessionManager, request: Any) -> Any:
-        outcome = find(self, request)
-        return None if isinstance(request, OpBatch) else outcome
-
-    patch(SessionManager, "find", mutated)
-
-
-@mutant(
-    "batch-partially-applied",
-    "All operations in a batch are applied.",
-    40,
-    "batches",
-    consequence="A node applies only half of a batch, and the other operations are lost.",
-    caught_by={"exactly-once"},
-)
-def _batch_partially_applied(patch: Any) -> None:
-    """Apply only the first half of each operation batch."""
-    apply_batch = ReplicatedState._apply_batch
-
-    def mutated(self: ReplicatedState, slot: Slot, batch: OpBatch[Any]) -> Any:
-        ops, count = list(batch.ops), -(-len(batch.ops) // 2)
-        # Reads replace the other operations, so that the batch still fills its slots.
-        half = type(batch.ops).from_ops([*ops[:count], *(BankOp(BALANCE, op.account) for op in ops[count:])])
-        return apply_batch(self, slot, msgspec.structs.replace(batch, ops=half))
-
-    patch(ReplicatedState, "_apply_batch", mutated)
 
 
 @mutant(

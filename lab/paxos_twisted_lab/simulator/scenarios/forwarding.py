@@ -11,7 +11,7 @@ def load_balancer(harness: Harness) -> None:
     """Serve clients behind a round-robin balancer during partitions, crashes and membership changes."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=30)
     cluster.operator.change_users("set", "ann", ("account 1",))
-    profile = replace(PIPELINED, outstanding=2, think_ms=150, batch_share=0.1, restart_share=0, proxy_to=cluster.ids)
+    profile = replace(PIPELINED, outstanding=2, think_ms=150, restart_share=0, proxy_to=cluster.ids)
     clients = cluster.add_clients(3, profile)
     cluster.add_clients(1, profile, start_ms=50, name="ann")
 
