@@ -188,10 +188,6 @@ class Driver:
         else:
             self._request_handler.redirect(commands, self.status)
 
-    def on_request(self, raw: bytes, command: Command[Any]) -> None:
-        """Handle one client command, whose original encoding is `raw`."""
-        self.on_requests(raw, (command,))
-
     def forward(self, body: Run, commands: Sequence[Command[Any]], cost: int) -> None:
         """Send commands of one user to the leader instead of redirecting their clients."""
         if self.state.application.format < PROMPT_FORWARDING_FORMAT:

@@ -191,6 +191,11 @@ def make_command(seq: int, account: int = 1) -> tuple[bytes, Command[BankOp]]:
     return msgspec.msgpack.encode(request), request
 
 
+def make_run(seq: int, account: int = 1) -> tuple[bytes, list[Command[BankOp]]]:
+    body, command = make_command(seq, account)
+    return body, [command]
+
+
 def start_cluster(limits: Limits = LIMITS, **settings: Any) -> tuple[InMemoryCluster, Driver, FakeHost]:
     cluster = InMemoryCluster(limits=limits, **settings)
     cluster.run(1000)
@@ -209,7 +214,7 @@ def test_commands_in_one_turn_share_one_record_and_accept() -> None:
     cluster, driver, host = start_cluster()
     host.records.clear()
     for seq in range(1, 6):
-        driver.on_request(*make_command(seq))
+        driver.on_requests(*make_run(seq))
     assert end_turn(driver, host)  # The proposal is deferred in case more requests arrive.
     assert not end_turn(driver, host)
     assert [(type(r), r.count) for r in host.records if isinstance(r, VoteRecord)] == [(VoteRecord, 5)]
@@ -224,14 +229,14 @@ def test_commands_in_one_turn_share_one_record_and_accept() -> None:
 )
 def test_reconfiguration_is_piggybacked_on_next_run(commands: int, ms: int, runs: list[int]) -> None:
     cluster, driver, host = start_cluster()
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     cluster.settle()
     host.records.clear()
     host.is_disk_stalled, cluster.isolated, pending_counts = True, set(MEMBERS), []
     driver.propose_reconfiguration((), on_proposed=lambda: pending_counts.append(driver.proposal_queue.pending_count))
     cluster.run(ms)
     for seq in range(commands):
-        driver.on_request(*make_command(2 + seq))
+        driver.on_requests(*make_run(2 + seq))
     cluster.settle()
     assert [record.count for record in host.records if isinstance(record, VoteRecord)] == pending_counts == runs
 
@@ -247,7 +252,7 @@ def test_admission_stops_at_pending_bytes_limit(monkeypatch: pytest.MonkeyPatch)
         if driver.admission_budget <= 0:
             break
         for number in range(seq, seq + 10):
-            driver.on_request(*make_command(number))
+            driver.on_requests(*make_run(number))
         cluster.run(TICK_MS)
     assert driver.engine.pending_count in range(95, 115)
     cluster.isolated = set()
@@ -290,7 +295,7 @@ def test_node_is_busy_above_byte_or_command_threshold(monkeypatch: pytest.Monkey
     cluster, driver, _ = start_cluster()
     cluster.isolated = set(MEMBERS) - {driver.node}
     for seq in range(1, 20):
-        driver.on_request(*make_command(seq))
+        driver.on_requests(*make_run(seq))
     cluster.run(TICK_MS)
     assert not driver.is_busy
     driver._flow_control._limits = Limits(run_bytes=10 * len(make_command(1)[0]))
@@ -308,7 +313,7 @@ def test_proposal_is_deferred_while_batch_keeps_growing() -> None:
 
     def send_requests(count: int) -> bool:
         for _ in range(count):
-            driver.on_request(*make_command(next(seqs)))
+            driver.on_requests(*make_run(next(seqs)))
         return end_turn(driver, host)
 
     assert not send_requests(1)  # A lone client is not delayed.
@@ -339,7 +344,7 @@ def test_learn_is_sent_only_after_vote_is_durable() -> None:
     cluster, driver, _ = start_cluster()
     follower = next(node for node in MEMBERS if node != driver.node)
     cluster.hosts[follower].is_disk_stalled = True
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     driver.flush()
     (accept,) = [m for _, dst, m in cluster.messages if isinstance(m, Accept) and dst == follower]
     cluster.drivers[follower].on_message(driver.node, accept)
@@ -369,14 +374,14 @@ def test_promise_is_sent_only_after_it_is_durable() -> None:
 def test_follower_redirects_to_leader() -> None:
     cluster, driver, _ = start_cluster()
     follower = next(node for node in MEMBERS if node != driver.node)
-    cluster.drivers[follower].on_request(*make_command(1))
+    cluster.drivers[follower].on_requests(*make_run(1))
     assert cluster.hosts[follower].replies == [Redirect(CLIENT, 1, driver.node, f"host{driver.node}:1")]
 
 
 def test_request_without_leader_gets_no_leader_reply() -> None:
     cluster = InMemoryCluster()
     driver = cluster.drivers[NodeId(1)]
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     (reply,) = cluster.hosts[NodeId(1)].replies
     assert isinstance(reply, NoLeader)
     assert reply.retry_after_ms > 0
@@ -386,7 +391,7 @@ def test_deposed_leader_reports_unknown_outcome_once_per_request() -> None:
     cluster, driver, host = start_cluster()
     cluster.isolated.add(driver.node)  # Partition the leader so that its proposals cannot be decided.
     for seq in range(1, 4):
-        driver.on_request(*make_command(seq))
+        driver.on_requests(*make_run(seq))
     cluster.run(3000)
     assert [(type(reply), reply.seq) for reply in host.replies if reply.seq] == [
         (OutcomeUnknown, seq) for seq in (1, 2, 3)
@@ -396,7 +401,7 @@ def test_deposed_leader_reports_unknown_outcome_once_per_request() -> None:
 @pytest.mark.parametrize("policy", ["sticky", "monarchical"])
 def test_retry_at_new_leader_returns_original_result(policy: str) -> None:
     cluster, driver, host = start_cluster(policy=policy)
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     cluster.settle()
     cluster.isolated.add(driver.node)
     for node in MEMBERS:
@@ -406,7 +411,7 @@ def test_retry_at_new_leader_returns_original_result(policy: str) -> None:
     cluster.run(1000)
     successor = cluster.leader
     assert successor != driver.node
-    cluster.drivers[successor].on_request(*make_command(1))
+    cluster.drivers[successor].on_requests(*make_run(1))
     cluster.settle()
     assert cluster.hosts[successor].replies[-1] == host.replies[-1]
     assert cluster.drivers[successor].state.duplicates == 1
@@ -418,7 +423,7 @@ def test_full_disk_moves_leadership_and_node_recovers() -> None:
     cluster.run(500)
     assert cluster.leader != driver.node
     driver.on_disk(DiskState.GOOD)
-    cluster.drivers[cluster.leader].on_request(*make_command(1))
+    cluster.drivers[cluster.leader].on_requests(*make_run(1))
     cluster.run(500)
     assert {d.state.applied for d in cluster.drivers.values()} == {0}
 
@@ -445,7 +450,7 @@ def test_throttled_node_admits_limited_cheap_requests_per_tick() -> None:
 def test_low_disk_space_rejects_only_growing_operations() -> None:
     cluster, driver, host = start_cluster()
     other = next(node for node in MEMBERS if node != driver.node)
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     cluster.hosts[other].free_bytes = ADMIN_RESERVE_BYTES
     cluster.run(TICK_MS)
     driver.on_requests(make_command(2)[0], (make_command(2)[1],))
@@ -529,7 +534,7 @@ def test_request_is_rejected_when_all_disks_are_full() -> None:
     for driver in cluster.drivers.values():
         driver.on_disk(DiskState.FULL)
     cluster.run(200)
-    leader.on_request(*make_command(1))
+    leader.on_requests(*make_run(1))
     cluster.run(TICK_MS)
     reply = host.replies[-1]
     assert isinstance(reply, RequestRejected)
@@ -539,7 +544,7 @@ def test_request_is_rejected_when_all_disks_are_full() -> None:
 def test_commands_beyond_the_proposal_limit_are_rejected_as_overloaded() -> None:
     cluster, driver, host = start_cluster(Limits(proposals=2))
     for seq in (1, 2, 3):
-        driver.on_request(*make_command(seq))
+        driver.on_requests(*make_run(seq))
     cluster.settle()
     assert ([reply.reason for reply in host.replies], driver.state.commands_applied) == (["overloaded"] * 3, 0)
 
@@ -556,7 +561,7 @@ def test_fenced_node_ignores_its_peers() -> None:
     cluster, leader, _ = start_cluster()
     follower = cluster.drivers[next(node for node in MEMBERS if node != leader.node)]
     follower.join_guard.leave("it was removed")
-    leader.on_request(*make_command(1))
+    leader.on_requests(*make_run(1))
     leader.flush()
     (accept,) = [message for _, dst, message in cluster.messages if type(message) is Accept and dst == follower.node]
     follower.on_message(leader.node, accept)
@@ -571,7 +576,7 @@ def test_observers_learn_of_commits_snapshots_and_installations() -> None:
     leader = cluster.drivers[cluster.leader]
     cluster.isolated.add(next(node for node in MEMBERS if node != leader.node))
     for seq in (1, 2, 3):
-        leader.on_request(*make_command(seq))
+        leader.on_requests(*make_run(seq))
         cluster.run(100)
     assert (observer.on_commit.call_count, observer.on_snapshot.call_count) == (3, 2 * 3)
     cluster.isolated.clear()
@@ -584,7 +589,7 @@ def test_leaderless_node_with_full_disk_sends_clients_elsewhere(monkeypatch: pyt
     monkeypatch.setattr(driver._status_reader, "_is_ordered", False)
     driver.on_disk(DiskState.FULL)
     driver.engine.resign("disk-full")
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     assert host.replies[-1] == NoLeader(
         CLIENT, 1, RETRY_AFTER_MS, f"node {driver.node} cannot serve now; its disk is full"
     )
@@ -596,7 +601,7 @@ def test_node_behind_compacted_log_installs_snapshot() -> None:
     cluster.isolated.add(lagging)
     for seq in range(1, 12_001):
         request = Command(CLIENT, 0, seq, max(1, seq - 5), BankOp(DEPOSIT, seq % 50, 10))
-        driver.on_request(msgspec.msgpack.encode(request), request)
+        driver.on_requests(msgspec.msgpack.encode(request), [request])
         if not seq % 100:
             cluster.settle()
             cluster.run(TICK_MS)
@@ -623,7 +628,7 @@ def test_corrupt_snapshot_is_fetched_elsewhere_and_replaced(monkeypatch: pytest.
     cluster.isolated.add(lagging)
     for seq in range(1, 12_001):
         request = Command(CLIENT, 0, seq, max(1, seq - 5), BankOp(DEPOSIT, seq % 50, 10))
-        driver.on_request(msgspec.msgpack.encode(request), request)
+        driver.on_requests(msgspec.msgpack.encode(request), [request])
         if not seq % 100:
             cluster.settle()
             cluster.run(TICK_MS)
@@ -641,7 +646,7 @@ def test_corrupt_snapshot_is_fetched_elsewhere_and_replaced(monkeypatch: pytest.
 
     cluster.hosts[driver.node].is_snapshot_corrupt = False
     request = Command(CLIENT, 0, 12_001, 12_000, BankOp(DEPOSIT, 1, 10))
-    driver.on_request(msgspec.msgpack.encode(request), request)
+    driver.on_requests(msgspec.msgpack.encode(request), [request])
     cluster.run(2000)
     assert driver.snapshots.latest.slot > snapshot.slot, "the corrupt snapshot was not replaced"
 
@@ -669,10 +674,10 @@ def test_snapshot_is_installed_only_after_executed_commands_are_answered() -> No
     source_cluster, source, source_host = start_epaxos_node()
     cluster, driver, host = start_epaxos_node(Limits(apply_cost_per_turn=1))
     for seq in range(1, 21):
-        source.on_request(*make_command(seq))
-        driver.on_request(*make_command(seq))
+        source.on_requests(*make_run(seq))
+        driver.on_requests(*make_run(seq))
     source_cluster.settle()
-    source.on_request(*make_command(21))
+    source.on_requests(*make_run(21))
     source.request_snapshot()
     source_cluster.settle()
     source_cluster.run(100)
@@ -698,7 +703,7 @@ def test_snapshot_is_installed_only_after_executed_commands_are_answered() -> No
 def test_fenced_replica_snapshot_includes_current_engine_state() -> None:
     """With stale engine state, a node that installs the snapshot would execute applied commands again."""
     cluster, driver, _ = start_epaxos_node()
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     cluster.run(100)
     assert driver.state.applied == 0
     driver.join_guard.leave("lost durable state")
@@ -716,7 +721,7 @@ def test_requests_are_batched_while_run_is_in_flight() -> None:
     cluster, driver, host = start_cluster()
     start_slot = driver.state.applied
     for seq in (1, 2, 3, 4):
-        driver.on_request(*make_command(seq))
+        driver.on_requests(*make_run(seq))
         driver.flush()
     assert voted_runs_after(start_slot, host) == [(1, 1)]
     cluster.settle()
@@ -728,7 +733,7 @@ def test_batching_delay_is_at_most_one_tick() -> None:
     cluster, driver, host = start_cluster()
     start_slot = driver.state.applied
     for seq in (1, 2, 3):
-        driver.on_request(*make_command(seq))
+        driver.on_requests(*make_run(seq))
         driver.flush()
     cluster.messages.clear()  # Simulate a slow network.
     driver.on_tick(cluster.now_ms + TICK_MS)
@@ -759,7 +764,7 @@ def test_failing_observers_do_not_prevent_replies() -> None:
         raise KeyError(slot)
 
     driver._subscriptions, driver.applied_hooks = FailingPublisher(), [broken_log]
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     cluster.settle()
     assert [reply.result.balance for reply in host.replies if isinstance(reply, OpReply)] == [10]
     failures = [event for event in host.events if isinstance(event, ApplicationFailed)]
@@ -778,7 +783,7 @@ def test_application_exception_is_rejected_and_reported_on_all_nodes(
     monkeypatch.setattr(Bank, "apply", apply)
     for other in cluster.drivers.values():
         other.state.application.apply = apply.__get__(other.state.application)  # type: ignore[method-assign]
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     cluster.run(100)
     (reply,) = host.replies
     assert isinstance(reply, RequestRejected)
@@ -795,7 +800,7 @@ def test_stamp_failure_rejects_request_without_proposing() -> None:
 
     driver.proposal_queue.uses_timestamps = True
     driver.proposal_queue._time = cast(Any, SimpleNamespace(stamp=stamp, cluster_clock=SimpleNamespace(is_ready=True)))
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     assert [reply.reason for reply in host.replies if isinstance(reply, RequestRejected)] == ["failed"]
     assert driver.engine.pending_count == 0
 
@@ -830,7 +835,7 @@ def test_snapshot_is_taken_when_the_engine_needs_a_newer_one() -> None:
     cluster = InMemoryCluster(is_ordered=False)
     cluster.run(1000)
     driver = cluster.drivers[MEMBERS[0]]
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     cluster.run(200)
     assert driver.snapshots.latest is None
     driver.engine.outbox.output.is_snapshot_stale = True
@@ -844,7 +849,7 @@ def test_no_checksum_is_taken_of_an_executed_set_that_cannot_be_described() -> N
     cluster.run(1000)
     driver, host = cluster.drivers[MEMBERS[0]], cluster.hosts[MEMBERS[0]]
     driver.engine.executed_set = lambda: None
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     cluster.run(1000)
     assert driver.state.applied == 0
     has_checksum = [any(type(r) is ReplayChecksum for r in h.records) for h in (host, cluster.hosts[MEMBERS[1]])]

@@ -14,7 +14,7 @@ from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest, Redirect, Reply
 from paxos_twisted.replica.proposal_queue import PIGGYBACK_TIMEOUT_MS
 from paxos_twisted.replica.reads import REFRESH_INTERVAL_MS
-from tests.replica.test_driver import CLIENT, MEMBERS, make_command, start_cluster
+from tests.replica.test_driver import CLIENT, MEMBERS, make_run, start_cluster
 
 
 class Reads:
@@ -38,7 +38,7 @@ class Follower:
 
     def __init__(self) -> None:
         self.cluster, self.leader, _ = start_cluster()
-        self.leader.on_request(*make_command(1))
+        self.leader.on_requests(*make_run(1))
         self.cluster.run(100)
         self.driver = self.cluster.drivers[next(node for node in MEMBERS if node != self.leader.node)]
 
@@ -101,7 +101,7 @@ def test_follower_that_cannot_apply_does_not_accumulate_read_indexes() -> None:
     follower = Follower()
     follower.driver.on_disk(DiskState.FULL)
     for seq in range(2, 100):
-        follower.leader.on_request(*make_command(seq))
+        follower.leader.on_requests(*make_run(seq))
         follower.cluster.run(TICK_MS)
     assert len(follower.driver.reads._awaiting_apply) <= 2
     follower.driver.on_disk(DiskState.GOOD)
@@ -158,7 +158,7 @@ def test_held_read_index_is_sent_once_it_is_applied_despite_retransmissions(monk
     backlog: list[Any] = []
     monkeypatch.setattr(leader.apply_queue, "add", lambda *args: backlog.append(args))
     for seq in 8, 9:
-        leader.on_request(*make_command(seq))
+        leader.on_requests(*make_run(seq))
         cluster.settle()
         leader.on_message(node, ReadIndex(node, leader.engine.round, 7))
     monkeypatch.undo()

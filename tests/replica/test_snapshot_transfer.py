@@ -21,7 +21,7 @@ from paxos_twisted.consensus.state_transfer import (
     SnapshotRequest,
     SnapshotUnavailable,
 )
-from tests.replica.test_driver import MEMBERS, make_command, start_cluster
+from tests.replica.test_driver import MEMBERS, make_command, make_run, start_cluster
 
 
 class Transfer:
@@ -39,7 +39,7 @@ class Transfer:
 
     def take_snapshot(self, seqs: range) -> SnapshotCompleteRecord:
         for seq in seqs:
-            self.source.on_request(*make_command(seq, account=seq))
+            self.source.on_requests(*make_run(seq, account=seq))
         self.cluster.settle()
         self.source.request_snapshot()
         self.cluster.run(200)
@@ -100,7 +100,7 @@ def test_state_derives_from_no_stored_snapshot_while_a_download_awaits_installat
 @pytest.mark.parametrize("step", ["offered", "received", "committed"])
 def test_download_that_the_log_overtakes_is_not_installed(step: str) -> None:
     transfer = Transfer()
-    transfer.source.on_request(*make_command(21))
+    transfer.source.on_requests(*make_run(21))
     transfer.cluster.settle()
     transfer.run_until(step)
     chunks = transfer.ask_source()

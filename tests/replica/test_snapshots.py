@@ -95,7 +95,7 @@ class SingleNode:
     def put(self) -> None:
         self._seq += 1
         command = Command(ClientId(77), 0, self._seq, self._seq, Put("key 0", VALUE))
-        self.driver.on_request(msgspec.msgpack.encode(command), command)
+        self.driver.on_requests(msgspec.msgpack.encode(command), [command])
 
     @property
     def chunk_sizes(self) -> list[int]:

@@ -15,7 +15,6 @@ from click.core import ParameterSource
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
-from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.click_support import add_completion_command, add_help_command
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX

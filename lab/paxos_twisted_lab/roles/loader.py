@@ -118,7 +118,7 @@ def load_roles(path: Path) -> list[CustomRole]:
     """
     namespace = _call_each(path, lambda _: _run_file(path), [None], IMPORT_TIMEOUT_S)[0]
     classes = {value for value in namespace.values() if inspect.isclass(value) and value not in HANDLERS}
-    roles = []
+    roles: list[CustomRole] = []
     for built_in, handlers in HANDLERS.items():
         candidates = {cls for cls in classes if hasattr(cls, handlers[0])} or {
             cls for cls in classes if cls.__name__ == built_in.__name__ or _find_misspelling(cls, handlers[0])

@@ -19,7 +19,7 @@ from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.disk import flip_bit
 from paxos_twisted_lab.simulator.spec import ClusterSpec
-from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_command, start_cluster
+from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_run, start_cluster
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_backup_from_paused_node_includes_acknowledged_writes(is_ordered: bool) 
     writer = cluster.drivers[cluster.drivers[MEMBERS[0]].leader]
     paused = cluster.drivers.pop(next(node for node in MEMBERS if node != writer.node))
     cluster.isolated = {paused.node}
-    writer.on_request(*make_command(1))
+    writer.on_requests(*make_run(1))
     cluster.run(2000)
     assert [type(reply) for reply in cluster.hosts[writer.node].replies] == [OpReply]
     cluster.drivers[paused.node], cluster.isolated = paused, set()
@@ -119,7 +119,7 @@ def test_backup_never_ends_at_a_reconfiguration() -> None:
     driver.propose_reconfiguration(())
     outcomes = request_backup(driver, Clock())
     driver.flush()  # The read index precedes the reconfiguration.
-    driver.on_request(*make_command(1))
+    driver.on_requests(*make_run(1))
     for _ in range(2):
         driver.flush()
     cluster.settle()
