@@ -1,6 +1,5 @@
 """Checks that the programs import only what they need."""
 
-import os
 import subprocess
 import sys
 import tomllib
@@ -15,7 +14,7 @@ ENTRY_POINTS = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read
 
 NETWORKING = {"twisted", "ssl", "asyncio", "http.client", "http.server", "paxos_twisted_client.core.connection"}
 
-SCRIPT = """
+RUN = """
 import pkgutil, sys
 try:
     pkgutil.resolve_name(sys.argv.pop(1))()
@@ -23,10 +22,52 @@ finally:
     print("\\n", *sys.modules, file=sys.stderr)
 """
 
+WALK = r"""
+import os, pkgutil, re, sys, tempfile
+_, entry_point, program = sys.argv
+stdout = os.dup(1)
 
-def list_imports(program: str, arguments: str, expected_output: str, **environ: str) -> set[str]:
-    command = [sys.executable, "-c", SCRIPT, ENTRY_POINTS[program], *arguments.split()]
-    result = subprocess.run(command, env=os.environ | environ, capture_output=True, text=True, check=False)
+def run(*arguments):
+    sys.argv = [program, *arguments]
+    with tempfile.TemporaryFile("w+") as output:
+        os.dup2(output.fileno(), 1)  # The programs bypass `sys.stdout`.
+        try:
+            pkgutil.resolve_name(entry_point)()
+        except SystemExit as error:
+            assert not error.code, arguments
+        sys.stdout.flush()
+        os.dup2(stdout, 1)
+        output.seek(0)
+        return output.read()
+
+def complete(*words):
+    variable = f"_{program.upper()}_COMPLETE"
+    os.environ.update({variable: "bash_complete"}, COMP_WORDS=" ".join([program, *words]), COMP_CWORD=str(len(words)))
+    output = run()
+    del os.environ[variable]
+    return re.findall("plain,(.+)", output)
+
+def walk(*path):
+    text = run(*path, "--help")
+    assert text.startswith(" ".join(["Usage:", program, *path])), text
+    if program not in ("paxosnode", "paxosclient"):  # These have no completion and no commands of their own.
+        assert "--help" in complete(*path, "--h"), path
+        names = complete(*path, "")
+        if not path or "Commands:" in text:
+            assert names, path
+            for name in names:
+                walk(*path, name)
+
+walk()
+print(run("--version"))
+print(*sys.modules, file=sys.stderr)
+"""
+"""Requests the help and the completions of every command of a program, and then its version."""
+
+
+def list_imports(program: str, arguments: str, expected_output: str, script: str = RUN) -> set[str]:
+    command = [sys.executable, "-c", script, ENTRY_POINTS[program], *arguments.split()]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert expected_output in result.stdout, result.stderr
     modules = set(result.stderr.splitlines()[-1].split())
     assert "paxos_twisted" in modules, result.stderr
@@ -35,11 +76,12 @@ def list_imports(program: str, arguments: str, expected_output: str, **environ: 
 
 @pytest.mark.parametrize("program", ENTRY_POINTS)
 def test_help_version_and_completion_load_no_networking_code(program: str) -> None:
-    assert not NETWORKING & list_imports(program, "--help", f"Usage: {program}")
-    assert not NETWORKING & list_imports(program, "--version", f"{program}, version")
-    if program not in ("paxosnode", "paxosclient"):  # These have no completion.
-        environ = {f"_{program.upper()}_COMPLETE": "bash_complete", "COMP_WORDS": program, "COMP_CWORD": "1"}
-        assert not NETWORKING & list_imports(program, "", "plain,completion", **environ)
+    assert not NETWORKING & list_imports(program, program, f"{program}, version", WALK)
+
+
+def test_node_help_and_version_load_no_networking_code_after_other_options() -> None:
+    assert not NETWORKING & list_imports("paxosnode", "-c x --help", "Usage: paxosnode")
+    assert not NETWORKING & list_imports("paxosnode", "-c x -V", "paxosnode, version")
 
 
 def test_single_command_loads_no_framework() -> None:

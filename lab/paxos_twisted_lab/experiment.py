@@ -16,10 +16,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from random import Random
-from typing import Any, Final
-
-from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
+from typing import TYPE_CHECKING, Any, Final
 
 from paxos_twisted.admin.admin_client import NodeStatus, find_leader
 from paxos_twisted.admin.consistency_check import (
@@ -32,6 +29,7 @@ from paxos_twisted.admin.consistency_check import (
     overall_verdict,
 )
 from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.backend import Backend, ClusterError, UnsupportedFaultError
@@ -46,10 +44,18 @@ from paxos_twisted_lab.checkers import (
 )
 from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault
 from paxos_twisted_lab.host_load import HostSample, find_longest_lag_s, measure_load, parse_reactor_lag
-from paxos_twisted_lab.load import Load, LoadError
 from paxos_twisted_lab.report.analysis import Observations, analyze
 from paxos_twisted_lab.report.model import FaultImpact, Report, ScenarioResult
 from paxos_twisted_lab.windowed_checker import WindowedChecker
+
+if TYPE_CHECKING:
+    from twisted.internet import task
+    from twisted.internet.defer import Deferred
+
+    from paxos_twisted_lab import load as loads
+else:
+    task = LazyModule("twisted.internet.task")
+    loads = LazyModule("paxos_twisted_lab.load")
 
 RECOVERY_TIMEOUT_S: Final = 30.0
 """Time within which a cluster with a quorum must serve clients again. It is about 100 times the typical value."""
@@ -74,7 +80,7 @@ class Reporter:
     is_detailed = False
     """Whether the reporter displays every step, including node statuses."""
 
-    async def attach(self, load: Load) -> None:
+    async def attach(self, load: "loads.Load") -> None:
         """Start observing the clients, before they send their first request."""
 
     def track_step(self, description: str) -> contextlib.AbstractContextManager[object]:
@@ -107,7 +113,7 @@ class CheckFailedError(Exception):
 class Experiment:
     """One run of an experiment script against one cluster."""
 
-    load: Load
+    load: "loads.Load"
     """The clients. This attribute is set by `start`."""
 
     def __init__(self, backend: Backend, name: str, title: str, seed: int, reporter: Reporter | None = None) -> None:
@@ -139,7 +145,7 @@ class Experiment:
 
     async def start(
         self, clients: int = 3, keys: int = 100, initial_leader: NodeId | None = None, **options: Any
-    ) -> Load:
+    ) -> "loads.Load":
         """Start the nodes, then start clients that run the application's workload.
 
         Args:
@@ -165,7 +171,9 @@ class Experiment:
         detail = f"ready after {self._seconds_since(start_ns):.1f} s{pids and f'; PIDs {pids}'}"
         self.reporter.on_step(self.backend.describe_environment()["nodes"].replace(",", " nodes,", 1), detail)
         await self._report_statuses()
-        self.load = Load(self.backend, clients=clients, keys=keys, rng=Random(self.rng.getrandbits(64)), **options)
+        self.load = loads.Load(
+            self.backend, clients=clients, keys=keys, rng=Random(self.rng.getrandbits(64)), **options
+        )
         if clients:
             request_suffix = f", {self.load.requests:,} requests each" if self.load.requests else ""
             self.reporter.on_step(f"{clients} {application} clients{request_suffix}")
@@ -191,7 +199,7 @@ class Experiment:
 
     def sleep(self, seconds: float) -> "Deferred[None]":
         """Return a Deferred that fires after `seconds` on the backend's clock."""
-        return deferLater(self.backend.clock, seconds)
+        return task.deferLater(self.backend.clock, seconds)
 
     def choose_fault(self) -> str:
         """Return the name of a random fault that the backend supports."""
@@ -571,7 +579,7 @@ async def run_script(experiment: Experiment, script: Callable[[Experiment], Awai
         experiment.add_checks([CheckResult(name, Verdict.OK, "")])
     except CheckFailedError:
         pass
-    except (ClusterError, LoadError) as error:
+    except (ClusterError, loads.LoadError) as error:
         # Once the cluster has started, a failure to recover is a liveness violation.
         is_violation = experiment.is_started and not isinstance(error, UnsupportedFaultError)
         experiment.add_checks([CheckResult(name, Verdict.VIOLATION if is_violation else Verdict.UNKNOWN, str(error))])

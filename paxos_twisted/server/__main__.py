@@ -14,13 +14,13 @@ else:
 
 def main() -> None:
     """Run `paxosnode`."""
-    match sys.argv[1:]:
-        case ["-h" | "--help"]:
-            print(format_help())
-        case ["-V" | "--version"]:
-            print(VERSION)
-        case _:
-            options.main()
+    arguments = set(sys.argv[1:])
+    if arguments & {"-h", "--help"}:
+        print(format_help())
+    elif arguments & {"-V", "--version"}:
+        print(VERSION)
+    else:
+        options.main()
 
 
 if __name__ == "__main__":

@@ -5,12 +5,13 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from rich.console import Console
 
 from paxos_twisted.cli.command_line import DurationType
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab.commands.runner import (
     experiment_options,
@@ -22,10 +23,15 @@ from paxos_twisted_lab.commands.runner import (
     run_experiment,
 )
 from paxos_twisted_lab.experiment import Experiment, Reporter
-from paxos_twisted_lab.experiments import auction as auctions
-from paxos_twisted_lab.experiments import chat as chats
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.model import Report
+
+if TYPE_CHECKING:
+    from paxos_twisted_lab.experiments import auction as auctions
+    from paxos_twisted_lab.experiments import chat as chats
+else:
+    auctions = LazyModule("paxos_twisted_lab.experiments.auction")
+    chats = LazyModule("paxos_twisted_lab.experiments.chat")
 
 # These experiments kill the leader, so they exclude EPaxos. Use `paxoscluster soak` to test that engine.
 _engine_option = click.option(

@@ -8,13 +8,14 @@ import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from rich.console import Console
 from rich.table import Table
 
 from paxos_twisted.apps.cli_option import application_option
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.commands.reporters import WIDTH, ProgressReporter
@@ -27,14 +28,16 @@ from paxos_twisted_lab.commands.runner import (
 )
 from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.experiments.demo import demo as demo_script
-from paxos_twisted_lab.experiments.epaxos_examples import CONFIG as EXAMPLES_CONFIG
-from paxos_twisted_lab.experiments.epaxos_examples import NODES as EXAMPLES_NODES
-from paxos_twisted_lab.experiments.epaxos_examples import run_examples as examples_script
 from paxos_twisted_lab.experiments.failover import FAILOVER_FAULTS
 from paxos_twisted_lab.experiments.failover import failover as failover_script
-from paxos_twisted_lab.experiments.soak import CONFIG as SOAK_CONFIG
-from paxos_twisted_lab.experiments.soak import soak as soak_script
 from paxos_twisted_lab.report.console_svg import save_svg
+
+if TYPE_CHECKING:
+    from paxos_twisted_lab.experiments import epaxos_examples as examples
+    from paxos_twisted_lab.experiments import soak as soaks
+else:
+    examples = LazyModule("paxos_twisted_lab.experiments.epaxos_examples")
+    soaks = LazyModule("paxos_twisted_lab.experiments.soak")
 
 
 @click.command()
@@ -129,11 +132,11 @@ def soak(
             )
 
     async def script(experiment: Experiment) -> None:
-        await soak_script(experiment, rounds, seconds, fault_names=fault_names, overlap=overlap)
+        await soaks.soak(experiment, rounds, seconds, fault_names=fault_names, overlap=overlap)
 
     title = "Soak test with random faults"
     with ProgressReporter(Console(stderr=True, markup=False), rounds) as reporter:
-        run_and_exit("soak", title, script, reporter, extra_config=SOAK_CONFIG, **options)
+        run_and_exit("soak", title, script, reporter, extra_config=soaks.CONFIG, **options)
 
 
 @click.command()
@@ -173,13 +176,13 @@ def epaxos_examples(**options: Any) -> None:
 
     Replicas are numbered from 0 as in the assignment, so replica 0 is node 1. docs/teaching.md explains the output.
     """
-    options["f"] = EXAMPLES_NODES // 2
+    options["f"] = examples.NODES // 2
     title = "EPaxos assignment examples"
     run_and_exit(
         "epaxos-examples",
         title,
-        examples_script,
-        extra_config=EXAMPLES_CONFIG,
+        examples.run_examples,
+        extra_config=examples.CONFIG,
         profile="lab",
         engine="epaxos",
         application="kv",

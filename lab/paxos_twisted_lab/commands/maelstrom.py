@@ -1,6 +1,5 @@
 """`paxoscluster maelstrom`: fault injection tests for programs that implement the Maelstrom protocol."""
 
-import asyncio
 import contextlib
 import json
 import re
@@ -8,7 +7,7 @@ import secrets
 import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 import msgspec
@@ -18,6 +17,7 @@ from rich.text import Text
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, Verdict, worst_verdict
 from paxos_twisted.cli.command_line import EXIT_VIOLATION, Function
 from paxos_twisted.cli.tables import VERDICT_STYLES
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted_lab.commands.runner import EXIT_CODE_BY_VERDICT, working_directory
 from paxos_twisted_lab.maelstrom.cases import NEMESES, CaseResult, describe_nemesis, run_cases
 from paxos_twisted_lab.maelstrom.diagram import render_counterexample
@@ -38,6 +38,11 @@ from paxos_twisted_lab.maelstrom.workloads import (
     Workload,
     WorkloadOptions,
 )
+
+if TYPE_CHECKING:
+    import asyncio
+else:
+    asyncio = LazyModule("asyncio")
 
 WORKLOADS: Final[dict[str, type[Workload]]] = {
     workload_class.name: workload_class

@@ -7,26 +7,33 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import click
 from rich.console import Console
 
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.cli.command_line import EXIT_OK, EXIT_UNKNOWN, EXIT_VIOLATION
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.commands.command_line import f_option
 from paxos_twisted_lab.commands.reporters import StepReporter, render_summary
 from paxos_twisted_lab.experiment import Experiment, Reporter, run_script
-from paxos_twisted_lab.live_backend import ExperimentInterruptedError
 from paxos_twisted_lab.local.cluster import LocalCluster
-from paxos_twisted_lab.local_backend import LocalBackend
-from paxos_twisted_lab.machines.backend import RemoteBackend, prepare_hosts
 from paxos_twisted_lab.report.files import write_report
 from paxos_twisted_lab.report.model import Report
-from paxos_twisted_lab.simulator.backend import SimulatedBackend
 from paxos_twisted_lab.simulator.invariants import InvariantError
+
+if TYPE_CHECKING:
+    from paxos_twisted_lab import live_backend, local_backend
+    from paxos_twisted_lab.machines import backend as remote
+    from paxos_twisted_lab.simulator import backend as simulated
+else:
+    live_backend = LazyModule("paxos_twisted_lab.live_backend")
+    local_backend = LazyModule("paxos_twisted_lab.local_backend")
+    remote = LazyModule("paxos_twisted_lab.machines.backend")
+    simulated = LazyModule("paxos_twisted_lab.simulator.backend")
 
 EXIT_CODE_BY_VERDICT: Final = {Verdict.OK: EXIT_OK, Verdict.UNKNOWN: EXIT_UNKNOWN}
 """Exit codes by verdict. Any other verdict maps to `EXIT_VIOLATION`."""
@@ -136,7 +143,7 @@ def run_experiment(
         experiment = Experiment(backend, name, title, seed, reporter)
         try:
             result = backend.run(lambda: run_script(experiment, script))
-        except ExperimentInterruptedError:
+        except live_backend.ExperimentInterruptedError:
             Console(stderr=True, markup=False).print(
                 render_summary(experiment.finish().scenarios[0], is_interrupted=True)
             )
@@ -188,16 +195,16 @@ def open_backend(
         if backend == SIMULATED:
             raise click.UsageError("--inventory cannot be combined with --backend simulated")
         with tempfile.TemporaryDirectory(prefix="paxos-failover-") as work_dir:
-            prepare_hosts(inventory, Path(work_dir))
-            with RemoteBackend(Path(work_dir), output_dir) as remote_backend:
+            remote.prepare_hosts(inventory, Path(work_dir))
+            with remote.RemoteBackend(Path(work_dir), output_dir) as remote_backend:
                 yield remote_backend
         return
     if backend == SIMULATED:
-        yield SimulatedBackend(seed, output_dir, f=f, cluster=name, **options)
+        yield simulated.SimulatedBackend(seed, output_dir, f=f, cluster=name, **options)
         return
     with LocalCluster.create(output_dir, f, name=name, **options) as cluster:
         prepare(cluster)
-        yield LocalBackend(cluster)
+        yield local_backend.LocalBackend(cluster)
 
 
 @contextlib.contextmanager
@@ -211,7 +218,7 @@ def working_directory(name: str, directory: Path | None) -> Iterator[tuple[Path,
     retained = [output_dir] if directory is not None else []
     try:
         yield output_dir, lambda: retained.append(output_dir)
-    except ExperimentInterruptedError:
+    except live_backend.ExperimentInterruptedError:
         raise SystemExit(EXIT_INTERRUPTED) from None
     finally:
         if not retained:

@@ -3,21 +3,28 @@
 import secrets
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
-from twisted.internet.error import CannotListenError
 
 from paxos_twisted.common.clock import monotonic_reactor
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.commands.command_line import directory_option
-from paxos_twisted_lab.webui.bank import BankView
-from paxos_twisted_lab.webui.cluster import ClusterView, is_cluster_running
-from paxos_twisted_lab.webui.gallery import GallerySession, ReplayCache
-from paxos_twisted_lab.webui.lessons import GAMES_DIR, LESSONS_DIR, load_lessons
-from paxos_twisted_lab.webui.play import make_lesson_view
-from paxos_twisted_lab.webui.server import View, make_site
-from paxos_twisted_lab.webui.simulation import SimulationSession
+
+if TYPE_CHECKING:
+    from twisted.internet import error as twisted_errors
+
+    from paxos_twisted_lab.webui import bank, cluster, gallery, lessons, play, server, simulation
+else:
+    twisted_errors = LazyModule("twisted.internet.error")
+    bank = LazyModule("paxos_twisted_lab.webui.bank")
+    cluster = LazyModule("paxos_twisted_lab.webui.cluster")
+    gallery = LazyModule("paxos_twisted_lab.webui.gallery")
+    lessons = LazyModule("paxos_twisted_lab.webui.lessons")
+    play = LazyModule("paxos_twisted_lab.webui.play")
+    server = LazyModule("paxos_twisted_lab.webui.server")
+    simulation = LazyModule("paxos_twisted_lab.webui.simulation")
 
 DEFAULT_PORT: Final = 7090
 
@@ -45,20 +52,20 @@ def ui(lesson_dirs: tuple[Path, ...], port: int, directory: Path) -> None:
     """
     reactor, key = monotonic_reactor(), secrets.token_urlsafe(12)
     try:
-        sections: dict[str, View] = {
-            "cluster": ClusterView(directory),
-            "bank": BankView(directory),
-            "simulation": SimulationSession,
-            "lessons": make_lesson_view(load_lessons((LESSONS_DIR, *lesson_dirs))),
-            "play": make_lesson_view(load_lessons([GAMES_DIR])),
-            "gallery": partial(GallerySession, ReplayCache(reactor)),
+        sections: dict[str, server.View] = {
+            "cluster": cluster.ClusterView(directory),
+            "bank": bank.BankView(directory),
+            "simulation": simulation.SimulationSession,
+            "lessons": play.make_lesson_view(lessons.load_lessons((lessons.LESSONS_DIR, *lesson_dirs))),
+            "play": play.make_lesson_view(lessons.load_lessons([lessons.GAMES_DIR])),
+            "gallery": partial(gallery.GallerySession, gallery.ReplayCache(reactor)),
         }
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    site = make_site(sections, key, lambda: "cluster" if is_cluster_running(directory) else "simulation")
+    site = server.make_site(sections, key, lambda: "cluster" if cluster.is_cluster_running(directory) else "simulation")
     try:
         listener = reactor.listenTCP(port, site, interface="127.0.0.1")
-    except CannotListenError as error:
+    except twisted_errors.CannotListenError as error:
         raise ClusterError(f"port {port} is in use; choose another one with --port") from error
     click.echo(f"http://127.0.0.1:{listener.getHost().port}/#{key}   (press Ctrl-C to stop)")
     reactor.run()

@@ -3,15 +3,15 @@
 The docstring of a nemesis function is shown to users as its description.
 """
 
-import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from paxos_twisted.admin.consistency_check import Verdict
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted_lab.maelstrom.diagram import TraceEntry, build_trace
 from paxos_twisted_lab.maelstrom.harness import Harness
 from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, InvalidHistoryError
@@ -20,6 +20,11 @@ from paxos_twisted_lab.maelstrom.node_process import parse_command
 from paxos_twisted_lab.maelstrom.plan import RunPlan
 from paxos_twisted_lab.maelstrom.recording import build_recording
 from paxos_twisted_lab.maelstrom.statistics import Statistics, collect_statistics
+
+if TYPE_CHECKING:
+    import asyncio
+else:
+    asyncio = LazyModule("asyncio")
 
 JITTER_MS: Final = 100.0
 LOSS_RATE: Final = 0.1

@@ -1,16 +1,16 @@
 """The environment for one Maelstrom test case: node processes, network, services and clients."""
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.sanitize import quote_value
 from paxos_twisted_lab.maelstrom.diagram import truncate
 from paxos_twisted_lab.maelstrom.history import Call, InconclusiveError, InvalidHistoryError, Json
@@ -21,6 +21,11 @@ from paxos_twisted_lab.maelstrom.services import create_services
 from paxos_twisted_lab.maelstrom.stalls import StallMonitor
 from paxos_twisted_lab.maelstrom.topology import build_topology
 from paxos_twisted_lab.maelstrom.workloads import QueueWorkload, Workload
+
+if TYPE_CHECKING:
+    import asyncio
+else:
+    asyncio = LazyModule("asyncio")
 
 CLIENTS_PER_NODE: Final = 2
 

@@ -1,16 +1,21 @@
 """A simulated network that routes, delays, drops and logs JSON messages between nodes, clients and services."""
 
-import asyncio
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from random import Random
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.sanitize import escape_control_chars, quote_value
 from paxos_twisted_lab.maelstrom.history import InconclusiveError
+
+if TYPE_CHECKING:
+    import asyncio
+else:
+    asyncio = LazyModule("asyncio")
 
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 """Size limit of the message log. The oldest messages are evicted first."""

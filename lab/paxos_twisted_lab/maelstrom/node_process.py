@@ -4,7 +4,6 @@ The program may be arbitrarily buggy, so its output and memory are limited and i
 group.
 """
 
-import asyncio
 import contextlib
 import errno
 import os
@@ -14,14 +13,20 @@ import signal
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import psutil
 
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.portability import die_with_parent
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.maelstrom.history import InconclusiveError
 from paxos_twisted_lab.maelstrom.network import NodeProtocolError
+
+if TYPE_CHECKING:
+    import asyncio
+else:
+    asyncio = LazyModule("asyncio")
 
 LINE_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum length of a message."""
@@ -182,7 +187,7 @@ class NodeProcess:
                 await asyncio.wait_for(self._process.stdin.wait_closed(), 1)
             self._process = None
 
-    async def _read_stdout(self, process: asyncio.subprocess.Process) -> None:
+    async def _read_stdout(self, process: "asyncio.subprocess.Process") -> None:
         """Pass each line of stdout to the callback, and report an error when the stream ends."""
         assert process.stdout is not None
         lines = 0
@@ -202,7 +207,7 @@ class NodeProcess:
         except NodeProtocolError as error:
             self._on_error(error)
 
-    async def _describe_exit(self, process: asyncio.subprocess.Process) -> str:
+    async def _describe_exit(self, process: "asyncio.subprocess.Process") -> str:
         """Describe how the process exited, including the likely cause from its stderr."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(process.wait(), 1)
@@ -215,7 +220,7 @@ class NodeProcess:
         lines = CRASH_PATTERN.findall(stderr) or stderr.splitlines()
         return f"{self.node} {status}" + (f". From stderr: {_format_cause(lines[-1])}" if lines else "")
 
-    async def _read_stderr(self, process: asyncio.subprocess.Process, log: Path) -> None:
+    async def _read_stderr(self, process: "asyncio.subprocess.Process", log: Path) -> None:
         assert process.stderr is not None
         with log.open("ab", buffering=0) as file:
             while chunk := await process.stderr.read(65_536):
@@ -223,7 +228,7 @@ class NodeProcess:
                 self._stderr_tail = (self._stderr_tail + chunk)[-STDERR_TAIL_BYTES:]
                 await asyncio.sleep(LOG_READ_INTERVAL_S)
 
-    async def _monitor_memory(self, process: asyncio.subprocess.Process) -> None:
+    async def _monitor_memory(self, process: "asyncio.subprocess.Process") -> None:
         """Report an error if the process exceeds the memory limit."""
         with contextlib.suppress(psutil.Error):
             while True:

@@ -4,13 +4,18 @@ A test is stalled while the harness runs late or is saturated, or while a node i
 reports the latter. The host's load average is not used, because idle nodes are unaffected by it.
 """
 
-import asyncio
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.portability import read_run_delay, read_tree_run_delay
+
+if TYPE_CHECKING:
+    import asyncio
+else:
+    asyncio = LazyModule("asyncio")
 
 SAMPLE_INTERVAL_S: Final = 0.25
 
@@ -55,7 +60,7 @@ class StallMonitor:
         now_s = time.monotonic()
         return start_s + timeout_s + min(self.measure(start_s, now_s), timeout_s) - now_s
 
-    async def wait(self, future: asyncio.Future[Any], timeout_s: float) -> None:
+    async def wait(self, future: "asyncio.Future[Any]", timeout_s: float) -> None:
         """Wait until the future is done or the timeout, extended by stalls, expires."""
         start_s = time.monotonic()
         while not future.done() and (left_s := self.time_left(start_s, timeout_s)) > 0:

@@ -71,7 +71,7 @@ def test_simulated_backend_is_rejected_when_real_nodes_are_required(args: str, m
 def test_soak_time_limit_disables_default_round_limit(
     monkeypatch: pytest.MonkeyPatch, args: str, rounds: int | None
 ) -> None:
-    monkeypatch.setattr(experiments, "soak_script", script := AsyncMock())
+    monkeypatch.setattr("paxos_twisted_lab.experiments.soak.soak", script := AsyncMock())
     monkeypatch.setattr(experiments, "run_and_exit", lambda name, title, wrapper, *_, **__: asyncio.run(wrapper(None)))
     assert CliRunner().invoke(experiments.soak, args).exit_code == 0
     assert script.call_args.args[1] == rounds
