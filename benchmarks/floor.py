@@ -13,8 +13,15 @@ from queue import SimpleQueue
 from typing import Any
 
 from twisted.internet import protocol, ssl
+from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 
 from paxos_twisted.common.clock import monotonic_reactor
+
+
+class UnbufferedTlsFactory(TLSMemoryBIOFactory):
+    """A factory whose connections do not collect small writes until the next reactor turn."""
+
+    protocol: Any = TLSMemoryBIOProtocol
 
 
 class Connection(protocol.Protocol):
@@ -33,7 +40,6 @@ class Connection(protocol.Protocol):
         """Write without waiting for the next reactor turn, as a real node does."""
         transport: Any = self.transport
         transport.write(data)
-        transport.protocol._aggregator.flush()
         transport.doWrite()
 
 
@@ -52,11 +58,11 @@ class Node:
         if follower_port:
             self.follower = follower = Connection(self)
             factory = protocol.ClientFactory.forProtocol(lambda: follower)
-            self._reactor.connectSSL("127.0.0.1", int(follower_port), factory, ssl.ClientContextFactory())
+            client = UnbufferedTlsFactory(ssl.ClientContextFactory(), True, factory)
+            self._reactor.connectTCP("127.0.0.1", int(follower_port), client)
         tls = ssl.DefaultOpenSSLContextFactory(str(Path(certificate).with_suffix(".key")), certificate)  # type: ignore[no-untyped-call]
-        self._reactor.listenSSL(
-            int(port), protocol.Factory.forProtocol(lambda: Connection(self)), tls, interface="127.0.0.1"
-        )
+        server = UnbufferedTlsFactory(tls, False, protocol.Factory.forProtocol(lambda: Connection(self)))
+        self._reactor.listenTCP(int(port), server, interface="127.0.0.1")
         self._reactor.run()
 
     def replicate(self, client: Connection, data: bytes) -> None:

@@ -90,7 +90,7 @@ def test_connect_rejects_wrong_application(tmp_path: Path) -> None:
 
 def test_library_does_not_import_server_modules() -> None:
     """The dependencies listed in docs/client-library.md must be sufficient."""
-    code = "import sys, paxos_twisted_client; print(*sys.modules)"
+    code = "import sys; from paxos_twisted_client import connect; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     imported = {".".join(name.split(".")[:2]) for name in modules if name.startswith("paxos_twisted.")}
     packages = {"apps", "common", "config", "protocol", "security", "statemachine"}

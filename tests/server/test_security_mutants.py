@@ -99,8 +99,8 @@ MUTANTS: dict[str, tuple[Any, str, str, Callable[..., None]]] = {
     ),
     "permissions apply before their slot": (
         ReplicatedState.apply,
-        "fast_path_count = 0",
-        "fast_path_count = 0; [self.users.apply(entry) for entry in commands if type(entry) is UserChange]",
+        "results: list[Any] = []",
+        "results: list[Any] = []; [self.users.apply(entry) for entry in commands if type(entry) is UserChange]",
         users.test_permission_takes_effect_at_its_slot,
     ),
     "session ownership is not checked": (

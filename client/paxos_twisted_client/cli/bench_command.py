@@ -154,7 +154,7 @@ def _start_exporter(
     from paxos_twisted_client.cli.metrics import BenchMetrics  # noqa: PLC0415 - keeps startup fast
     from paxos_twisted_client.cli.metrics_exporter import MetricsExporter  # noqa: PLC0415 - needs a reactor
 
-    metrics = BenchMetrics(bench.app_cli.application, bench.clients, bench.count_rejections)
+    metrics = BenchMetrics(bench.app_cli.application, bench.clients, bench.app_cli.is_rejected)
     try:
         exporter = MetricsExporter(reactor, metrics.registry, port or default_port, file)
         bench.observers.append(metrics.on_done)
