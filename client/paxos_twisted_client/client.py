@@ -12,6 +12,8 @@ from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_r
 from paxos_twisted_client.exceptions import ClusterRecoveredError, RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_method
 
+_subscribe_decoder = msgspec.msgpack.Decoder(Subscribe)
+
 
 class Client(Generic[Runner]):
     """Base class for application clients. Custom applications use it directly through `execute`.
@@ -67,7 +69,7 @@ class Client(Generic[Runner]):
     async def _iter_events(self, topic: str, start: int, incarnation: str) -> AsyncIterator[tuple[int, Any]]:
         """Yield a topic's (position, event) pairs, fetching more only after the previous ones are consumed."""
         try:
-            msgspec.msgpack.decode(msgspec.msgpack.encode(Subscribe(topic, start)), type=Subscribe)
+            _subscribe_decoder.decode(msgspec.msgpack.encode(Subscribe(topic, start)))
         except (msgspec.ValidationError, UnicodeError, OverflowError) as error:
             raise make_rejection("invalid", f"cannot subscribe to {topic!r} from {start!r}: {error}") from None
         if start > 0 and not incarnation:

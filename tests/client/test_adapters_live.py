@@ -195,6 +195,13 @@ def test_client_survives_an_exception_at_every_line(
     assert caught == len(interrupted) > 150
 
 
+def test_call_builds_no_decoder(direct: Options, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While msgspec builds one, it can swallow a signal handler's exception."""
+    with connect(**direct) as chat:
+        monkeypatch.delattr("msgspec.msgpack.Decoder")
+        assert chat.history("empty") == []
+
+
 def test_signal_handler_can_raise_and_can_use_the_client(direct: Options) -> None:
     code = """
         import random, signal

@@ -1,5 +1,6 @@
 """MessagePack encoding of requests and decoding of replies, using the application's types."""
 
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -19,6 +20,12 @@ from paxos_twisted.protocol.client import (
 )
 
 
+@cache
+def _make_decoder(message_type: Any) -> "msgspec.msgpack.Decoder[Any]":
+    """Build each decoder once, when the client opens. During a call, msgspec could swallow a signal's exception."""
+    return msgspec.msgpack.Decoder(message_type)
+
+
 class Codec:
     """The request encoder and reply decoder for one application."""
 
@@ -35,12 +42,12 @@ class Codec:
         if state_machine.event_type is not None:
             reply_type |= Events[state_machine.event_type]  # type: ignore[name-defined]
         self.application = application
-        self._decode_op = msgspec.msgpack.Decoder(state_machine.op_type).decode
+        self._decode_op = _make_decoder(state_machine.op_type).decode
         self.is_read = state_machine.is_read
         """Return whether an operation is read-only."""
         self.encode = msgspec.msgpack.Encoder().encode
         """Encode an outgoing message."""
-        self.decode = msgspec.msgpack.Decoder(reply_type).decode
+        self.decode = _make_decoder(reply_type).decode
         """Decode one reply, or raise `msgspec.DecodeError`."""
 
     def validate(self, op: Any) -> None:
