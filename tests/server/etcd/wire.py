@@ -42,6 +42,8 @@ def set_stream_window(size: int) -> bytes:
 PREFACE = (
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     + set_stream_window(LARGE_WINDOW)
+    # Acknowledge the node's settings. The default window is smaller than one read, and the clients ignore it.
+    + make_frame(SETTINGS, flags=1)
     + make_frame(WINDOW_UPDATE, 0, LARGE_WINDOW.to_bytes(4))
 )
 
