@@ -255,8 +255,10 @@ class _HttpConnection(ProtocolWrapper):
                 done.callback(is_final)
 
         self.eviction_rank = 1  # Unauthorized callers must not displace requests in progress.
-        request.notifyFinish().addErrback(lambda _: resume(True))  # Record the denial even if the caller leaves.
-        wait_until_current(self, availability, self._limiting_factory.clock, resume)
+        clock = self._limiting_factory.clock
+        # Record the denial even if the caller leaves, but only once the sender of the response knows that it has left.
+        request.notifyFinish().addErrback(lambda _: clock.callLater(0, resume, True))
+        wait_until_current(self, availability, clock, resume)
         return done
 
     def loseConnection(self) -> None:

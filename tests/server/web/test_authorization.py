@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone
+from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.limits import HTTP_CONNECTIONS_MAX
@@ -146,6 +147,8 @@ def test_disconnecting_does_not_hide_a_denial_from_the_audit_log() -> None:
     node = LaggingNode()
     node.clients.users.apply(UserChange("", 1, "set", "ann"))
     protocol, _ = node.send("ann")
-    protocol.connectionLost(Failure(ConnectionDone()))
-    node.clock.pump([0.1] * 30)
+    with capturedLogs() as events:
+        protocol.connectionLost(Failure(ConnectionDone()))
+        node.clock.pump([0.1] * 30)
+    assert not [event for event in events if "log_failure" in event]
     node.audit_log.add.assert_called_once()
