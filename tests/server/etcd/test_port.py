@@ -172,7 +172,7 @@ def test_slow_watchers_buffer_little_and_lose_nothing(node: InProcessNode) -> No
 
 def test_blocked_stream_gets_no_window_until_it_reads(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http2, "STREAM_BUFFER_BYTES", 100)
-    requests = add_prefix(pb.WatchRequest(create_request={"key": bytes(1000)})) * 60
+    requests = add_prefix(pb.WatchRequest(create_request={"key": bytes(http2.STREAM_WINDOW_BYTES // 64)})) * 60
     client = GrpcClient(node, wire.set_stream_window(0) + make_headers(1, "Watch") + make_data(1, requests, end=False))
     node.run_until(lambda: client.is_settled)
     call(node, "Put", PUT)
