@@ -135,6 +135,14 @@ class Application(ABC):
     recovery_format: ClassVar[int] = 0
     """The format to which a restore or forced recovery upgrades older data, because `on_recovery` needs it."""
 
+    def unpack_batch(self, columns: bytes) -> Sequence[Any] | None:
+        """Return the operations in the encoded `columns` of a version 0.3.0 batch, or None if they are unsupported."""
+        return None
+
+    def pack_batch_result(self, result: Any) -> Any:
+        """Return `result` as version 0.3.0 cached it for an operation in a batch."""
+        return result
+
     def on_import(self) -> None:
         """Adjust rows that were imported from JSON Lines. An export has no users, so their IDs will be reused."""
         return

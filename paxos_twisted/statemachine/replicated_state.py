@@ -62,11 +62,11 @@ class UnsupportedCommandError(Exception):
 
 
 class RemovedBatchError(UnsupportedCommandError):
-    """A log contains an operation batch that no snapshot covers."""
+    """A log contains an operation batch that the application cannot unpack, and that no snapshot covers."""
 
     def __init__(self, location: str) -> None:
         super().__init__(
-            f"{location} contains an operation batch (`bankclient --batch`), which only version 0.3.0 can apply. "
+            f"{location} contains an operation batch of a custom application, which only version 0.3.0 can apply. "
             "Stop the clients that send batches, run this node on 0.3.0 until it has caught up, run `paxosctl "
             "snapshot all`, and upgrade again. To restore an archive, use the `paxosctl` of 0.3.0"
         )
@@ -184,7 +184,7 @@ class ReplicatedState:
             | Reconfiguration
             | UserChange
             | SettingsChange
-            | RemovedBatch  # Harmless unless it is applied: logs retain slots that a snapshot covers.
+            | RemovedBatch
             | None
         )
         if not self.is_ordered:
@@ -226,7 +226,7 @@ class ReplicatedState:
             no local client awaits. The list ends early at a reconfiguration.
 
         Raises:
-            RemovedBatchError: A command is a `RemovedBatch`. The state must then be discarded.
+            RemovedBatchError: The application cannot unpack a batch. The state must then be discarded.
         """
         assert slot == self.applied + 1, f"slot {slot} does not follow slot {self.applied}"
         is_ordered, apply_command, execute = self.is_ordered, self._apply_command, self._select_executor()
@@ -241,6 +241,9 @@ class ReplicatedState:
                 maintenance_slot += self.limits.shards
             if isinstance(command, Command):
                 results.append(apply_command(slot if is_ordered else generation, command, execute))
+            elif isinstance(command, RemovedBatch):
+                self._apply_removed_batch(slot, slot if is_ordered else generation, command)
+                results.append(Rejection("reused"))  # A local request with its ID cannot be a batch.
             else:
                 self.noops += 1
                 results.append(None)
@@ -323,7 +326,31 @@ class ReplicatedState:
             undo_log.clear()
         return result
 
-    def _apply_internal(self, slot: Slot, command: InternalCommand | RemovedBatch) -> None:
+    def _apply_removed_batch(self, slot: Slot, position: Slot, batch: RemovedBatch) -> None:
+        """Change the state exactly as version 0.3.0 does. Permissions and quotas apply to the batch as a whole."""
+        application, user_id = self.application, extract_user_id(batch.client)
+        if (ops := application.unpack_batch(bytes(batch.columns))) is None:
+            raise RemovedBatchError(f"slot {slot}")
+        if self.sessions.find(batch) is not None or batch.ack != batch.seq:
+            self.duplicates += 1
+            return
+        self.commands_applied += 1
+        cached: bytes | int
+        try:
+            permissions = {permission for op in ops for permission in application.required_permissions(op)}
+            if user_id and not self.users.has_permission(user_id, permissions):
+                raise _PermissionDeniedError
+            if self._is_over_quota(user_id) and any(map(application.would_grow_state, ops)):
+                raise _QuotaExceededError
+            results = [self._permissions.redact(user_id, op, application.apply(op, batch.client)) for op in ops]
+            cached = _encode([*map(application.pack_batch_result, results)])
+            self.quotas.record_writes(user_id, self._undo_log)
+        except Exception as error:
+            cached = self._handle_failure(batch, error).value
+        self._undo_log.clear()
+        self.sessions.store(position, batch, cached)
+
+    def _apply_internal(self, slot: Slot, command: InternalCommand) -> None:
         match command:
             case Barrier():
                 self._slots_since_barrier = 0
@@ -340,8 +367,6 @@ class ReplicatedState:
                 self._apply_user_change(command)
             case SettingsChange():
                 self._apply_settings_change(command)
-            case RemovedBatch():
-                raise RemovedBatchError(f"slot {slot}")
 
     def _apply_user_change(self, change: UserChange) -> None:
         if change.kind != "usage":
@@ -449,7 +474,7 @@ class ReplicatedState:
                 self.failures.append(ApplicationFailed.from_exception("apply", error, "computing the state size"))
             return None
 
-    def _handle_failure(self, command: Command[Any], error: Exception) -> RejectionCode:
+    def _handle_failure(self, command: Command[Any] | RemovedBatch, error: Exception) -> RejectionCode:
         """Roll back a failed operation and return the reason for its rejection."""
         if isinstance(error, _QuotaExceededError):
             return RejectionCode.QUOTA

@@ -46,7 +46,7 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection
+from paxos_twisted.protocol.command import Command, KeyedCommand, Rejection, RemovedBatch
 from paxos_twisted.statemachine.table import EncodedRows, ShardedTable
 from paxos_twisted.statemachine.users import extract_user_id, select_evictions
 
@@ -196,12 +196,14 @@ class SessionManager:
         self.ttl_slots = ttl_slots
         self.barrier_interval_slots = max(ttl_slots // BARRIERS_PER_TTL, 1)
 
-    def compute_op_checksum(self, command: Command[Any]) -> int:
+    def compute_op_checksum(self, command: Command[Any] | RemovedBatch) -> int:
         """Return a checksum that identifies the command's operation."""
+        if type(command) is RemovedBatch:
+            return ~crc32(_encode(msgspec.msgpack.decode(command.columns)))
         checksum = crc32(_encode(command.op if self._normalize_op is None else self._normalize_op(command.op)))
         return crc32(command.idempotency_key.encode(), checksum) if type(command) is KeyedCommand else checksum
 
-    def find(self, command: Command[Any]) -> Any:
+    def find(self, command: Command[Any] | RemovedBatch) -> Any:
         """Return the cached result or a `Rejection` for `command`, or None if it should be applied."""
         client, seq = command.client, command.seq
         index = client % self.limits.shards
@@ -226,7 +228,7 @@ class SessionManager:
             min_seq = max(min_seq, command.ack)
         return Rejection("window") if seq >= min_seq + self.limits.session_window else None
 
-    def store(self, slot: Slot, command: Command[Any], result: Any) -> None:
+    def store(self, slot: Slot, command: Command[Any] | RemovedBatch, result: Any) -> None:
         """Cache the result of a command that was applied at `slot` after `find` returned None."""
         client, ack = command.client, command.ack
         cached = self.compute_op_checksum(command), result

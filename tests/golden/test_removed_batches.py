@@ -25,27 +25,51 @@ from paxos_twisted.statemachine.replicated_state import (
     replay,
 )
 from tests.consensus.epaxos.test_inputs import NO_DEPS, start_cluster
-from tests.golden import HERE
+from tests.golden import HERE, batch_log
 from tests.server.helpers import ServerHarness, deposit_request, encode, read_handshake
 
 BATCH = bytes.fromhex("96 0b 07 29 03 03 94 92 01 03 92 11 11 92 64 5a 92 00 12")
 """Request 3 of client 7, with two transactions."""
 
 
-@pytest.mark.parametrize("engine", ["multipaxos", "primary-backup", "epaxos"])
-def test_log_with_batches_needs_a_snapshot(engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.fixture
+def custom_application(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the bank stand in for an application that had its own batch type."""
+    monkeypatch.delattr(Bank, "unpack_batch")
+
+
+@pytest.fixture(params=["multipaxos", "primary-backup", "epaxos"])
+def root(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     with tarfile.open(HERE / "unsupported/0.3.0-batches.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(tmp_path)
-    root = tmp_path / engine
-    config = load(root / "cluster.yml")
-    with pytest.raises(SystemExit):
-        read_surviving_state(config, 1, root / "before")
-    assert "paxosctl snapshot all" in capsys.readouterr().err
-    state = read_surviving_state(config, 1, root / "after").state
+    return tmp_path / str(request.param)
+
+
+def assert_recorded_state(root: Path, name: str) -> None:
+    state = read_surviving_state(load(root / "cluster.yml"), 1, root / name).state
     assert compute_snapshot_digest(state.applied, [*iter_snapshot_chunks(state)]) == (root / "digest").read_text()
 
 
+@pytest.mark.parametrize("name", ["before", "after"])
+def test_bank_replays_its_batches(root: Path, name: str) -> None:
+    assert_recorded_state(root, name)
+
+
+@pytest.mark.parametrize(("is_ordered", "digest"), [(True, "71126d7494ab9785"), (False, "cf39e5e6118a16fe")])
+def test_batches_have_the_same_effects_as_on_an_old_peer(is_ordered: bool, digest: str) -> None:
+    assert batch_log.compute_digest(is_ordered=is_ordered) == digest
+
+
+@pytest.mark.usefixtures("custom_application")
+def test_log_with_batches_needs_a_snapshot(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        assert_recorded_state(root, "before")
+    assert "paxosctl snapshot all" in capsys.readouterr().err
+    assert_recorded_state(root, "after")
+
+
+@pytest.mark.usefixtures("custom_application")
 def test_run_is_replayed_up_to_and_after_its_batch() -> None:
     state, run = ReplicatedState(Bank(), 1000), NOOP + BATCH + NOOP
     replay(state, 0, 3, run, last_slot=0)
@@ -56,10 +80,12 @@ def test_run_is_replayed_up_to_and_after_its_batch() -> None:
     assert state.applied == 2
 
 
+@pytest.mark.usefixtures("custom_application")
 def test_learner_reports_batch_as_reason_to_start_over() -> None:
     assert "operation batch" in _replay_runs(ReplicatedState(Bank(), 1000), [DecidedRun(0, 2, BATCH + NOOP)])
 
 
+@pytest.mark.usefixtures("custom_application")
 def test_epaxos_stops_instead_of_ignoring_a_committed_batch() -> None:
     commit = Commit(2, 2, 0, deps=NO_DEPS, seq=1, body=BATCH + NOOP, count=2)
     with pytest.raises(RemovedBatchError):

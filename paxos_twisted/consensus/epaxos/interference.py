@@ -72,7 +72,7 @@ FootprintDecoder = Callable[[bytes, int], list[AccessSet]]
 """A function from `(body, count)` to the access set of each command.
 
 It raises `msgspec.DecodeError` unless the body contains exactly `count` valid commands, and `RemovedBatchError`
-if one is a `RemovedBatch`.
+if one is a batch that the application cannot unpack.
 """
 
 
@@ -91,6 +91,8 @@ def make_footprint_decoder(application: Application) -> FootprintDecoder:
             if isinstance(command, Command):
                 access = _to_access_set(command.client, application.footprint(command.op))
                 return _add_idempotency_key(access, command) if type(command) is KeyedCommand else access
+            if type(command) is RemovedBatch and (ops := application.unpack_batch(bytes(command.columns))):
+                return merge_accesses([_to_access_set(command.client, application.footprint(op)) for op in ops])
         except Exception:
             return FULL_ACCESS  # Make all replicas run the failing command in the same order.
         if type(command) is RemovedBatch:  # Recovery is safe only if all replicas agree on what interferes.

@@ -5,6 +5,5 @@ paxosnode_json_log: true
 paxosnode_watchdog: 10s
 paxosnode_memory_max: infinity
 paxosnode_ready_timeout: 60
-paxosnode_snapshot_before_upgrade: true
 paxosnode_init_hosts: []
 paxosnode_restore_from: ""

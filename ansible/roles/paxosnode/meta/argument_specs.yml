@@ -28,9 +28,6 @@ argument_specs:
       paxosnode_ready_timeout:
         type: int
         description: Time to wait for a node to become ready and catch up, or for a membership change, in seconds.
-      paxosnode_snapshot_before_upgrade:
-        type: bool
-        description: Whether to take a snapshot before leaving version 0.3.0. It is needed only if clients have sent operation batches.
       paxosnode_init_hosts:
         type: list
         elements: str

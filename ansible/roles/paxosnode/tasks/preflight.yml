@@ -78,15 +78,3 @@
   when:
     - paxosnode_now.json.application_version.fingerprint | default('') != ''
     - paxosnode_now.json.learner is none
-
-# Later versions cannot replay the operation batches of 0.3.0, and the log of a running node cannot be searched for them.
-- name: Take a snapshot before leaving version 0.3.0
-  ansible.builtin.command:
-    argv: ["{{ cluster_home }}/bin/paxosctl", -c, "{{ cluster_node_config }}", snapshot, "{{ paxosnode_id }}", --wait, "{{ paxosnode_ready_timeout }}s"]
-  changed_when: true
-  throttle: 1
-  when:
-    - paxosnode_snapshot_before_upgrade | bool
-    - cluster_application not in ['auction', 'chat', 'etcd', 'kv'] # these never had batches
-    - paxosnode_now.json.version | default('') == '0.3.0'
-    - paxosnode_now.json.learner is none
