@@ -32,10 +32,10 @@ USAGE_WINDOW_S: Final = 0.1
 HEAVY_RATIO: Final = 4
 """A user is light if another one has been admitted more than this many times as much."""
 
-SHARE_COST_MIN: Final = 16
+SHARE_COST_MIN: Final = 8
 """The cost in flight per active user, while there are light users."""
 
-SHARE_COST_PER_S: Final = 4000
+SHARE_COST_PER_S: Final = 2000
 """The share per second of quorum latency, if that is more. Small runs do not speed up a slow disk or network."""
 
 
