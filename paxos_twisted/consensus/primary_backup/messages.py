@@ -135,6 +135,8 @@ class Heartbeat(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
     """The first slot that the sender can serve from its log."""
     lag_ms: int
     """Age of the sender's oldest pending write, or 0 if there is none."""
+    skips_views: bool = False
+    """Whether the sender's takeovers skip unannounced views. Version 0.3.0 omits and ignores this field."""
 
 
 class Resign(msgspec.Struct, array_like=True, tag=81, frozen=True, gc=False):

@@ -12,7 +12,7 @@ from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
 class PeerStatus:
     """The last status that a peer reported."""
 
-    __slots__ = ("has_reported", "is_eligible", "is_serving", "resigned_view_number", "view_number")
+    __slots__ = ("has_reported", "is_eligible", "is_serving", "resigned_view_number", "skips_views", "view_number")
 
     def __init__(self) -> None:
         self.has_reported = False
@@ -23,6 +23,7 @@ class PeerStatus:
         self.view_number: ViewNumber = 0
         self.is_serving = False
         self.is_eligible = True
+        self.skips_views = True
         self.resigned_view_number: ViewNumber = 0
         """The view in which the peer resigned as primary. It is passed over for the next one."""
 
@@ -39,7 +40,7 @@ class PeerTracker:
         """Update a peer's status from its heartbeat."""
         peer = self.by_id[heartbeat.sender]
         peer.has_reported |= heartbeat.is_reply
-        peer.view_number = heartbeat.view_number
+        peer.view_number, peer.skips_views = heartbeat.view_number, heartbeat.skips_views
         peer.is_serving, peer.is_eligible = heartbeat.is_serving, heartbeat.is_eligible
 
     def is_available(self, node: NodeId) -> bool:

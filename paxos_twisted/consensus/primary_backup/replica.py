@@ -98,6 +98,7 @@ class PrimaryBackup(LogReplica):
         self.log: ReplicaLog = restored.log
         self.runs = self.log.entries
         self.recorded_adu = self.log.adu
+        self.peer_tracker = PeerTracker(node, self.peers, self.failure_detector)
         self.view_service: ViewService
         if settings.mode == "safe":
             inner_rng = Random(rng.getrandbits(64))
@@ -105,7 +106,7 @@ class PrimaryBackup(LogReplica):
                 node, self.members, settings, inner_rng, self.outbox, restored, stored.member_order
             )
         else:
-            self.view_service = LocalViewService(node, self.members, restored)
+            self.view_service = LocalViewService(node, self.members, restored, self.peer_tracker)
         self.nonce = rng.getrandbits(62) or 1
         """The ID of this incarnation in the views that it requests."""
         self.entered_view: View = restored.entered_view or NO_VIEW
@@ -120,7 +121,6 @@ class PrimaryBackup(LogReplica):
         """Whether this node has committed slots that a later primary lacks. Only possible in no-partitions mode."""
         self.is_leaving = False
         """Whether this node is shutting down."""
-        self.peer_tracker = PeerTracker(node, self.peers, self.failure_detector)
         self.primary_tracker = PrimaryTracker(node)
         self._knows_latest_view = False  # Whether a peer has been seen serving in `view` since startup.
         self._primary_commit = NO_SLOT  # May be beyond the end of the local log.
@@ -552,6 +552,7 @@ class PrimaryBackup(LogReplica):
             self.log.adu,
             self.log.first,
             self.disk_lag_ms,
+            skips_views=True,
         )
 
     def _on_heartbeat(self, heartbeat: Heartbeat) -> None:

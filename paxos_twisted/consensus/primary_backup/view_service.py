@@ -24,6 +24,7 @@ from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredSt
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.primary_backup.messages import ViewChangeRequest, ViewDecided, ViewLogMessage, ViewSnapshot
+from paxos_twisted.consensus.primary_backup.peers import PeerTracker
 from paxos_twisted.consensus.primary_backup.restore import RecoveredState
 from paxos_twisted.consensus.primary_backup.settings import Settings
 from paxos_twisted.consensus.primary_backup.view import (
@@ -360,8 +361,9 @@ class LocalViewService:
 
     needs_majority = False
 
-    def __init__(self, node: NodeId, members: Sequence[NodeId], restored: RecoveredState) -> None:
+    def __init__(self, node: NodeId, members: Sequence[NodeId], restored: RecoveredState, peers: PeerTracker) -> None:
         self.node = node
+        self._peers = peers.by_id
         # Only the lowest ID starts in the view, and the rest join later. Otherwise, nodes that start together could
         # each presume the others dead.
         initial_view = View(first_view(members).number, (min(members),))
@@ -394,9 +396,14 @@ class LocalViewService:
         """Return how many views the members ahead of this node may have stored, but not announced before crashing.
 
         Each may have taken over and then removed the others one by one. A takeover must supersede all those views.
+        None are skipped if a successor runs version 0.3.0, because its takeover could then never supersede this one.
         """
         members = self.view.members
-        return members.index(self.node) * len(members)
+        position = members.index(self.node)
+        has_old_successor = any(
+            not peer.skips_views for node, peer in self._peers.items() if node in members[position:]
+        )
+        return 0 if has_old_successor else position * len(members)
 
     def on_message(self, src: NodeId, message: ViewLogMessage | ViewChangeRequest | ViewSnapshot) -> None:
         """Do nothing, because this service exchanges no messages."""

@@ -220,6 +220,29 @@ def test_takeover_supersedes_a_view_that_was_stored_but_never_announced(first_cr
     assert cluster.primary is cluster[survivor]
 
 
+def test_old_node_supersedes_the_unannounced_view_of_an_upgraded_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = start_cluster()
+    assert cluster[1].view.members == (1, 2, 3)
+    old, make_heartbeat = cluster[3], cluster[3].make_heartbeat
+    monkeypatch.setattr(old.view_service, "_count_unannounced_views", lambda: 0)
+    monkeypatch.setattr(
+        old, "make_heartbeat", lambda **options: msgspec.structs.replace(make_heartbeat(**options), skips_views=False)
+    )
+    cluster.run(200)
+    cluster.blocked_links.add((2, 3))
+    cluster.kill(1)
+    cluster.run_until(lambda: cluster[2].entered_view.members == (2, 3))
+    cluster.blocked_links.clear()
+    cluster.kill(2)
+    cluster.run_until(lambda: cluster.primary is old)
+    (command,) = cluster.propose(3)
+    cluster.run_until(lambda: command in cluster.committed)
+    for node in (1, 2):
+        cluster.restart(node)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.primary is old
+
+
 def remove_node_2_for_its_full_disk_unnoticed() -> tuple[PrimaryBackupCluster, bytes]:
     """Return a cluster in which the announcement of the removal has not arrived, and a command proposed after it."""
     cluster = start_cluster(2)
