@@ -35,7 +35,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test lint sim mutants golden soak power-loss disk-faults bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
+.PHONY: help setup lock hooks demo test lint sim mutants golden soak endurance power-loss disk-faults bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -175,6 +175,9 @@ golden: $(DEV) ## regenerate tests/golden: help text, program output and the cac
 
 soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUNDS=1000)
 	@$(BIN)/paxoscluster soak --rounds $(ROUNDS)
+
+endurance: $(DEV) ## check that memory, descriptors, disk use and latency level off under etcd clients and faults (an hour)
+	@$(BIN)/python -m benchmarks endurance
 
 power-loss: $(READY) ## discard all nodes' unsynced data under load and check every write (needs root; LOSSES=100)
 	@unshare --mount $(BIN)/python -m tests.integration.power_loss $(LOSSES)

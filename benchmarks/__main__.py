@@ -3,6 +3,7 @@
 import click
 
 from benchmarks import engines, fairness, large_state, suite
+from benchmarks.endurance import run as endurance
 
 cli = click.Group(
     help="Run benchmarks against local clusters. See docs/benchmarks.md for results.",
@@ -10,6 +11,7 @@ cli = click.Group(
         "run": suite.run_comparison,
         "goals": suite.run_goals,
         "report": suite.report,
+        "endurance": endurance.main,
         "engines": engines.main,
         "fairness": fairness.main,
         "large-state": large_state.main,

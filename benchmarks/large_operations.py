@@ -29,28 +29,44 @@ SETTLE_S: Final = 10
 SPAN: Final = {"key": b"large/", "range_end": b"large0"}
 
 _METHODS: Final = {method.name: method for method in METHODS.values()}
-_OPTIONS: Final = {"enable_http_proxy": 0, "use_local_subchannel_pool": 1, "max_receive_message_length": -1}
+_OPTIONS: Final = {
+    "enable_http_proxy": 0,
+    "use_local_subchannel_pool": 1,
+    "max_receive_message_length": -1,
+    "max_reconnect_backoff_ms": 1000,
+}
 
 
 class Client:
-    """A plaintext gRPC connection."""
+    """A gRPC connection, which uses TLS if it has credentials."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, credentials: Any = None) -> None:
         self.address = address
-        self._channel = grpc.insecure_channel(address, [(f"grpc.{name}", value) for name, value in _OPTIONS.items()])
+        options = [(f"grpc.{name}", value) for name, value in _OPTIONS.items()]
+        self._channel = (
+            grpc.secure_channel(address, credentials, options)
+            if credentials
+            else grpc.insecure_channel(address, options)
+        )
         self.close = self._channel.close
 
     def start(self, name: str, **fields: Any) -> Any:
         """Return the future of a unary call."""
-        method = _METHODS[name]
-        stub = self._channel.unary_unary(method.path, method.request.SerializeToString, method.response.FromString)
-        return stub.future(method.request(**fields), TIMEOUT_S)
+        return self._make_stub(name).future(_METHODS[name].request(**fields), TIMEOUT_S)
 
-    def stream(self, name: str, requests: Iterable[Message]) -> Any:
+    def call(self, name: str, timeout_s: float, **fields: Any) -> Message:
+        """Return the response of a unary call. Unlike `start`, this needs no extra thread."""
+        return self._make_stub(name)(_METHODS[name].request(**fields), timeout_s)
+
+    def _make_stub(self, name: str) -> Any:
+        method = _METHODS[name]
+        return self._channel.unary_unary(method.path, method.request.SerializeToString, method.response.FromString)
+
+    def stream(self, name: str, requests: Iterable[Message], timeout_s: float | None = TIMEOUT_S) -> Any:
         """Return an iterator over the responses of a streaming call."""
         method = _METHODS[name]
         stub = self._channel.stream_stream(method.path, method.request.SerializeToString, method.response.FromString)
-        return stub(iter(requests), TIMEOUT_S)
+        return stub(iter(requests), timeout_s)
 
     def fill(self, count: int, size: int) -> None:
         """Write `count` values of `size` bytes in `SPAN`."""

@@ -25,7 +25,7 @@ COLORS: Final = {
 def plot_bars(results: Results, case_label: str, metric: str) -> Figure:
     """Plot one panel per case, with a bar for each system's median and a dot for each measurement."""
     systems = results.systems
-    figure, panels = _create_panels(len(results.cases), 0.9 + 0.28 * len(systems))
+    figure, panels = create_panels(len(results.cases), 0.9 + 0.28 * len(systems))
     for axes, case in zip(panels, results.cases, strict=True):
         for row, system in enumerate(systems):
             values, median = results.select(system, case, metric), results.median(system, case, metric)
@@ -44,7 +44,7 @@ def plot_bars(results: Results, case_label: str, metric: str) -> Figure:
 
 def plot_curves(results: Results, case_label: str, metrics: Sequence[str]) -> Figure:
     """Plot one panel per metric, with a line for each system."""
-    figure, panels = _create_panels(len(metrics), 3.2)
+    figure, panels = create_panels(len(metrics), 3.2)
     cases = sorted(map(int, results.cases))
     for axes, metric in zip(panels, metrics, strict=True):
         for system in results.systems:
@@ -71,7 +71,8 @@ def save_plot(figure: Figure, path: Path) -> None:
         figure.savefig(path, metadata={"Date": None})
 
 
-def _create_panels(count: int, height: float) -> tuple[Figure, list[Any]]:
+def create_panels(count: int, height: float) -> tuple[Figure, list[Any]]:
+    """Return a figure and its panels, in two columns. `height` is that of a row, in inches."""
     rows = math.ceil(count / 2)
     figure = Figure(figsize=(9, rows * height), layout="constrained")
     panels = [figure.add_subplot(rows, min(count, 2), index + 1) for index in range(count)]

@@ -1,0 +1,1 @@
+"""The endurance test of the etcd application (`make endurance`)."""
