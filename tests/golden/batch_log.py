@@ -10,7 +10,7 @@ from paxos_twisted.apps.bank.limits import BANK_BALANCE_MAX
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.consensus.epaxos.interference import make_footprint_decoder
-from paxos_twisted.protocol.command import Barrier, SettingsChange, UserChange
+from paxos_twisted.protocol.command import Barrier, SettingsChange, UserChange, wrap_in_array
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks, replay
 from paxos_twisted.statemachine.users import make_session_id
 
@@ -20,6 +20,7 @@ def generate_runs(*, is_ordered: bool) -> Iterator[list[object]]:
     rng = random.Random(0)
     yield [SettingsChange("", state_quota_bytes=30 * ROW_OVERHEAD_BYTES)]
     yield [UserChange("", 1, "set", "ann", ("account 1", "account 2"))]
+    yield [UserChange("", 1, "quota", "ann", quota_bytes=2 * ROW_OVERHEAD_BYTES)]
     for number in range(2, 600):
         client, seq = make_session_id(rng.randrange(2), 7), number - rng.randrange(2)
         accounts, amounts = (0, 1, 1, 2, 2, number), (-1, 1, 5, 500)
@@ -28,7 +29,9 @@ def generate_runs(*, is_ordered: bool) -> Iterator[list[object]]:
             for _ in range(rng.randint(1, 4))
         ]
         ack = rng.choice((seq, seq, seq, 1))
-        run = [(11, client, -1, seq, ack, [*zip(*ops, strict=True)]), *[None] * (len(ops) - 1)]
+        # A client may use a longer array header than necessary, which must not affect the checksum.
+        columns = wrap_in_array(b"".join(map(msgspec.msgpack.encode, zip(*ops, strict=True))), 4)
+        run = [(11, client, -1, seq, ack, msgspec.Raw(columns)), *[None] * (len(ops) - 1)]
         for _ in range(rng.randint(1, 2)):
             yield [*run] if number % 5 else [(1, client, -1, seq, ack, ops[0])]
         if not is_ordered and not number % 50:

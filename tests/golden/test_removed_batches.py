@@ -56,7 +56,7 @@ def test_bank_replays_its_batches(root: Path, name: str) -> None:
     assert_recorded_state(root, name)
 
 
-@pytest.mark.parametrize(("is_ordered", "digest"), [(True, "71126d7494ab9785"), (False, "cf39e5e6118a16fe")])
+@pytest.mark.parametrize(("is_ordered", "digest"), [(True, "5fda54130eea5c95"), (False, "81c19e9146b8a6f4")])
 def test_batches_have_the_same_effects_as_on_an_old_peer(is_ordered: bool, digest: str) -> None:
     assert batch_log.compute_digest(is_ordered=is_ordered) == digest
 

@@ -6,7 +6,7 @@ import pytest
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.events import SplitBrainDetected
-from paxos_twisted.consensus.primary_backup.messages import NewView
+from paxos_twisted.consensus.primary_backup.messages import Heartbeat, NewView
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
 from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord
 from tests.consensus.primary_backup.helpers import SETTINGS, PrimaryBackupCluster
@@ -225,8 +225,9 @@ def test_old_node_supersedes_the_unannounced_view_of_an_upgraded_one(monkeypatch
     assert cluster[1].view.members == (1, 2, 3)
     old, make_heartbeat = cluster[3], cluster[3].make_heartbeat
     monkeypatch.setattr(old.view_service, "_count_unannounced_views", lambda: 0)
-    monkeypatch.setattr(
-        old, "make_heartbeat", lambda **options: msgspec.structs.replace(make_heartbeat(**options), skips_views=False)
+    assert make_heartbeat(is_reply=False).skips_views
+    monkeypatch.setattr(  # Version 0.3.0 sends only the first nine fields.
+        old, "make_heartbeat", lambda **options: Heartbeat(*msgspec.structs.astuple(make_heartbeat(**options))[:9])
     )
     cluster.run(200)
     cluster.blocked_links.add((2, 3))

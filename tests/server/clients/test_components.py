@@ -200,7 +200,7 @@ def test_forwarded_runs_wait_for_the_budget_and_are_queued_fairly() -> None:
     [
         pytest.param({1: 100, 2: 1}, 0.001, 16, id="a light user"),
         pytest.param({1: 100, 3: 100, 2: 1}, 0.001, 24, id="two heavy users"),
-        pytest.param({1: 100, 2: 1}, 0.05, 200, id="a slow network"),
+        pytest.param({1: 100, 2: 1}, 0.025, 100, id="a slow network"),
         pytest.param({1: 100, 2: 50}, 0.001, 200, id="similar users"),
         pytest.param({1: 100}, 0.001, 200, id="a single user"),
     ],
