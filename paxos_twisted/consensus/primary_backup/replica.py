@@ -1026,6 +1026,8 @@ class PrimaryBackup(LogReplica):
         view, view_service = self.view, self.view_service
         if view_service.pending_change is not None and (self.leader != NO_NODE or not self.is_eligible):
             view_service.cancel_request()
+        if isinstance(view_service, LocalViewService):
+            self._check_missed_turn(view_service)
         stagger_ms = self.peer_tracker.rank(view) * self.failure_detector.delay_ms // 2
         if (
             self.leader != NO_NODE
@@ -1043,6 +1045,18 @@ class PrimaryBackup(LogReplica):
         elif self._may_take_over_unilaterally():
             self.outbox.output.events.append(CampaignStarted())
             self._request_view(self.peer_tracker.takeover_members(view))
+
+    def _check_missed_turn(self, view_service: LocalViewService) -> None:
+        """Let all other members go first if this node cannot take over now, as view numbers follow that order."""
+        if self.leader != NO_NODE:
+            view_service.missed_turn_in = None
+        elif (
+            view_service.missed_turn_in != self.view
+            and (not self.is_eligible or self.now_ms < self._electable_from_ms)
+            and self._may_take_over_unilaterally()
+        ):
+            view_service.missed_turn_in = self.view
+            self._pause_takeovers(max(2 * self.failure_detector.delay_ms, self._electable_from_ms - self.now_ms))
 
     def _may_take_over_unilaterally(self) -> bool:
         """Return whether this node knows the latest view, as a takeover in no-partitions mode requires.

@@ -369,6 +369,8 @@ class LocalViewService:
         initial_view = View(first_view(members).number, (min(members),))
         self.view = initial_view if restored.entered_view is None else restored.entered_view
         self.pending_change: ViewChange | None = None
+        self.missed_turn_in: View | None = None
+        """The view in which this node could not take over when it was due, so that all other members are ahead."""
 
     def request_change(self, change: ViewChange) -> None:
         """Schedule a view change for the next `drain`."""
@@ -396,14 +398,13 @@ class LocalViewService:
         """Return how many views the members ahead of this node may have stored, but not announced before crashing.
 
         Each may have taken over and then removed the others one by one. A takeover must supersede all those views.
-        None are skipped if a successor runs version 0.3.0, because its takeover could then never supersede this one.
+        None are skipped if a peer runs version 0.3.0, because its takeover could then never supersede this one.
         """
+        if not all(peer.skips_views for peer in self._peers.values()):
+            return 0
         members = self.view.members
-        position = members.index(self.node)
-        has_old_successor = any(
-            not peer.skips_views for node, peer in self._peers.items() if node in members[position:]
-        )
-        return 0 if has_old_successor else position * len(members)
+        turn = members.index(self.node) + (len(members) if self.missed_turn_in == self.view else 0)
+        return turn * len(members)
 
     def on_message(self, src: NodeId, message: ViewLogMessage | ViewChangeRequest | ViewSnapshot) -> None:
         """Do nothing, because this service exchanges no messages."""

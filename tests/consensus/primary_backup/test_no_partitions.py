@@ -6,6 +6,7 @@ import pytest
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.events import SplitBrainDetected
+from paxos_twisted.consensus.primary_backup import PrimaryBackup
 from paxos_twisted.consensus.primary_backup.messages import Heartbeat, NewView
 from paxos_twisted.consensus.primary_backup.settings import NO_PARTITIONS
 from paxos_twisted.consensus.records import AppendRecord, ViewEnteredRecord
@@ -211,37 +212,77 @@ def test_takeover_supersedes_a_view_that_was_stored_but_never_announced(first_cr
     cluster.run_until(lambda: cluster[unannounced].entered_view.members == (unannounced, survivor))
     cluster.blocked_links.clear()
     cluster.kill(unannounced)
+    assert_survivor_keeps_its_write(cluster, survivor)
+
+
+def emulate_old_version(engine: PrimaryBackup, monkeypatch: pytest.MonkeyPatch) -> None:
+    make_heartbeat = engine.make_heartbeat
+    assert make_heartbeat().skips_views
+    monkeypatch.setattr(engine.view_service, "_count_unannounced_views", lambda: 0)
+    monkeypatch.setattr(  # Version 0.3.0 sends only the first nine fields.
+        engine, "make_heartbeat", lambda **options: Heartbeat(*msgspec.structs.astuple(make_heartbeat(**options))[:9])
+    )
+
+
+def hide_next_view(cluster: PrimaryBackupCluster, node: int) -> None:
+    """Lose all messages that `node` sends once it has taken over."""
+    engine = cluster[node]
+    cluster.should_drop = lambda _, message: message.sender == node and engine.entered_view.primary == node
+
+
+def kill_after_takeover(cluster: PrimaryBackupCluster, node: int) -> None:
+    cluster.run_until(lambda: cluster[node].entered_view.primary == node)
+    cluster.kill(node)
+    cluster.should_drop = lambda *_: False
+
+
+def assert_survivor_keeps_its_write(cluster: PrimaryBackupCluster, survivor: int) -> None:
     cluster.run_until(lambda: cluster.primary is cluster[survivor])
     (command,) = cluster.propose(survivor)
     cluster.run_until(lambda: command in cluster.committed)
-    for node in (2, 3):
+    for node in set(cluster.ids) - set(cluster.running):
         cluster.restart(node)
     cluster.run_until(cluster.is_converged)
     assert cluster.primary is cluster[survivor]
 
 
-def test_old_node_supersedes_the_unannounced_view_of_an_upgraded_one(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_joining", [False, True])
+def test_old_node_supersedes_an_unannounced_view(is_joining: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = start_cluster()
-    assert cluster[1].view.members == (1, 2, 3)
-    old, make_heartbeat = cluster[3], cluster[3].make_heartbeat
-    monkeypatch.setattr(old.view_service, "_count_unannounced_views", lambda: 0)
-    assert make_heartbeat(is_reply=False).skips_views
-    monkeypatch.setattr(  # Version 0.3.0 sends only the first nine fields.
-        old, "make_heartbeat", lambda **options: Heartbeat(*msgspec.structs.astuple(make_heartbeat(**options))[:9])
-    )
-    cluster.run(200)
-    cluster.blocked_links.add((2, 3))
+    if is_joining:  # Node 2 does not learn that node 3 is a member again.
+        cluster.kill(3)
+        cluster.run_until(lambda: cluster[2].view.members == (1, 2))
+        cluster.should_drop = lambda dst, message: (message.sender, dst) == (1, 2) and 3 in cluster[1].view.members
+        cluster.start(3)
+    emulate_old_version(cluster[3], monkeypatch)
+    cluster.run_until(lambda: cluster[3].entered_view == cluster[1].view and 3 in cluster[1].view.members)
+    cluster.run(2 * SETTINGS.heartbeat_ms)
+    assert (3 not in cluster[2].view.members) == is_joining
+    hide_next_view(cluster, 2)
     cluster.kill(1)
-    cluster.run_until(lambda: cluster[2].entered_view.members == (2, 3))
-    cluster.blocked_links.clear()
-    cluster.kill(2)
-    cluster.run_until(lambda: cluster.primary is old)
-    (command,) = cluster.propose(3)
-    cluster.run_until(lambda: command in cluster.committed)
-    for node in (1, 2):
-        cluster.restart(node)
-    cluster.run_until(cluster.is_converged)
-    assert cluster.primary is old
+    kill_after_takeover(cluster, 2)
+    assert_survivor_keeps_its_write(cluster, 3)
+
+
+def test_resigned_primary_supersedes_an_unannounced_view() -> None:
+    cluster = start_cluster(2)
+    hide_next_view(cluster, 2)
+    cluster[1].resign("requested")
+    kill_after_takeover(cluster, 2)
+    assert_survivor_keeps_its_write(cluster, 1)
+
+
+@pytest.mark.parametrize("recovers_early", [False, True])
+def test_backup_that_missed_its_turn_supersedes_an_unannounced_view(recovers_early: bool) -> None:
+    cluster = start_cluster()
+    hide_next_view(cluster, 3)
+    cluster[2].on_disk(DiskState.FULL)
+    cluster.kill(1)
+    if recovers_early:
+        cluster[2].on_disk(DiskState.GOOD)
+    kill_after_takeover(cluster, 3)
+    cluster[2].on_disk(DiskState.GOOD)
+    assert_survivor_keeps_its_write(cluster, 2)
 
 
 def remove_node_2_for_its_full_disk_unnoticed() -> tuple[PrimaryBackupCluster, bytes]:
