@@ -69,6 +69,16 @@ class PeerTracker:
         peers = [self.by_id[node] for node in view.members if node != self.node]
         return all(peer.has_reported and peer.view_number <= view.number for peer in peers)
 
+    def forget_suspected_reports(self) -> None:
+        """Require a new report from each suspected peer, which may have stored a later view since its last one."""
+        for node in self.failure_detector.suspected:
+            self.by_id[node].has_reported = False
+
+    def has_running_old_peer(self) -> bool:
+        """Return whether an unsuspected peer runs version 0.3.0."""
+        suspected = self.failure_detector.suspected
+        return any(not peer.skips_views for node, peer in self.by_id.items() if node not in suspected)
+
     def knows_later_view(self, node: NodeId, view_number: ViewNumber) -> bool:
         """Return whether `node` is a peer that has reported a view after `view_number`."""
         return node in self.by_id and self.by_id[node].view_number > view_number

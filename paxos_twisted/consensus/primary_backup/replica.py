@@ -334,7 +334,7 @@ class PrimaryBackup(LogReplica):
             self.outbox.send(receivers, Commit(self.node, primary.view.number, primary.committed))
 
     def resign(self, cause: str) -> None:
-        """Step down in favor of the first backup, and do not take over for two failure detector timeouts."""
+        """Step down in favor of the first backup, and give the backups two failure detector timeouts to take over."""
         self._pause_takeovers(2 * self.failure_detector.delay_ms)
         if cause == "stopping":
             self.is_leaving = True
@@ -1027,6 +1027,8 @@ class PrimaryBackup(LogReplica):
         if view_service.pending_change is not None and (self.leader != NO_NODE or not self.is_eligible):
             view_service.cancel_request()
         if isinstance(view_service, LocalViewService):
+            if not self._may_take_over_unilaterally():
+                self.peer_tracker.forget_suspected_reports()
             self._check_missed_turn(view_service)
         stagger_ms = self.peer_tracker.rank(view) * self.failure_detector.delay_ms // 2
         if (
@@ -1050,13 +1052,17 @@ class PrimaryBackup(LogReplica):
         """Let all other members go first if this node cannot take over now, as view numbers follow that order."""
         if self.leader != NO_NODE:
             view_service.missed_turn_in = None
+            self._pause_takeovers(0)  # Another node has taken over, so this one must not miss its next turn.
         elif (
             view_service.missed_turn_in != self.view
+            and self.node in self.view.members
             and (not self.is_eligible or self.now_ms < self._electable_from_ms)
             and self._may_take_over_unilaterally()
         ):
             view_service.missed_turn_in = self.view
-            self._pause_takeovers(max(2 * self.failure_detector.delay_ms, self._electable_from_ms - self.now_ms))
+            delay_ms = self.failure_detector.delay_ms
+            stagger_ms = self.view.members.index(self.node) * delay_ms // 2
+            self._pause_takeovers(max(2 * delay_ms + stagger_ms, self._electable_from_ms - self.now_ms))
 
     def _may_take_over_unilaterally(self) -> bool:
         """Return whether this node knows the latest view, as a takeover in no-partitions mode requires.

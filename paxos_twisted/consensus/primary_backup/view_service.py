@@ -363,7 +363,7 @@ class LocalViewService:
 
     def __init__(self, node: NodeId, members: Sequence[NodeId], restored: RecoveredState, peers: PeerTracker) -> None:
         self.node = node
-        self._peers = peers.by_id
+        self._peers = peers
         # Only the lowest ID starts in the view, and the rest join later. Otherwise, nodes that start together could
         # each presume the others dead.
         initial_view = View(first_view(members).number, (min(members),))
@@ -400,7 +400,7 @@ class LocalViewService:
         Each may have taken over and then removed the others one by one. A takeover must supersede all those views.
         None are skipped if a peer runs version 0.3.0, because its takeover could then never supersede this one.
         """
-        if not all(peer.skips_views for peer in self._peers.values()):
+        if self._peers.has_running_old_peer():
             return 0
         members = self.view.members
         turn = members.index(self.node) + (len(members) if self.missed_turn_in == self.view else 0)

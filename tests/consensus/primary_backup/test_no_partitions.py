@@ -285,6 +285,60 @@ def test_backup_that_missed_its_turn_supersedes_an_unannounced_view(recovers_ear
     assert_survivor_keeps_its_write(cluster, 2)
 
 
+@pytest.mark.parametrize("crash", ["kill", "cut_power"])
+def test_crashed_old_node_does_not_prevent_skipping_views(crash: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = start_cluster()
+    cluster[1].resign("requested")
+    emulate_old_version(cluster[2], monkeypatch)
+    cluster.run(1000)
+    assert cluster[1].view.members == (2, 3, 1)
+    hide_next_view(cluster, 3)
+    getattr(cluster, crash)(2)
+    kill_after_takeover(cluster, 3)
+    assert_survivor_keeps_its_write(cluster, 1)
+
+
+def test_restarted_node_does_not_rely_on_the_report_of_a_member_that_has_crashed_since() -> None:
+    cluster = start_cluster()
+    cluster[2].on_disk(DiskState.FULL)
+    for node in (1, 3):
+        cluster.crash(node)
+    cluster.restart(3)
+    cluster.run(200)
+    hide_next_view(cluster, 2)
+    cluster[2].on_disk(DiskState.GOOD)
+    kill_after_takeover(cluster, 2)
+    cluster.restart(1)
+    cluster.run(1000)
+    cluster.propose(3)
+    cluster.run(200)
+    cluster.restart(2)
+    cluster.run_until(cluster.is_converged)
+    assert len(cluster.hosts[2].applied) == cluster.acknowledged
+
+
+def test_members_that_missed_their_turn_together_take_over_in_order() -> None:
+    cluster = start_cluster()
+    for node in (2, 3):
+        cluster[node].on_disk(DiskState.FULL)
+    cluster.kill(1)
+    for node in (2, 3):
+        cluster[node].on_disk(DiskState.GOOD)
+    hide_next_view(cluster, 3)
+    cluster.run_until(lambda: cluster.primary is not None)
+    cluster.kill(3)
+    cluster.should_drop = None
+    assert_survivor_keeps_its_write(cluster, 2)
+
+
+def test_leadership_can_be_handed_back_and_forth() -> None:
+    cluster = start_cluster(2)
+    for node, successor in [(1, 2), (2, 1)] * 2:
+        cluster[node].resign("requested")
+        cluster.run(400)
+        assert cluster.primary is cluster[successor]
+
+
 def remove_node_2_for_its_full_disk_unnoticed() -> tuple[PrimaryBackupCluster, bytes]:
     """Return a cluster in which the announcement of the removal has not arrived, and a command proposed after it."""
     cluster = start_cluster(2)
