@@ -57,7 +57,7 @@ def make_disks(machine: Machine, image: Path, data_mb: int, public_key: str) -> 
 def mount_disks(machine: Machine, image: Path) -> None:
     """Mount the root and data file systems unless they are already mounted."""
     upper, work = machine.state_dir / "upper", machine.state_dir / "work"
-    for directory in (upper, work, machine.root, machine.data, machine.lab.shared_dir):
+    for directory in (upper, work, machine.root, machine.data):
         directory.mkdir(exist_ok=True)
     if not machine.root.is_mount() and not any(machine.root.iterdir()):
         layers = f"lowerdir={image},upperdir={upper},workdir={work}"
@@ -118,6 +118,7 @@ def boot(machine: Machine) -> None:
     if not machine.root.is_mount() and not (machine.root / "etc").is_dir():
         raise LabError(f"{machine.name} has no disks; run: paxoslab up")
     machine.lab.run_dir.mkdir(parents=True, exist_ok=True)
+    machine.lab.shared_dir.mkdir(exist_ok=True)
     for leftover in ("run", "tmp"):  # These directories do not survive power loss.
         _clear_directory(machine.root / leftover)
     _mount_data_disk(machine)
@@ -223,6 +224,12 @@ def ssh_command(machine: Machine, *args: str) -> list[str]:
     return ["ssh", "-i", str(lab.key), *options, f"{LOGIN_USER}@{machine.address}", *args]
 
 
+def _find_data_mount(machine: Machine) -> str:
+    """Return where the data disk belongs. A machine that version 0.3.0 created keeps its mount point."""
+    legacy = machine.root / "var/lib/paxosnode"
+    return "/var/lib/paxosnode" if legacy.is_dir() and not any(legacy.iterdir()) else DATA_MOUNT
+
+
 def _nspawn_command(machine: Machine) -> list[str]:
     command = [
         find_command("systemd-nspawn") or "systemd-nspawn",
@@ -234,7 +241,7 @@ def _nspawn_command(machine: Machine) -> list[str]:
         f"--directory={machine.root}",
         f"--machine={machine.unit}",
         f"--hostname={machine.name}",
-        f"--bind={machine.data}:{DATA_MOUNT}",
+        f"--bind={machine.data}:{_find_data_mount(machine)}",
         f"--bind={machine.lab.shared_dir}:{SHARED_MOUNT}",
         "--resolv-conf=off",
         "--timezone=off",
