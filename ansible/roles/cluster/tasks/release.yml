@@ -14,12 +14,22 @@
       - |-
         import sys
         from paxos_twisted.apps.registry import find_application
+        from paxos_twisted.statemachine.application import Application
         name = sys.argv[1]
-        app = find_application(name)
+        try:
+            app = find_application(name)
+        except ImportError as error:
+            sys.exit(f"{error}. No node was modified. Adapt {name} to this release (CHANGELOG.md), or list its dependencies in cluster_extra_wheels.")
         if app is None:
             sys.exit(f"The release has no module or entry point named {name}. Check cluster_application_source.")
         if app.name != name:
             sys.exit(f"The application class is named {app.name}, but cluster_application is {name}. They must match.")
+        # Version 0.3.0, the target of a rollback, still has batches.
+        if getattr(app.state_machine(), "op_batch_type", None) and not hasattr(Application, "op_batch_type"):
+            sys.exit(
+                f"{name} sets op_batch_type, but this release would stop at a batch. No node was modified. Stop the clients that send "
+                "batches, run `paxosctl snapshot all`, remove op_batch_type and declare that a harmless edit (docs/application-upgrades.md)."
+            )
       - "{{ cluster_application }}"
   changed_when: false
   when: cluster_client[0] == 'paxosclient'
