@@ -5,6 +5,8 @@ import gc
 import os
 import shutil
 import signal
+import subprocess
+import sys
 import time
 import uuid
 from collections.abc import Generator, Iterator
@@ -29,10 +31,14 @@ STAGES = (
     *("quick", "checks", "core", "lab"),  # The gate.
     *("simulation", "integration", "examples", "compat", "platforms"),
     *("lab-maintenance", "lab-monitoring", "lab-errors", "lab-applications", "lab-examples", "lab-shared"),
+    "lab-upgrade",
 )
 
 DEFAULT_STAGES = {"integration": "integration", "requires": "checks", "ansible": "checks", "long": "simulation"}
 """The stage that each marker implies for a test without a `stage` marker. The first match applies."""
+
+OLD_RELEASE_COMMIT = "24c793397bdc6a406280ed365ae0a777d349d3df"
+"""Version 0.3.0, from which the `lab-upgrade` stage upgrades."""
 
 RUN_ID_VARIABLE = "PAXOS_TEST_RUN"
 """The environment variable that identifies this run's descendants, even after they detach."""
@@ -122,6 +128,21 @@ def find_descendants() -> dict[int, str]:
 def posix_only(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hide Linux-only features from the Python processes that the test starts."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).with_name("posix_only")), prepend=os.pathsep)
+
+
+@pytest.fixture(scope="session")
+def old_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Export the previous release from Git, install it with its own Makefile and lock files, and return its root."""
+    root = tmp_path_factory.mktemp("release")
+    git = ["git", "-C", Path(__file__).parents[1], "archive", OLD_RELEASE_COMMIT]
+    archive = subprocess.run(git, capture_output=True, check=False)
+    if archive.returncode:
+        advice = "in a shallow clone, run `git fetch --unshallow`"
+        pytest.skip(f"requires commit {OLD_RELEASE_COMMIT}; {advice} ({archive.stderr.decode().strip()})")
+    subprocess.run(["tar", "-x"], cwd=root, input=archive.stdout, check=True)
+    make = ["make", f"PYTHON={sys.executable}", ".venv/.ansible"]
+    subprocess.run(make, cwd=root, env=os.environ | {"MAKEFLAGS": "", "PIP_COMPILE": "false"}, check=True)
+    return root
 
 
 @pytest.fixture(autouse=True, scope="module")

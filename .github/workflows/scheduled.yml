@@ -31,10 +31,12 @@ jobs:
           - lab-applications
           - lab-examples
           - lab-shared
+          - lab-upgrade
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0 # lab-upgrade exports the previous release
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

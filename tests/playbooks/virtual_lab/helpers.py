@@ -37,9 +37,9 @@ def parse_recap(output: str) -> dict[str, dict[str, int]]:
     return {name: {key: int(value) for key, value in row} for name, row in rows.items()}
 
 
-def node_pids(run: Run) -> dict[str, str]:
+def node_pids(run: Run, unit: str = "paxosnode@virtual.service") -> dict[str, str]:
     """Return each node's PID, for detecting restarts."""
-    show = ("sudo", "systemctl", "show", "--property=MainPID", "--value", "paxosnode@virtual.service")
+    show = ("sudo", "systemctl", "show", "--property=MainPID", "--value", unit)
     return {name: run("./paxoslab", "ssh", name, *show).strip() for name in ("node1", "node2", "node3")}
 
 
