@@ -64,7 +64,7 @@ async def write_until_paused(application: str, client: Any) -> list[int]:
     values = []
     while not select.select([sys.stdin], [], [], 0)[0]:
         values.append(await increment(application, client))
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(0.2)
     return values + [await increment(application, client) for _ in range(10)]
 
 
