@@ -51,6 +51,8 @@ class LogEndMarker(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Checksum of the node metadata as of that commit, which exposes an older row that is otherwise intact."""
     replay_checksum: ReplayChecksum | None = None
     """The latest checksum of the applied commands."""
+    deletable_count: int = 0
+    """Number of the oldest retained records that a compaction has yet to delete. A restarted node resumes it."""
 
     @property
     def first_seq(self) -> int:

@@ -214,6 +214,8 @@ def recover(stored: StoredRows, codec: ChecksumCodec, limits: Limits = LIMITS) -
     scanner.scan(stored.rows, stored.is_atomic, allow_stale_rows=metadata.epoch > 0)
     if scanner.fatal_errors:
         raise StorageCorruptError(scanner.fatal_errors)
+    if not (scanner.lost_headers or snapshot_error):  # After damage, the engine decides what it can do without.
+        scanner.truncation_index.resume(end_marker.deletable_count)
     return RecoveryResult(
         storage_id=codec.store_header.storage_id,
         last_seq=end_marker.seq,

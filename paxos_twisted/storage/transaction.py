@@ -179,6 +179,7 @@ class TransactionPlanner:
             commit_no=self.commit_no,
             metadata_crc=self._metadata_crc,
             replay_checksum=self._replay_checksum,
+            deletable_count=self._truncation_index.deletable_count,
         )
         transaction.end_marker = self.codec.encode_end_marker(end_marker)
         return transaction

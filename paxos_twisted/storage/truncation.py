@@ -74,6 +74,15 @@ class TruncationIndex:
         return max(self.deleted_seq, self._cleared_seq)
 
     @property
+    def deletable_count(self) -> int:
+        """The number of rows that are deletable, but still part of the log."""
+        return self._target_seq - self.obsolete_seq
+
+    def resume(self, deletable_count: int) -> None:
+        """Continue the truncation that a restart has interrupted."""
+        self._target_seq = self.deleted_seq + deletable_count
+
+    @property
     def is_done(self) -> bool:
         """Whether all deletable rows have been released."""
         return self._target_seq == self.deleted_seq

@@ -2,11 +2,12 @@
 
 import pytest
 
+from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.records import PromiseRecord, Record, RecordHeader, SnapshotChunkRecord, TruncationRecord
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker
-from paxos_twisted.storage.recovery import RecoveryResult, StoredRows, recover
+from paxos_twisted.storage.recovery import RecoveryResult, StoredChunk, StoredRows, recover
 from paxos_twisted.storage.transaction import Transaction, TransactionPlanner, Write
 from tests.storage.stores import CHUNKS, make_snapshot, make_snapshot_complete, make_vote
 
@@ -86,6 +87,18 @@ def test_records_written_with_truncation_are_retained() -> None:
     assert CODEC.decode_end_marker(transaction.end_marker) == LogEndMarker(
         5, RecordHeader(rnd=4002), 1, 19, commit_no=5
     )
+
+
+@pytest.mark.parametrize("damage", [None, "record", "snapshot"])
+def test_restart_resumes_a_truncation_unless_data_is_damaged(damage: str | None) -> None:
+    planner, count = make_planner(), 3 * LIMITS.truncate_rows
+    first = plan(planner, *(make_vote(10 * index) for index in range(count)), *make_snapshot(10 * count))
+    last = plan(planner, PromiseRecord(4002), TruncationRecord(10 * count))
+    rows = first.rows[last.delete_through_seq :] + ([] if damage == "record" else last.rows)
+    chunks = [] if damage == "snapshot" else [StoredChunk(*chunk) for chunk in first.chunks]
+    planner = TransactionPlanner(CODEC, recover(StoredRows(rows, last.end_marker, first.snapshot, chunks), CODEC), [])
+    deleted = [planner.plan([]).delete_through_seq for _ in range(3)]
+    assert deleted == ([0, 0, 0] if damage else [count - LIMITS.truncate_rows, count, 0])
 
 
 def test_superseded_chunks_are_deleted_incrementally() -> None:
