@@ -19,7 +19,7 @@ import msgspec
 import psutil
 
 from benchmarks.clusters import run_cluster
-from benchmarks.endurance.verdict import SURVIVOR, Reading, judge, make_check
+from benchmarks.endurance.verdict import SURVIVOR, Reading, check_readings, make_check
 from benchmarks.endurance.workload import RECOVERY_TIMEOUT_S, Workload, retry
 from benchmarks.options import DURATION
 from benchmarks.plots import create_panels, save_plot
@@ -211,7 +211,7 @@ def plot(readings: Sequence[Reading], path: Path) -> None:
     type=click.Path(file_okay=False, path_type=Path),
     help="Directory for the samples, the plot and the nodes' files.",
 )
-@click.option("--replot", is_flag=True, help="Only plot and judge the samples of an earlier or ongoing run.")
+@click.option("--replot", is_flag=True, help="Only plot and check the samples of an earlier or ongoing run.")
 def main(minutes: float, output: Path, replot: bool) -> None:
     """Check that resource usage levels off under etcd clients and faults."""
     samples, checks = output / SAMPLES_FILE, []
@@ -220,7 +220,7 @@ def main(minutes: float, output: Path, replot: bool) -> None:
         samples.write_bytes(b"")
         checks = run_and_verify(minutes, output)
     if samples.exists() and (readings := msgspec.json.Decoder(Reading).decode_lines(samples.read_bytes())):
-        checks += judge(readings)
+        checks += check_readings(readings)
         plot(readings, output / "endurance.svg")
     else:
         checks.append(make_check("samples exist", False, f"there are none in {samples}"))

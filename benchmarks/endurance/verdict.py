@@ -18,7 +18,7 @@ from paxos_twisted.common.types import NodeId
 SURVIVOR: Final = NodeId(3)
 """The node that is never restarted. Elections favor the highest ID."""
 
-JUDGED_MINUTES_MIN: Final = 40
+CHECKED_MINUTES_MIN: Final = 40
 """The shortest run whose first third fills the nodes' buffers."""
 
 PROGRESS_MINUTES: Final = 5
@@ -80,12 +80,12 @@ def check_changes(acknowledged: list[Change], watches: list[list[Change]], repli
     return [problem for problem, is_present in problems.items() if is_present]
 
 
-def judge(readings: Sequence[Reading]) -> Iterator[CheckResult]:
+def check_readings(readings: Sequence[Reading]) -> Iterator[CheckResult]:
     """Check that the run exercised the cluster throughout, and that each measure leveled off."""
     stalled = sorted(step for step in readings[-1].totals if _has_stalled(readings, step))
     yield make_check(f"every activity progressed every {PROGRESS_MINUTES} minutes", not stalled, ", ".join(stalled))
-    if readings[-1].minute < JUDGED_MINUTES_MIN:
-        yield CheckResult("leveling off", Verdict.SKIPPED, f"not judged in less than {JUDGED_MINUTES_MIN} minutes")
+    if readings[-1].minute < CHECKED_MINUTES_MIN:
+        yield CheckResult("leveling off", Verdict.SKIPPED, f"not checked in less than {CHECKED_MINUTES_MIN} minutes")
         return
     snapshots = min(len(set(slots)) - 1 for slots in _select_thirds(readings, "snapshot_slot"))
     yield make_check("enough snapshots", snapshots >= SNAPSHOTS_PER_THIRD_MIN, f"at least {snapshots} per third")

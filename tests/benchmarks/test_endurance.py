@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.endurance.verdict import TOLERANCES, Change, Reading, check_changes, judge
+from benchmarks.endurance.verdict import TOLERANCES, Change, Reading, check_changes, check_readings
 from paxos_twisted.admin.consistency_check import Verdict
 
 
@@ -17,7 +17,7 @@ def make_hour(name: str = "", curve: Callable[[float], float] = float) -> list[R
 
 
 def list_failures(readings: list[Reading]) -> list[str]:
-    return [check.name for check in judge(readings) if check.verdict is not Verdict.OK]
+    return [check.name for check in check_readings(readings) if check.verdict is not Verdict.OK]
 
 
 @pytest.mark.parametrize("period", [2, 3.3, 4.4, 5.7])
@@ -54,7 +54,7 @@ def test_stalled_activity_and_missing_measure_fail() -> None:
 
 
 def test_short_run_does_not_claim_to_level_off() -> None:
-    assert [check.verdict for check in judge(make_hour()[:60]) if "level" in check.name] == [Verdict.SKIPPED]
+    assert [check.verdict for check in check_readings(make_hour()[:60]) if "level" in check.name] == [Verdict.SKIPPED]
 
 
 A, B, DELETE = Change(2, b"a", 1), Change(3, b"b", 2), Change(4, b"a", None)
