@@ -135,8 +135,10 @@ class Heartbeat(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
     """The first slot that the sender can serve from its log."""
     lag_ms: int
     """Age of the sender's oldest pending write, or 0 if there is none."""
-    skips_views: bool = False
-    """Whether the sender's takeovers skip unannounced views. Version 0.3.0 omits and ignores this field."""
+    proposal: View | None = None
+    """In no-partitions mode, the view that the sender is about to store, or else the latest one if it is its own."""
+    confirmed_view_number: WireViewNumber | None = None
+    """In a reply, the number of the request's `proposal`, or 0. Version 0.3.0 omits and ignores both fields."""
 
 
 class Resign(msgspec.Struct, array_like=True, tag=81, frozen=True, gc=False):

@@ -12,7 +12,7 @@ from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
 class PeerStatus:
     """The last status that a peer reported."""
 
-    __slots__ = ("has_reported", "is_eligible", "is_serving", "resigned_view_number", "skips_views", "view_number")
+    __slots__ = ("has_reported", "is_eligible", "is_serving", "resigned_view_number", "view_number")
 
     def __init__(self) -> None:
         self.has_reported = False
@@ -23,7 +23,6 @@ class PeerStatus:
         self.view_number: ViewNumber = 0
         self.is_serving = False
         self.is_eligible = True
-        self.skips_views = True
         self.resigned_view_number: ViewNumber = 0
         """The view in which the peer resigned as primary. It is passed over for the next one."""
 
@@ -40,7 +39,7 @@ class PeerTracker:
         """Update a peer's status from its heartbeat."""
         peer = self.by_id[heartbeat.sender]
         peer.has_reported |= heartbeat.is_reply
-        peer.view_number, peer.skips_views = heartbeat.view_number, heartbeat.skips_views
+        peer.view_number = heartbeat.view_number
         peer.is_serving, peer.is_eligible = heartbeat.is_serving, heartbeat.is_eligible
 
     def is_available(self, node: NodeId) -> bool:
@@ -69,16 +68,6 @@ class PeerTracker:
         peers = [self.by_id[node] for node in view.members if node != self.node]
         return all(peer.has_reported and peer.view_number <= view.number for peer in peers)
 
-    def forget_suspected_reports(self) -> None:
-        """Require a new report from each suspected peer, which may have stored a later view since its last one."""
-        for node in self.failure_detector.suspected:
-            self.by_id[node].has_reported = False
-
-    def has_running_old_peer(self) -> bool:
-        """Return whether an unsuspected peer runs version 0.3.0."""
-        suspected = self.failure_detector.suspected
-        return any(not peer.skips_views for node, peer in self.by_id.items() if node not in suspected)
-
     def knows_later_view(self, node: NodeId, view_number: ViewNumber) -> bool:
         """Return whether `node` is a peer that has reported a view after `view_number`."""
         return node in self.by_id and self.by_id[node].view_number > view_number
@@ -86,19 +75,6 @@ class PeerTracker:
     def is_view_unknown(self, view_number: ViewNumber) -> bool:
         """Return whether all peers have reported since startup and know only of views before `view_number`."""
         return all(peer.has_reported and peer.view_number < view_number for peer in self.by_id.values())
-
-    def select_uninformed(self, primary: PrimaryState, now_ms: int) -> frozenset[NodeId]:
-        """Return the nodes in `primary.uninformed` that are still running and have not confirmed the view.
-
-        A diverged node never does, so the wait ends after the time within which this mode assumes delivery.
-        """
-        if now_ms - primary.announced_ms > self.failure_detector.delay_ms:
-            return frozenset()
-        return frozenset(
-            node
-            for node in primary.uninformed & self.failure_detector.connected()
-            if not primary.followers[node].has_entered and self.by_id[node].view_number != primary.view.number
-        )
 
     # Backup selection
 

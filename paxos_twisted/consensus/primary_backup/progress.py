@@ -126,13 +126,6 @@ class PrimaryState:
         overwrite if the slot was committed in a later one. [rule 82]
         """
         self.is_view_durable = False
-        self.uninformed: frozenset[NodeId] = frozenset()
-        """In no-partitions mode, the running nodes outside the view that may not have learned of it.
-
-        Nothing commits while there are any, because they would take over without it if this node failed. [rule 81]
-        """
-        self.announced_ms = 0
-        """The time at which the view was first announced to `uninformed`."""
         self.end = end
         """The last assigned slot. It never decreases."""
         self.stop = end + 1

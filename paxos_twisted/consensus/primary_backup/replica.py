@@ -106,7 +106,7 @@ class PrimaryBackup(LogReplica):
                 node, self.members, settings, inner_rng, self.outbox, restored, stored.member_order
             )
         else:
-            self.view_service = LocalViewService(node, self.members, restored, self.peer_tracker)
+            self.view_service = LocalViewService(node, self.members, restored, self.failure_detector)
         self.nonce = rng.getrandbits(62) or 1
         """The ID of this incarnation in the views that it requests."""
         self.entered_view: View = restored.entered_view or NO_VIEW
@@ -540,7 +540,7 @@ class PrimaryBackup(LogReplica):
 
     # Heartbeats
 
-    def make_heartbeat(self, *, is_reply: bool = False) -> Heartbeat:
+    def make_heartbeat(self, *, is_reply: bool = False, confirmed: View | None = None) -> Heartbeat:
         """Build a heartbeat request or reply with this node's status."""
         return Heartbeat(
             self.node,
@@ -552,20 +552,23 @@ class PrimaryBackup(LogReplica):
             self.log.adu,
             self.log.first,
             self.disk_lag_ms,
-            skips_views=True,
+            self.view_service.proposal if isinstance(self.view_service, LocalViewService) else None,
+            confirmed.number if confirmed else 0,
         )
 
     def _on_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Record a peer's status, reply if it is a request, and reconcile any difference in views."""
         sender = heartbeat.sender
         self.peer_tracker.on_heartbeat(heartbeat)
+        if isinstance(self.view_service, LocalViewService):
+            self.view_service.on_heartbeat(heartbeat)
         self.peer_lag_ms[sender] = heartbeat.lag_ms
         if not self.is_diverged:
             self.catch_up.record_peer_progress(sender, heartbeat.adu, heartbeat.first)
         if heartbeat.is_reply:
             self.on_peer_alive(sender)
         else:
-            self.outbox.send((sender,), self.make_heartbeat(is_reply=True))
+            self.outbox.send((sender,), self.make_heartbeat(is_reply=True, confirmed=heartbeat.proposal))
             if self._has_lost_own_view(heartbeat):
                 self.outbox.send((sender,), ViewDecided(self.node, self.view))
         if heartbeat.is_serving and heartbeat.view_number >= self.view.number:
@@ -776,9 +779,6 @@ class PrimaryBackup(LogReplica):
     def _start_streaming(self, primary: PrimaryState) -> None:
         """Start sending updates to the backups, which would have ignored any that overtook the NewView."""
         primary.is_view_durable = True
-        if not self.view_service.needs_majority:
-            primary.uninformed = self.failure_detector.connected() - set(primary.view.members)
-            primary.announced_ms = self.now_ms
         if self.primary is primary:
             for backup in primary.view.backups:
                 primary.followers[backup].is_streaming = True
@@ -886,8 +886,6 @@ class PrimaryBackup(LogReplica):
 
     def _advance_commit(self, primary: PrimaryState) -> None:
         """Commit the slots that all required nodes have acknowledged, and refill the window."""
-        if primary.uninformed:
-            return
         commit = primary.commit_point()
         primary.committed = max(primary.committed, commit)
         if commit > self.log.adu:
@@ -909,9 +907,6 @@ class PrimaryBackup(LogReplica):
                 self._pause_takeovers(4 * self.failure_detector.delay_ms)
             self._step_down(cause)
             return
-        if primary.uninformed:
-            primary.uninformed = self.peer_tracker.select_uninformed(primary, self.now_ms)
-            self._advance_commit(primary)
         for node, follower in primary.followers.items():
             if not follower.is_streaming:
                 continue
@@ -1026,10 +1021,6 @@ class PrimaryBackup(LogReplica):
         view, view_service = self.view, self.view_service
         if view_service.pending_change is not None and (self.leader != NO_NODE or not self.is_eligible):
             view_service.cancel_request()
-        if isinstance(view_service, LocalViewService):
-            if not self._may_take_over_unilaterally():
-                self.peer_tracker.forget_suspected_reports()
-            self._check_missed_turn(view_service)
         stagger_ms = self.peer_tracker.rank(view) * self.failure_detector.delay_ms // 2
         if (
             self.leader != NO_NODE
@@ -1040,29 +1031,13 @@ class PrimaryBackup(LogReplica):
             or self.now_ms < self.primary_tracker.lost_ms + stagger_ms
         ):
             return
-        if view_service.needs_majority:
+        if not isinstance(view_service, LocalViewService):
             if len(self.links_up) + 1 >= self.quorum_size:
                 self.outbox.output.events.append(CampaignStarted())
                 self._start_pre_vote(is_takeover=True)
-        elif self._may_take_over_unilaterally():
+        elif view_service.may_propose and self._may_take_over_unilaterally():
             self.outbox.output.events.append(CampaignStarted())
             self._request_view(self.peer_tracker.takeover_members(view))
-
-    def _check_missed_turn(self, view_service: LocalViewService) -> None:
-        """Let all other members go first if this node cannot take over now, as view numbers follow that order."""
-        if self.leader != NO_NODE:
-            view_service.missed_turn_in = None
-            self._pause_takeovers(0)  # Another node has taken over, so this one must not miss its next turn.
-        elif (
-            view_service.missed_turn_in != self.view
-            and self.node in self.view.members
-            and (not self.is_eligible or self.now_ms < self._electable_from_ms)
-            and self._may_take_over_unilaterally()
-        ):
-            view_service.missed_turn_in = self.view
-            delay_ms = self.failure_detector.delay_ms
-            stagger_ms = self.view.members.index(self.node) * delay_ms // 2
-            self._pause_takeovers(max(2 * delay_ms + stagger_ms, self._electable_from_ms - self.now_ms))
 
     def _may_take_over_unilaterally(self) -> bool:
         """Return whether this node knows the latest view, as a takeover in no-partitions mode requires.
@@ -1111,6 +1086,8 @@ class PrimaryBackup(LogReplica):
             self._adu_at_request = self.view.number + 1, self.log.adu
         self.outbox.output.events.append(ViewChangeRequested(self.view.number + 1, members[1:]))
         self.view_service.request_change(ViewChange(self.view.number, members, self.nonce))
+        if not self.view_service.needs_majority:
+            self.outbox.send(self.peers, self.make_heartbeat())
 
     def _ensure_majority(self, members: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
         """Return `members` if they form a majority. Otherwise, keep all current members, even if commits stall.
@@ -1130,9 +1107,9 @@ class PrimaryBackup(LogReplica):
         members = self.desired_members(primary)
         if self._matches_current_view(primary, members):
             return
-        if self.view_service.needs_majority:
+        if not isinstance(self.view_service, LocalViewService):
             self._start_pre_vote(is_takeover=False)
-        else:
+        elif self.view_service.may_propose:
             self._request_view_as_primary(primary, members)
 
     def desired_members(self, primary: PrimaryState) -> tuple[NodeId, ...]:

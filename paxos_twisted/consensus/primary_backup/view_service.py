@@ -13,6 +13,7 @@ one of its writes is held until the enclosing engine's write is durable.
 
 from collections import deque
 from collections.abc import Sequence
+from math import inf
 from random import Random
 from typing import Any, Protocol, assert_never
 
@@ -20,11 +21,17 @@ import msgspec
 
 from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredState
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.outbox import Outbox
-from paxos_twisted.consensus.primary_backup.messages import ViewChangeRequest, ViewDecided, ViewLogMessage, ViewSnapshot
-from paxos_twisted.consensus.primary_backup.peers import PeerTracker
+from paxos_twisted.consensus.primary_backup.messages import (
+    Heartbeat,
+    ViewChangeRequest,
+    ViewDecided,
+    ViewLogMessage,
+    ViewSnapshot,
+)
 from paxos_twisted.consensus.primary_backup.restore import RecoveredState
 from paxos_twisted.consensus.primary_backup.settings import Settings
 from paxos_twisted.consensus.primary_backup.view import (
@@ -354,78 +361,124 @@ class PaxosViewService:
 
 
 class LocalViewService:
-    """The view service for no-partitions mode, which grants every request without a vote.
+    """The view service for no-partitions mode, which grants requests without a quorum.
+
+    A node can crash between storing and announcing a view, and resume that view later. It therefore proposes the view
+    in a heartbeat first, and waits for the replies of all running peers. Those peers then choose higher view numbers,
+    and do not take over if the proposal excludes them. [rule 81]
 
     Like rounds, view numbers are `counter * ROUND_STRIDE + node ID`, so two primaries never share one.
     """
 
     needs_majority = False
 
-    def __init__(self, node: NodeId, members: Sequence[NodeId], restored: RecoveredState, peers: PeerTracker) -> None:
+    def __init__(
+        self, node: NodeId, members: Sequence[NodeId], restored: RecoveredState, failure_detector: FailureDetector
+    ) -> None:
         self.node = node
-        self._peers = peers
+        self._failure_detector = failure_detector
         # Only the lowest ID starts in the view, and the rest join later. Otherwise, nodes that start together could
         # each presume the others dead.
         initial_view = View(first_view(members).number, (min(members),))
         self.view = initial_view if restored.entered_view is None else restored.entered_view
         self.pending_change: ViewChange | None = None
-        self.missed_turn_in: View | None = None
-        """The view in which this node could not take over when it was due, so that all other members are ahead."""
+        self._proposal = self.view
+        self._proposed_ms = self._now_ms = 0
+        self._confirmed: set[NodeId] = set()
+        self._heartbeats: dict[NodeId, Heartbeat] = {}  # The last one from each peer, even if it has crashed since.
+        self._heard_ms: dict[NodeId, int] = {}
+
+    @property
+    def proposal(self) -> View | None:
+        """The value of `Heartbeat.proposal`."""
+        if self.pending_change is not None:
+            return self._proposal
+        return self.view if self.view.primary == self.node else None
+
+    @property
+    def may_propose(self) -> bool:
+        """Whether no later view excludes this node, or is still being proposed by a running peer."""
+        return not any(
+            self.node not in view.members
+            or (self._is_running(peer) and self._heartbeats[peer].view_number < view.number)
+            for peer, view in self._get_later_proposals().items()
+        )
+
+    def _get_later_proposals(self) -> dict[NodeId, View]:
+        return {
+            peer: heartbeat.proposal
+            for peer, heartbeat in self._heartbeats.items()
+            if heartbeat.proposal is not None and heartbeat.proposal.number > self.view.number
+        }
+
+    def _is_running(self, peer: NodeId) -> bool:
+        """Return whether `peer` is unsuspected or sends heartbeats, as a restarted node does before its first reply."""
+        detector = self._failure_detector
+        return peer not in detector.suspected or self._now_ms - self._heard_ms.get(peer, -inf) <= detector.delay_ms
 
     def request_change(self, change: ViewChange) -> None:
-        """Schedule a view change for the next `drain`."""
-        self.pending_change = change
+        """Propose a view that supersedes all known proposals. The engine must then send a heartbeat."""
+        highest = max(view.number for view in (self.view, self._proposal, *self._get_later_proposals().values()))
+        self._proposal = View((highest // ROUND_STRIDE + 1) * ROUND_STRIDE + self.node, change.members, change.nonce)
+        self.pending_change, self._proposed_ms = change, self._now_ms
+        self._confirmed.clear()
 
     def cancel_request(self) -> None:
-        """Discard the scheduled view change."""
+        """Withdraw the proposal."""
         self.pending_change = None
 
     def adopt(self, view: View) -> None:
         """Make `view` the current view if it is newer."""
         if view.number > self.view.number:
-            self.view = view
+            self.view, self.pending_change = view, None
 
     def drain(self) -> list[View]:
-        """Apply the scheduled view change, unless it is stale, and return the resulting views."""
-        change, self.pending_change = self.pending_change, None
-        if change is None or change.view_number != self.view.number:
+        """Grant the proposal once the running peers have confirmed it, or have had the time to receive it."""
+        if self.pending_change is None:
             return []
-        counter = self.view.number // ROUND_STRIDE + 1 + self._count_unannounced_views()
-        self.view = View(counter * ROUND_STRIDE + self.node, change.members, change.nonce)
+        detector = self._failure_detector
+        is_confirmed = all(peer in self._confirmed or not self._is_running(peer) for peer in detector.peers)
+        if not is_confirmed and self._now_ms - self._proposed_ms <= detector.delay_ms:
+            return []
+        self.adopt(self._proposal)
         return [self.view]
 
-    def _count_unannounced_views(self) -> int:
-        """Return how many views the members ahead of this node may have stored, but not announced before crashing.
-
-        Each may have taken over and then removed the others one by one. A takeover must supersede all those views.
-        None are skipped if a peer runs version 0.3.0, because its takeover could then never supersede this one.
-        """
-        if self._peers.has_running_old_peer():
-            return 0
-        members = self.view.members
-        turn = members.index(self.node) + (len(members) if self.missed_turn_in == self.view else 0)
-        return turn * len(members)
+    def on_heartbeat(self, heartbeat: Heartbeat) -> None:
+        """Record a peer's proposal and confirmation. Yield to a proposal that is higher or excludes this node."""
+        peer = heartbeat.sender
+        self._heartbeats[peer], self._heard_ms[peer] = heartbeat, self._now_ms
+        if heartbeat.confirmed_view_number in (self._proposal.number, None):
+            self._confirmed.add(peer)
+        rival = self._get_later_proposals().get(peer)
+        if rival is not None and (rival.number > self._proposal.number or self.node not in rival.members):
+            self.cancel_request()
 
     def on_message(self, src: NodeId, message: ViewLogMessage | ViewChangeRequest | ViewSnapshot) -> None:
-        """Do nothing, because this service exchanges no messages."""
+        """Do nothing, because this service has no messages of its own."""
 
     def on_tick(self, now_ms: int) -> None:
-        """Do nothing, because this service has no timers."""
+        """Advance the clock."""
+        self._now_ms = now_ms
 
     def on_persisted(self, write_no: int) -> None:
         """Do nothing, because this service writes no records."""
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
-        """Do nothing, because this service uses no connections."""
+        """Stop waiting for a peer that refuses connections."""
+        if state is LinkState.REFUSED:
+            self._heard_ms.pop(node, None)
 
     def on_disk(self, state: DiskState) -> None:
-        """Do nothing, because this service writes no records."""
+        """Withdraw the proposal if the view could not be stored."""
+        if state is DiskState.FULL:
+            self.cancel_request()
 
     def set_initial_leader(self, leader: NodeId) -> None:
         """Do nothing, because the initial view determines the first primary."""
 
     def resign(self, cause: str) -> None:
-        """Do nothing, because there is no view log to lead."""
+        """Withdraw the proposal."""
+        self.cancel_request()
 
     @property
     def may_truncate(self) -> bool:

@@ -207,27 +207,28 @@ def test_takeover_supersedes_a_view_that_was_stored_but_never_announced(first_cr
         cluster.run_until(lambda node=node: node in cluster[3].view.members)  # type: ignore[misc]
     cluster.run(200)
     survivor = 1
-    cluster.blocked_links.add((unannounced, survivor))
+    hide_next_view(cluster, unannounced)
     cluster.kill(first_crash)
     cluster.run_until(lambda: cluster[unannounced].entered_view.members == (unannounced, survivor))
-    cluster.blocked_links.clear()
-    cluster.kill(unannounced)
+    kill_after_takeover(cluster, unannounced)
     assert_survivor_keeps_its_write(cluster, survivor)
 
 
 def emulate_old_version(engine: PrimaryBackup, monkeypatch: pytest.MonkeyPatch) -> None:
     make_heartbeat = engine.make_heartbeat
-    assert make_heartbeat().skips_views
-    monkeypatch.setattr(engine.view_service, "_count_unannounced_views", lambda: 0)
+    monkeypatch.setattr(engine.view_service, "on_heartbeat", lambda _: None)
+    monkeypatch.setattr(engine.view_service, "_is_running", lambda _: False)
     monkeypatch.setattr(  # Version 0.3.0 sends only the first nine fields.
         engine, "make_heartbeat", lambda **options: Heartbeat(*msgspec.structs.astuple(make_heartbeat(**options))[:9])
     )
 
 
 def hide_next_view(cluster: PrimaryBackupCluster, node: int) -> None:
-    """Lose all messages that `node` sends once it has taken over."""
-    engine = cluster[node]
-    cluster.should_drop = lambda _, message: message.sender == node and engine.entered_view.primary == node
+    """Lose all messages that `node` sends once it has entered a new view of its own."""
+    engine, view = cluster[node], cluster[node].entered_view
+    cluster.should_drop = lambda _, message: (
+        message.sender == node == engine.entered_view.primary and engine.entered_view != view
+    )
 
 
 def kill_after_takeover(cluster: PrimaryBackupCluster, node: int) -> None:
@@ -272,21 +273,36 @@ def test_resigned_primary_supersedes_an_unannounced_view() -> None:
     assert_survivor_keeps_its_write(cluster, 1)
 
 
-@pytest.mark.parametrize("recovers_early", [False, True])
-def test_backup_that_missed_its_turn_supersedes_an_unannounced_view(recovers_early: bool) -> None:
+def test_backup_that_missed_its_turn_supersedes_an_unannounced_view() -> None:
     cluster = start_cluster()
     hide_next_view(cluster, 3)
-    cluster[2].on_disk(DiskState.FULL)
+    cluster[2].resign("requested")
     cluster.kill(1)
-    if recovers_early:
-        cluster[2].on_disk(DiskState.GOOD)
     kill_after_takeover(cluster, 3)
-    cluster[2].on_disk(DiskState.GOOD)
     assert_survivor_keeps_its_write(cluster, 2)
 
 
+@pytest.mark.parametrize("full", [(2,), (2, 3)])
+def test_backup_waits_for_an_unannounced_view_that_excludes_it(full: tuple[int, ...]) -> None:
+    cluster = start_cluster()
+    hide_next_view(cluster, 3)
+    for node in full:
+        cluster[node].on_disk(DiskState.FULL)
+    cluster.kill(1)
+    cluster.run(100)
+    cluster[3].on_disk(DiskState.GOOD)
+    kill_after_takeover(cluster, 3)
+    cluster[2].on_disk(DiskState.GOOD)
+    cluster.run(2000)
+    assert cluster.primary is None, "node 3 could restart alone"
+    cluster.restart(3)
+    assert_survivor_keeps_its_write(cluster, 3)
+
+
 @pytest.mark.parametrize("crash", ["kill", "cut_power"])
-def test_crashed_old_node_does_not_prevent_skipping_views(crash: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unannounced_view_is_superseded_after_an_old_primary_crashes(
+    crash: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = start_cluster()
     cluster[1].resign("requested")
     emulate_old_version(cluster[2], monkeypatch)
@@ -339,28 +355,31 @@ def test_leadership_can_be_handed_back_and_forth() -> None:
         assert cluster.primary is cluster[successor]
 
 
-def remove_node_2_for_its_full_disk_unnoticed() -> tuple[PrimaryBackupCluster, bytes]:
-    """Return a cluster in which the announcement of the removal has not arrived, and a command proposed after it."""
+def test_power_loss_that_drops_the_announcement_of_a_removal_loses_no_write() -> None:
     cluster = start_cluster(2)
-    cluster.should_drop = lambda _, message: isinstance(message, NewView)
+    hide_next_view(cluster, 1)
     cluster[2].on_disk(DiskState.FULL)
     cluster.run_until(lambda: cluster[1].view.members == (1,))
     (command,) = cluster.propose(1)
     cluster.run(100)
-    return cluster, command
-
-
-def test_power_loss_that_drops_the_announcement_of_a_removal_loses_no_write() -> None:
-    cluster, _ = remove_node_2_for_its_full_disk_unnoticed()
     cluster.cut_power(1)
+    cluster.should_drop = None
     cluster[2].on_disk(DiskState.GOOD)
-    cluster.run_until(lambda: cluster.primary is cluster[2])
-    assert len(cluster.hosts[2].applied) == cluster.acknowledged
+    cluster.run(2000)
+    assert cluster.primary is None
+    cluster.restart(1)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.hosts[2].applied == [command]
 
 
 @pytest.mark.parametrize(("outcome", "limit_ms"), [("confirms", 160), ("crashes", 40), ("ignores it", 400)])
 def test_commits_resume_after_a_removal(outcome: str, limit_ms: int) -> None:
-    cluster, command = remove_node_2_for_its_full_disk_unnoticed()
+    cluster = start_cluster(2)
+    cluster.should_drop = lambda _, message: isinstance(message, Heartbeat) and message.is_reply and message.sender == 2
+    cluster[2].on_disk(DiskState.FULL)
+    (command,) = cluster.propose(1)
+    cluster.run(100)
+    assert cluster[1].view.members == (1, 2), "node 2 has not confirmed the proposal"
     if outcome == "confirms":
         cluster.should_drop = None
     elif outcome == "crashes":

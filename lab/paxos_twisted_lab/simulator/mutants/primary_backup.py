@@ -412,6 +412,11 @@ def _inherited_slots_rejected(patch: Any) -> None:
     patch(PrimaryBackup, "_on_update", mutated)
 
 
+def _ignore_proposals(patch: Any) -> None:
+    """Hide the peers' proposals. This exposes the rules that only matter with version 0.3.0, which sends none."""
+    patch(LocalViewService, "_get_later_proposals", lambda self: {})
+
+
 @primary_backup(
     "pb-heartbeat-confirms-stale-view",
     "In no-partitions mode, the heartbeat of a later view does not entitle a restarted node to take over.",
@@ -420,6 +425,7 @@ def _inherited_slots_rejected(patch: Any) -> None:
     caught_by={"scenario"},
 )
 def _heartbeat_confirms_stale_view(patch: Any) -> None:
+    _ignore_proposals(patch)
     follow = PrimaryBackup._follow
 
     def mutated(self: PrimaryBackup, leader: NodeId, view_number: int) -> None:
@@ -459,7 +465,7 @@ def _later_view_fetched(patch: Any) -> None:
     caught_by={"scenario"},
 )
 def _unannounced_view_wins(patch: Any) -> None:
-    patch(LocalViewService, "_count_unannounced_views", lambda self: 0)
+    _ignore_proposals(patch)
 
 
 @primary_backup(
@@ -470,6 +476,7 @@ def _unannounced_view_wins(patch: Any) -> None:
     caught_by={"scenario"},
 )
 def _takeover_excludes_restarted_node(patch: Any) -> None:
+    _ignore_proposals(patch)
     on_heartbeat = PeerTracker.on_heartbeat
 
     def mutated(self: PeerTracker, heartbeat: Heartbeat) -> None:
@@ -486,6 +493,7 @@ def _takeover_excludes_restarted_node(patch: Any) -> None:
     caught_by={"scenario"},
 )
 def _full_disk_hides_removal(patch: Any) -> None:
+    _ignore_proposals(patch)
     on_new_view = PrimaryBackup._on_new_view
 
     def mutated(self: PrimaryBackup, new_view: NewView) -> None:
@@ -503,7 +511,7 @@ def _full_disk_hides_removal(patch: Any) -> None:
     caught_by={"scenario"},
 )
 def _removal_unconfirmed(patch: Any) -> None:
-    patch(PeerTracker, "select_uninformed", lambda self, primary, now_ms: frozenset())
+    patch(LocalViewService, "_is_running", lambda self, peer: False)
 
 
 @primary_backup(

@@ -866,7 +866,8 @@ def no_partitions_unannounced_view(harness: Harness) -> None:
     cluster.run(2 * ADU_PERSIST_IDLE_MS)
     (backup,) = set(cluster.ids) - {survivor, primary}
     record_count = len(find_records(cluster, primary, ViewEnteredRecord))
-    drop(cluster, lambda src, dst, message: src == primary)
+    engine = get_primary_backup_engine(cluster, primary)
+    drop(cluster, lambda src, dst, message: src == primary and backup not in engine.view.members)
     cluster.kill(backup)
     wait(cluster, lambda: len(find_records(cluster, primary, ViewEnteredRecord)) > record_count, "a view is stored")
     cluster.kill(primary)
@@ -937,11 +938,12 @@ def no_partitions_early_catch_up(harness: Harness) -> None:
 def no_partitions_full_disk(harness: Harness) -> None:
     """Remove a backup whose disk is full, delay the announcement, and kill the primary before space is freed."""
     cluster, (primary, backup) = _start_full_view(harness, 2, overrides={"mode": NO_PARTITIONS})
-    drop(cluster, lambda src, dst, message: isinstance(message, NewView))
+    engine = get_primary_backup_engine(cluster, primary)
     cluster.disk(backup).is_full = True
     client = submit(cluster, DEPOSIT_100, primary)
-    wait(cluster, lambda: not get_primary_backup_engine(cluster, primary).view.backups, "the backup is removed")
-    cluster.run(cluster.settings.delay_ms // 2)
+    drop(cluster, lambda src, dst, message: src == primary and not engine.peer_tracker.is_available(backup))
+    wait(cluster, lambda: not engine.peer_tracker.is_available(backup), "the primary learns of the full disk")
+    cluster.run(cluster.settings.delay_ms // 3)
     harness.check(not client.replies, "nothing commits while the backup would take over")
     cluster.network.filter = None
     wait(cluster, lambda: bool(client.replies), "the deposit succeeds")
