@@ -223,6 +223,7 @@ def is_compatible(new: Any, old: Any) -> bool:
 def transcript_player(config: Config, recorded: Config) -> Iterator[Callable[[list[RecordedFrame]], None]]:
     """Yield a function that replays a transcript, translating `recorded` addresses to those of `config`."""
     replacements = [(str(old.address), str(new.address)) for old, new in zip(recorded.nodes, config.nodes, strict=True)]
+    replacements += [(str(old.http), str(new.http)) for old, new in zip(recorded.nodes, config.nodes, strict=True)]
     with ExitStack() as stack:
         listeners = {
             f"to {node.id}": stack.enter_context(socket.create_server(_socket_address(node.address)))
