@@ -476,7 +476,6 @@ def _unannounced_view_wins(patch: Any) -> None:
     caught_by={"scenario"},
 )
 def _takeover_excludes_restarted_node(patch: Any) -> None:
-    _ignore_proposals(patch)
     on_heartbeat = PeerTracker.on_heartbeat
 
     def mutated(self: PeerTracker, heartbeat: Heartbeat) -> None:

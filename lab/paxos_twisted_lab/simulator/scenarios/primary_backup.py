@@ -891,7 +891,8 @@ def no_partitions_total_failure(harness: Harness) -> None:
     drop(cluster, lambda src, dst, message: getattr(message, "is_reply", False) or isinstance(message, NewView))
     cluster.restart(primary)
     cluster.run(cluster.settings.delay_ms // 2)
-    members = get_primary_backup_engine(cluster, backup).view.members
+    engine = get_primary_backup_engine(cluster, backup)
+    members = (engine.view_service.pending_change or engine.view).members
     harness.check(primary in members, "the backup cannot commit without the primary, which may take over too")
     cluster.network.filter = None
     execute(cluster, DEPOSIT_100)
