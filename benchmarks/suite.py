@@ -64,7 +64,8 @@ def _make_command(plans: Mapping[str, Plan], default_output: str, summary: str) 
                 seconds=seconds or plan.seconds,
                 rounds=rounds or plan.rounds,
             )
-        _run_sections(selected, output or Path(default_output + ("-quick" if quick else "")))
+        output = output or Path(default_output + ("-quick" if quick else ""))
+        _run_sections(selected, output, with_goals=plans is GOAL_PLANS)
 
     return command
 
@@ -79,12 +80,13 @@ run_goals = _make_command(GOAL_PLANS, "build/goals", "Measure the performance go
 
 @click.command()
 @click.argument("directory", type=EXISTING_DIRECTORY)
-def report(directory: Path) -> None:
+@click.option("--goals", "with_goals", is_flag=True, help="Also evaluate the performance goals.")
+def report(directory: Path, with_goals: bool) -> None:
     """Render the tables and plots from the results saved in DIRECTORY."""
-    _write_report(directory)
+    _write_report(directory, with_goals=with_goals)
 
 
-def _run_sections(plans: Mapping[str, Plan], output: Path) -> None:
+def _run_sections(plans: Mapping[str, Plan], output: Path, *, with_goals: bool) -> None:
     output.mkdir(parents=True, exist_ok=True)
     for name in plans:  # After an interruption, older results would appear to belong to this run.
         for suffix in ("json", "svg"):
@@ -105,7 +107,7 @@ def _run_sections(plans: Mapping[str, Plan], output: Path) -> None:
                 runner.results.is_complete = True
             failures += len(runner.results.failures)
     finally:
-        _write_report(output)
+        _write_report(output, with_goals=with_goals)
     if failures:
         raise click.ClickException(f"{failures} of the steps failed; the report lists them")
 
@@ -123,7 +125,7 @@ def _read_results(directory: Path) -> dict[str, Results]:
     return sections
 
 
-def _write_report(directory: Path) -> None:
+def _write_report(directory: Path, *, with_goals: bool) -> None:
     sections = _read_results(directory)
     console = Console(width=None if sys.stdout.isatty() else 160)
     blocks = ["# Benchmark results", "Repeated measurements are shown as their median ± half their range."]
@@ -143,9 +145,11 @@ def _write_report(directory: Path) -> None:
         blocks += [f"**Failed:** {failure}" for failure in results.failures]
         if not results.is_complete:
             blocks.append("**This section did not finish.**")
-    goals = build_goal_table(sections)
-    print_table(goals, console)
+    if with_goals:
+        goals = build_goal_table(sections)
+        print_table(goals, console)
+        blocks += ["## Goals", "\n".join(format_markdown_table(goals))]
     environment = dict.fromkeys(f"- {line}" for results in sections.values() for line in results.environment)
-    blocks += ["## Goals", "\n".join(format_markdown_table(goals)), "## Environment", "\n".join(environment)]
+    blocks += ["## Environment", "\n".join(environment)]
     (directory / "report.md").write_text("\n\n".join(blocks) + "\n", encoding="utf-8")
     click.echo(f"Report: {directory / 'report.md'}")
