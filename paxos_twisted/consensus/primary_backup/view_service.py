@@ -37,6 +37,7 @@ from paxos_twisted.consensus.primary_backup.settings import Settings
 from paxos_twisted.consensus.primary_backup.view import (
     View,
     ViewChange,
+    ViewNumber,
     ViewRegister,
     encode_change,
     first_view,
@@ -387,6 +388,7 @@ class LocalViewService:
         self._confirmed: set[NodeId] = set()
         self._heartbeats: dict[NodeId, Heartbeat] = {}  # The last one from each peer, even if it has crashed since.
         self._heard_ms: dict[NodeId, int] = {}
+        self._excluded_from: set[ViewNumber] = set()  # The later views that were proposed without this node.
 
     @property
     def proposal(self) -> View | None:
@@ -398,6 +400,8 @@ class LocalViewService:
     @property
     def may_propose(self) -> bool:
         """Whether no later view excludes this node, or is still being proposed by a running peer."""
+        if any(heartbeat.view_number in self._excluded_from for heartbeat in self._heartbeats.values()):
+            return False  # A peer whose record of the view is corrupt reports only its number.
         return not any(
             self.node not in view.members
             or (self._is_running(peer) and self._heartbeats[peer].view_number < view.number)
@@ -431,6 +435,7 @@ class LocalViewService:
         """Make `view` the current view if it is newer."""
         if view.number > self.view.number:
             self.view, self.pending_change = view, None
+            self._excluded_from = {number for number in self._excluded_from if number > view.number}
 
     def drain(self) -> list[View]:
         """Grant the proposal once the running peers have confirmed it, or have had the time to receive it."""
@@ -450,7 +455,13 @@ class LocalViewService:
         if heartbeat.confirmed_view_number in (self._proposal.number, None):
             self._confirmed.add(peer)
         rival = self._get_later_proposals().get(peer)
-        if rival is not None and (rival.number > self._proposal.number or self.node not in rival.members):
+        if rival is None:
+            return
+        if self.node in rival.members:
+            self._excluded_from.discard(rival.number)  # A restarted peer can reuse a number that it never stored.
+        else:
+            self._excluded_from.add(rival.number)
+        if rival.number > self._proposal.number or self.node not in rival.members:
             self.cancel_request()
 
     def on_message(self, src: NodeId, message: ViewLogMessage | ViewChangeRequest | ViewSnapshot) -> None:

@@ -474,3 +474,25 @@ def test_restarted_backup_does_not_fetch_slots_of_a_view_that_it_has_not_entered
     cluster.restart(2)
     cluster.run_until(cluster.is_converged)
     assert cluster.hosts[3].applied == [command]
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_removed_node_does_not_take_over_when_the_unannounced_view_is_corrupt(nodes: int) -> None:
+    cluster = start_cluster(nodes)
+    for node in cluster.ids[2:]:
+        cluster.kill(node)
+    cluster.run(1000)
+    cluster.should_drop = lambda dst, message: cluster[1].view.members == (1,)  # Still unsent at the crash.
+    cluster[2].on_disk(DiskState.FULL)
+    (command,) = cluster.propose(1)
+    cluster.run_until(lambda: command in cluster.committed)
+    cluster.should_drop = None
+    cluster.kill(1)
+    cluster[2].on_disk(DiskState.GOOD)
+    cluster.run(1000)
+    restart_with_corrupt_view(cluster, 1)
+    cluster.run(1000)
+    for node in cluster.ids[2:]:
+        cluster.restart(node)
+    cluster.run_until(cluster.is_converged)
+    assert cluster.hosts[1].applied == cluster.hosts[2].applied == [command]
