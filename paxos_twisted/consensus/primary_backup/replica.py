@@ -588,9 +588,11 @@ class PrimaryBackup(LogReplica):
         self._process_new_views()
 
     def _has_lost_own_view(self, heartbeat: Heartbeat) -> bool:
-        """Return whether the view's only member knows just its number, so that no node could take over [rule 81]."""
+        """Return whether the view's primary knows just its number, which can prevent every takeover [rule 81]."""
         return (
-            self.view.members == (heartbeat.sender,)
+            not self.view_service.needs_majority
+            and self.view.primary == heartbeat.sender
+            and self.node not in self.view.members
             and heartbeat.view_number == self.view.number > FIRST_VIEW_NUMBER
             and not heartbeat.entered_view_number
         )

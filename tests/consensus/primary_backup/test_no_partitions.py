@@ -496,3 +496,20 @@ def test_removed_node_does_not_take_over_when_the_unannounced_view_is_corrupt(no
         cluster.restart(node)
     cluster.run_until(cluster.is_converged)
     assert cluster.hosts[1].applied == cluster.hosts[2].applied == [command]
+
+
+def test_primary_learns_its_corrupt_view_from_a_removed_node_if_its_backup_missed_it() -> None:
+    cluster = start_cluster()
+    (command,) = cluster.propose(1)
+    cluster.run(1000)
+    cluster.hosts[3].is_disk_stuck = True
+    cluster[2].on_disk(DiskState.FULL)
+    cluster.run_until(lambda: cluster[2].view.members == (1, 3))
+    cluster.cut_power(1)
+    cluster.cut_power(3)
+    cluster.hosts[3].is_disk_stuck = False
+    cluster[2].on_disk(DiskState.GOOD)
+    restart_with_corrupt_view(cluster, 1)
+    cluster.restart(3)
+    cluster.run_until(cluster.is_converged)
+    assert all(host.applied == [command] for host in cluster.hosts.values())
