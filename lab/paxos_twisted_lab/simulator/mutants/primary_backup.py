@@ -345,8 +345,8 @@ def _compacted_view_records_replayed(patch: Any) -> None:
 def _corrupt_backup_excluded(patch: Any) -> None:
     make_heartbeat = PrimaryBackup.make_heartbeat
 
-    def mutated(self: PrimaryBackup, *, is_reply: bool = False) -> Heartbeat:
-        return msgspec.structs.replace(make_heartbeat(self, is_reply=is_reply), is_eligible=self.is_eligible)
+    def mutated(self: PrimaryBackup, **options: Any) -> Heartbeat:
+        return msgspec.structs.replace(make_heartbeat(self, **options), is_eligible=self.is_eligible)
 
     patch(PrimaryBackup, "make_heartbeat", mutated)
 
