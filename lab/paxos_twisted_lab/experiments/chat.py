@@ -106,7 +106,7 @@ async def _compare_logs(experiment: Experiment, skip_slots: Sequence[int]) -> li
     ]
     mismatches += [f"node {node} has only {len(logs[node])} lines" for node in alive if len(logs[node]) < len(longest)]
     mismatches += [f"slot {slot} is missing" for slot in range(max(len(longest), 1)) if slot not in longest]
-    summary = f"{len(longest)} lines on nodes {', '.join(map(str, alive))}; see {log_dir}"
+    summary = f"{len(longest)} lines on nodes {', '.join(map(str, alive))}"
     checks = [
         CheckResult(
             "the logs of all replicas agree",
