@@ -170,6 +170,8 @@ def report_and_exit(
         click.echo(json.dumps(result.as_json(), indent=2, ensure_ascii=False))
     else:
         for scenario in result.scenarios:
+            if len(result.scenarios) > 1:
+                console.rule(scenario.title, align="left")
             console.print(render_summary(scenario, is_brief=is_brief and scenario.verdict is Verdict.OK))
         if report is not None:
             console.print(f"Open the report in a browser: {report / 'index.html'}", soft_wrap=True)
