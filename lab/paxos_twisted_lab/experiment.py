@@ -207,7 +207,9 @@ class Experiment:
             self.rng, self.backend.config.shared.engine, lambda fault: not self.backend.unsupported_reason(fault)
         )
 
-    async def inject(self, name: str, *, until_served: bool = False, observe_s: float = 0.0) -> FaultImpact:
+    async def inject(
+        self, name: str, *, until_served: bool = False, observe_s: float = 0.0, resume: bool = False
+    ) -> FaultImpact:
         """Inject a fault, and wait until every client is served again if a quorum remains.
 
         Args:
@@ -216,6 +218,7 @@ class Experiment:
                 that duration instead.
             observe_s: The time for which waits still count toward the outage once the clients have been served. It is
                 meant for faults that cause no failover, but can delay any request.
+            resume: Resume paused clients as soon as the fault is injected.
 
         Raises:
             UnsupportedFaultError: The fault is unknown, or the backend does not support it.
@@ -235,6 +238,8 @@ class Experiment:
             raise UnsupportedFaultError(reason)
         self.observations.add_events(await self.backend.fetch_events())  # A crash would discard the node's event log.
         injected = await self.backend.inject(fault)
+        if resume:
+            self.load.run()
         reply_counts = self.load.count_replies()
         timestamp = datetime.fromtimestamp(to_wall_time_ns(injected.start_ns) / 1e9, UTC).strftime("%H:%M:%S.%f")[:-3]
         impact = FaultImpact(name, timestamp, injected, (int(leader), rnd))

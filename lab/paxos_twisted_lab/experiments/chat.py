@@ -53,14 +53,21 @@ async def chat(
     load = await experiment.start(
         clients, keys=1, initial_leader=initial_leader, requests=messages, link=ClientLink(loss, read_timeout_s)
     )
-    for number in range(1, kills + 1):
+
+    def pause_if_kill_is_due(*_: object) -> None:
+        """Hold the clients, because a short load would finish while the kill is being prepared."""
+        number = len(experiment.scenario.faults) + 1
+        if number <= kills and load.completed >= number / (kills + 1) * clients * messages:
+            load.pause()
+
+    if not skip_slots:
+        load.observers.append(pause_if_kill_is_due)
+    for _ in range(kills):
         if skip_slots:
             await _wait_until_stalled(experiment, min(skip_slots))
-        else:  # Schedule kills by progress instead of time, so that all occur before the load ends.
-            await experiment.wait_until(
-                lambda fraction=number / (kills + 1): load.completed >= fraction * clients * messages  # type: ignore[misc]
-            )
-        await experiment.inject("kill-leader")
+        else:
+            await experiment.wait_until(lambda: load.is_paused or load.is_done)
+        await experiment.inject("kill-leader", resume=True)
     await experiment.wait_until(lambda: load.is_done)
     await experiment.verify()
     checks = await _compare_logs(experiment, skip_slots)
