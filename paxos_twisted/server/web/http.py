@@ -369,6 +369,9 @@ RENDER_TIME_SHARE: Final = 0.1
 RENDER_BURST_S: Final = 0.1
 """Maximum rendering budget that an idle endpoint can accumulate."""
 
+RENDER_CHARGE_MAX_S: Final = 0.5
+"""The most time that one rendering step is charged."""
+
 RENDER_SLICE_S: Final = 0.001
 """Time for which a large response is rendered before yielding to the reactor."""
 
@@ -401,10 +404,14 @@ class CachedResponse:
         if self._cached is not None and self._budget_s <= 0:
             return self._cached
         result = self._render()
-        self._budget_s -= self._clock.seconds() - start
+        self._charge(start)
         response = result.result if isinstance(result, Deferred) and result.called else result
         self._cached = response if isinstance(response, HttpResponse) else None
         return result
+
+    def _charge(self, start: float) -> None:
+        """Charge the time since `start`, up to a limit, because the process may have been suspended meanwhile."""
+        self._budget_s -= min(self._clock.seconds() - start, RENDER_CHARGE_MAX_S)
 
 
 class IncrementalCachedResponse(CachedResponse):
@@ -448,7 +455,7 @@ class IncrementalCachedResponse(CachedResponse):
     def _resume_render(self, chunks: Iterator[bytes], body: list[bytes]) -> None:
         start = self._clock.seconds()
         self._render_slice(chunks, body)
-        self._budget_s -= self._clock.seconds() - start
+        self._charge(start)
 
 
 class _QuietSite(Site):

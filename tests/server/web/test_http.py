@@ -507,6 +507,17 @@ def test_rendering_uses_at_most_a_tenth_of_the_time() -> None:
     assert len(render_times) == pytest.approx(100 / 5, abs=1)
 
 
+def test_pause_during_rendering_does_not_freeze_the_response() -> None:
+    clock, pauses_s = Clock(), [0, 60]
+
+    def render() -> HttpResponse:
+        clock.advance(pauses_s.pop())
+        return HttpResponse(200, "", b"")
+
+    endpoint = CachedResponse(clock, render)
+    assert endpoint() is not endpoint()
+
+
 def test_cheap_response_is_never_cached() -> None:
     numbers = iter(range(3))
     endpoint = CachedResponse(Clock(), lambda: HttpResponse(next(numbers), "", b""))
