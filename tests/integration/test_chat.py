@@ -155,3 +155,8 @@ def test_skipped_slot_is_reported_and_then_filled(tmp_path: Path) -> None:
 def test_chat_tests_keep_one_directory_per_experiment(tmp_path: Path) -> None:
     check_output("paxoscluster", "chat-tests", "--only", 2, "-n", 20, "--clients", 1, "--dir", tmp_path)
     assert (tmp_path / "2-the-primary-crashes" / "logs" / "applied-1.jsonl").exists()
+
+
+def test_every_kill_interrupts_a_short_load() -> None:
+    output = check_output("paxoscluster", "chat", "-f", 2, "--kills", 2, "-n", 3, "--clients", 1)
+    assert len(re.findall(r"Injected kill-leader.*outage: \d+ ms", output)) == 2, output
