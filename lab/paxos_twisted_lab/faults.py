@@ -100,8 +100,8 @@ class FaultSpec(NamedTuple):
 
 
 FAULTS: Final[Mapping[str, FaultSpec]] = {
-    "kill-leader": FaultSpec(KILL, LEADER, "kill -9, then restart", 5),
-    "kill-follower": FaultSpec(KILL, FOLLOWER, "kill -9, then restart", 4),
+    "kill-leader": FaultSpec(KILL, LEADER, "kill -9", 5),
+    "kill-follower": FaultSpec(KILL, FOLLOWER, "kill -9", 4),
     "kill-majority": FaultSpec(KILL, MAJORITY, "kill -9 a serving node, then others", 2),
     "kill-all": FaultSpec(KILL, ALL, "kill -9 all nodes at once", 2),
     "pause-leader": FaultSpec(PAUSE, LEADER, "SIGSTOP until a new leader is elected", 1),

@@ -69,6 +69,7 @@ async def auction(
     )
     name = "no acknowledged bid is lost, and there is one winner"
     experiment.add_checks([CheckResult(name, Verdict.VIOLATION if findings else Verdict.OK, text)])
+    experiment.reporter.on_step("Auction", text)
     await experiment.verify("Replica consistency")
 
 
