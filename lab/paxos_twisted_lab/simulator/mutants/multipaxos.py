@@ -447,7 +447,7 @@ def _catch_up_sends_votes(patch: Any) -> None:
     patch(MultiPaxos, "on_catch_up_request", mutated)
 
 
-@mutant("apply-over-gaps", "Slots are applied in order, without gaps.", caught_by={"apply-order"})
+@mutant("apply-over-gaps", "Slots are applied in order, without gaps.", caught_by={"agreement", "apply-order"})
 def _apply_over_gaps(patch: Any) -> None:
     """Apply a decided slot while an earlier one is still undecided."""
 
