@@ -107,6 +107,11 @@ def test_each_engine_has_minimum_number_of_mutants() -> None:
     assert engines.count("primary-backup") >= 10
 
 
+def test_multipaxos_mutants_describe_their_bug() -> None:
+    """The gallery introduces each counterexample with the docstring of the patch."""
+    assert not [name for name, mutant in MUTANTS.items() if mutant.engine == "multipaxos" and not mutant.patch.__doc__]
+
+
 def test_mutant_patches_are_reverted() -> None:
     originals = (Acceptor.handle_accept, Outbox.send_after, MultiPaxos._on_accept)
     for mutant in MUTANTS.values():

@@ -178,6 +178,8 @@ def _starting_length_unchecked(patch: Any) -> None:
     caught_by={"agreement", "promise-integrity"},
 )
 def _copied_learner_admitted(patch: Any) -> None:
+    """Treat a copy of a learner's data directory as the original when it becomes a member."""
+
     def mutated(*args: Any) -> NodeMetadata:
         epoch, members, node, storage_id, previous, _ = args
         return metadata_for_epoch(epoch, members, node, storage_id, previous, previous.file_id)
@@ -191,6 +193,7 @@ def _copied_learner_admitted(patch: Any) -> None:
     caught_by={"promise-integrity"},
 )
 def _peer_accepted_before_durable(patch: Any) -> None:
+    """Accept a peer before its incarnation is on disk."""
     accept = JoinGuard._accept
 
     def mutated(self: JoinGuard, peer: PeerJoinState, handshake: JoinHandshake) -> None:
@@ -206,6 +209,7 @@ def _peer_accepted_before_durable(patch: Any) -> None:
     caught_by={"promise-integrity"},
 )
 def _progress_before_durable(patch: Any) -> None:
+    """Report records as durable as soon as they are submitted."""
     submit = WriteBarrier.submit
 
     def mutated(self: WriteBarrier, *args: Any) -> None:
@@ -223,6 +227,7 @@ def _progress_before_durable(patch: Any) -> None:
     caught_by={"liveness"},
 )
 def _outvoted_node_serves(patch: Any) -> None:
+    """Keep serving although a majority reports a different state hash."""
     patch(DivergenceDetector, "is_outvoted", property(lambda self: False))
 
 
@@ -234,6 +239,7 @@ def _outvoted_node_serves(patch: Any) -> None:
     caught_by={"state-equality"},
 )
 def _any_mismatch_fences(patch: Any) -> None:
+    """Stop as soon as one peer reports a different state hash."""
     patch(DivergenceDetector, "is_outvoted", property(lambda self: True))
 
 
@@ -245,6 +251,7 @@ def _any_mismatch_fences(patch: Any) -> None:
     caught_by={"scenario"},
 )
 def _outvoted_node_silent(patch: Any) -> None:
+    """Stop without sending the mismatched state hash to the peers."""
     send_report = PeerProgress.send_report
 
     def mutated(self: PeerProgress, last_record: int) -> None:
@@ -262,6 +269,7 @@ def _outvoted_node_silent(patch: Any) -> None:
     caught_by={"liveness"},
 )
 def _foreign_incarnation_trusted(patch: Any) -> None:
+    """Tell new clients that the node has had a leader, even if it has not."""
     init = ClientPort.__init__
 
     def mutated(self: ClientPort, *args: Any, **kwargs: Any) -> None:

@@ -640,6 +640,7 @@ def _unknown_format_ignored(patch: Any) -> None:
     caught_by={"liveness"},
 )
 def _removed_node_fenced_early(patch: Any) -> None:
+    """Fence a removed node as soon as it hears of the next epoch."""
     patch(Reconfigurator, "_is_needed_by", lambda self, epoch: iter(()))
 
 

@@ -532,6 +532,8 @@ def _install_lowers_round(patch: Any) -> None:
     caught_by={"promise-integrity"},
 )
 def _compaction_drops_promise(patch: Any) -> None:
+    """Compact the log without rewriting the promised round."""
+
     def mutated(self: MultiPaxos, first: int) -> None:
         self.acceptor.truncate(first)
         if first > 0:

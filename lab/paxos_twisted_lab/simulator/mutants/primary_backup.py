@@ -27,7 +27,8 @@ primary_backup = partial(mutant, engine="primary-backup")
 def _ack_before_durable(patch: Any) -> None:
     def mutated(self: PrimaryBackup, primary: NodeId) -> None:
         view_number = self.entered_view.number
-        self.outbox.send_now((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
+        if primary in self.peers and view_number == self.view.number:
+            self.outbox.send_now((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
 
     patch(PrimaryBackup, "_acknowledge", mutated)
 
