@@ -725,7 +725,7 @@ def _awaited_commit_dropped(patch: Any) -> None:
     caught_by={"liveness"},
 )
 def _one_snapshot_source(patch: Any) -> None:
-    """Always ask the same peer for a snapshot, even if it cannot take one."""
+    """Keep asking the same peer for a snapshot, even if it cannot take one."""
     request_snapshot = EPaxos._request_snapshot
 
     def mutated(self: EPaxos, connected: Any) -> None:
