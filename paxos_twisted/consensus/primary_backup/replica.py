@@ -372,7 +372,8 @@ class PrimaryBackup(LogReplica):
 
     def on_tick(self, now_ms: int) -> None:
         """Advance the clock and run the heartbeat, view change and catch-up timers."""
-        self.view_service.on_tick(now_ms)
+        # Timeouts use engine time, which excludes pauses. The embedded Multi-Paxos engine computes its own.
+        self.view_service.on_tick(self.now_ms if isinstance(self.view_service, LocalViewService) else now_ms)
         self.advance_time(now_ms)
         if self.poll_heartbeat_timer():
             self.outbox.send(self.peers, self.make_heartbeat())

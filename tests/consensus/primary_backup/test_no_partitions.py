@@ -387,6 +387,16 @@ def test_commits_resume_after_a_removal(outcome: str, limit_ms: int) -> None:
     cluster.run_until(lambda: command in cluster.committed, limit_ms)
 
 
+def test_pause_of_the_proposer_does_not_count_as_waiting_for_confirmations() -> None:
+    cluster = start_cluster(2)
+    cluster.should_drop = lambda _, message: isinstance(message, Heartbeat) and message.is_reply and message.sender == 2
+    cluster[2].on_disk(DiskState.FULL)
+    cluster.run_until(lambda: cluster[1].view_service.pending_change is not None)
+    cluster.tick(1, ms=10_000)
+    cluster.tick(1)
+    assert cluster[1].view.members == (1, 2)
+
+
 def restart_with_corrupt_view(cluster: PrimaryBackupCluster, node: int) -> None:
     host = cluster.hosts[node]
     host.corrupt(max(index for index, record in enumerate(host.records) if isinstance(record, ViewEnteredRecord)))
