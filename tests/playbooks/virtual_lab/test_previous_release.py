@@ -124,8 +124,11 @@ def test_bank_is_upgraded_under_load(lab: Deployment) -> None:
         backup_count = clients.back_up(lab.backup)
         assert "deploy_stop_all" in lab.attempt_upgrade("-e", "cluster_profile=lab")
         lab.upgrade(clients)
-        lab.roll_back_node1(clients)
+        old_source = ("-e", f"cluster_source={lab.release}")
+        assert "none failed" in lab.play("upgrade", *old_source)
+        clients.check(ALL_OLD, OLD_FORMAT)
         lab.finalize(clients)
+        assert f"too new for version {OLD_VERSION}" in lab.attempt_upgrade(*old_source)
         lab.cut_power(clients)
     before = node_pids(lab.run, UNIT)
     lab.play("deploy")  # This upgrades the monitoring.
