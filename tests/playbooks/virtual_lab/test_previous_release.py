@@ -86,11 +86,13 @@ class Deployment:
                 self.run("./paxoslab", command, f"node{node}")
         clients.check(ALL_NEW, LATEST_FORMAT)
 
-    def restore(self, count: int, format_version: int) -> None:
+    def restore(self, count: int, format_version: int, *args: str) -> str:
         self.play("destroy", "-e", "confirm=virtual")
-        self.play("restore", NO_MONITORING, "-e", f"paxosnode_restore_from={self.backup} cluster_base_port=standard")
+        settings = f"paxosnode_restore_from={self.backup} cluster_base_port=standard"
+        output = self.play("restore", NO_MONITORING, "-e", settings, *args)
         with OldClients(self.release, self.config, count) as clients:
             clients.check(ALL_NEW, format_version)
+        return output
 
 
 @pytest.fixture
@@ -171,8 +173,12 @@ def test_etcd_is_upgraded_under_load(lab: Deployment, tmp_path: Path) -> None:
         assert etcdctl("get", "leased")["kvs"][0]["lease"] == lease
         assert read_watched_versions(events, clients.count) == list(range(1, clients.count + 1))
         lab.cut_power(clients)
-    lab.restore(backup_count, LATEST_FORMAT)
+    keep_format = "paxosnode_restore_keep_format=yes"
+    assert keep_format in lab.restore(backup_count, LATEST_FORMAT)
     assert etcdctl("get", "--prefix", "--limit=1", "bulk/")["count"] == len(puts)
+    old_recovery_revision = time.time_ns() // 1000  # The revision after a recovery by the previous release.
+    lab.restore(backup_count, OLD_FORMAT, "-e", keep_format)
+    assert etcdctl("get", "leased")["header"]["revision"] > old_recovery_revision
 
 
 def test_application_with_batches_is_refused_until_it_is_adapted(lab: Deployment, tmp_path: Path) -> None:
@@ -185,9 +191,10 @@ def test_application_with_batches_is_refused_until_it_is_adapted(lab: Deployment
     assert "value=10" in lab.run_on_node1(add)
 
     assert re.search("cannot import name .*PackedOps.* Adapt counter to this release", lab.attempt_upgrade(limit))
-    source.write_text(with_batches)
-    assert "counter sets op_batch_type" in lab.attempt_upgrade(limit)
     source.write_text(plain)
+    assert "counter sets op_batch_type" in lab.attempt_upgrade(limit)
+    lab.run_on_node1("paxosctl verify; paxosctl snapshot all")
+    lab.variables["confirm_no_batches"] = "yes"
     declaration = re.search(r"harmless_edits = {.*?}", lab.attempt_upgrade(limit))[0]
     source.write_text(f"{plain}    {declaration}\n")
     lab.play("upgrade", limit, "-e", "cluster_test_load_enabled=false")

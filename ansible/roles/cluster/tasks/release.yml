@@ -14,7 +14,6 @@
       - |-
         import sys
         from paxos_twisted.apps.registry import find_application
-        from paxos_twisted.statemachine.application import Application
         name = sys.argv[1]
         try:
             app = find_application(name)
@@ -24,12 +23,35 @@
             sys.exit(f"The release has no module or entry point named {name}. Check cluster_application_source.")
         if app.name != name:
             sys.exit(f"The application class is named {app.name}, but cluster_application is {name}. They must match.")
-        # Version 0.3.0, the target of a rollback, still has batches.
-        if getattr(app.state_machine(), "op_batch_type", None) and not hasattr(Application, "op_batch_type"):
-            sys.exit(
-                f"{name} sets op_batch_type, but this release would stop at a batch. No node was modified. Stop the clients that send "
-                "batches, run `paxosctl snapshot all`, remove op_batch_type and declare that a harmless edit (docs/application-upgrades.md)."
-            )
       - "{{ cluster_application }}"
   changed_when: false
   when: cluster_client[0] == 'paxosclient'
+
+# The deployed code, not the new code, determines what the log can contain. Only the operator knows what clients will send.
+- name: Ask the deployed application whether it accepts operation batches
+  ansible.builtin.command:
+    argv:
+      - "{{ cluster_bin }}/python"
+      - -Ic
+      - |-
+        import sys
+        from paxos_twisted.apps.registry import find_application
+        from paxos_twisted.statemachine.application import Application
+        if hasattr(Application, "op_batch_type") and find_application(sys.argv[1]).state_machine().op_batch_type:
+            print("accepts batches")
+      - "{{ cluster_application }}"
+  register: cluster_batch_support
+  changed_when: false
+  failed_when: false # a broken release must remain replaceable
+  when:
+    - cluster_client[0] == 'paxosclient'
+    - cluster_machine.facts.programs.current not in ['', cluster_release.release]
+
+- name: Require confirmation that no batches remain
+  ansible.builtin.fail:
+    msg: >-
+      The deployed {{ cluster_application }} sets op_batch_type, but this release would stop at a batch. No node was modified. Stop
+      the clients that send batches, run `paxosctl verify` and `paxosctl snapshot all`, and add -e confirm_no_batches=yes.
+  when:
+    - "'accepts batches' in cluster_batch_support.stdout_lines | default([])"
+    - not confirm_no_batches | default(false) | bool
