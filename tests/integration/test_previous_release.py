@@ -147,16 +147,16 @@ def test_learner_is_upgraded_and_rolled_back(old_release: Path, tmp_path: Path) 
     with create_old_cluster(old_release, tmp_path, extra_config=RELAXED_CONFIG) as cluster:
         *voters, learner = cluster.members
 
+        def has_caught_up() -> bool:
+            target = max(cluster.apis[node].status().applied for node in voters)
+            status = cluster.statuses().get(learner)
+            return isinstance(status, NodeStatus) and bool(status.learner) and status.learner.applied >= target
+
         def run_learner(version: str) -> None:
             start_nodes(old_release, cluster, version, learner)
-            send_batches(old_release, cluster, voters[0])
-            target = max(cluster.apis[node].status().applied for node in voters)
-
-            def has_caught_up() -> bool:
-                status = cluster.statuses().get(learner)
-                return isinstance(status, NodeStatus) and bool(status.learner) and status.learner.applied >= target
-
-            cluster.wait_until(has_caught_up, 60, f"the learner did not catch up on version {version}")
+            for _ in range(2):  # The first writes may arrive by snapshot, the second through the log.
+                send_batches(old_release, cluster, voters[0])
+                cluster.wait_until(has_caught_up, 60, f"the learner did not catch up on version {version}")
             assert cluster.apis[learner].status().version == version
             cluster.stop(learner)
 
@@ -171,3 +171,5 @@ def test_learner_is_upgraded_and_rolled_back(old_release: Path, tmp_path: Path) 
         wipe_learner()
         run_learner(OLD_VERSION)
         assert cluster.take_failures() == []
+        # A learner that cannot apply a slot would still catch up, by loading another snapshot.
+        assert "replication failed: slot" not in cluster.log_path(learner).read_text()
