@@ -140,7 +140,7 @@ PRIMARY_BACKUP: Triggers = {
         compact_to(ViewSnapshotRecord(0, 2, (1,), 0, 1001)),
     ],
     "uniqueness: two different views": [ENTER, NewView(2, View(2, (2,)), 0, 0)],
-    "uniqueness: node 2 acts as the primary": [ENTER, Update(2, 2, 0, FIRST, -1)],
+    "uniqueness: node 2 wrongly acts as the primary": [ENTER, Update(2, 2, 0, FIRST, -1)],
     "uniqueness: .* serves in view 2 again": [UPDATE, RESTART, UPDATE],
     "uniqueness: .* assigns two commands": [UPDATE, Update(1, 2, 0, SECOND, -1)],
     "validity: .* no primary assigned": [(2, ViewEnteredRecord(2, (1, 2), 0, 0)), (2, APPEND)],
@@ -186,7 +186,7 @@ ACCEPT_NOOP = epaxos.Accept(2, 0, 0, 1002, DEPS, 0, NOOP)
 
 EPAXOS: Triggers = {
     "promise-integrity: .* durable vote is None": [epaxos.PreAcceptReply(2, 0, 0, DEPS, 1)],
-    "promise-integrity: .* not durable: AcceptReply": [epaxos.AcceptReply(2, 0, 0, 0)],
+    r"promise-integrity: .* not durable \[AcceptReply": [epaxos.AcceptReply(2, 0, 0, 0)],
     "promise-integrity: .* not durably joined": [prepare_reply(NONE)],
     "promise-integrity: .* its durable votes are": [vote(1, NONE, joined=1002), prepare_reply(ACCEPTED)],
     "promise-integrity: .* omits its votes": [vote(1, ACCEPTED, joined=1002), prepare_reply(NONE)],
@@ -196,9 +196,9 @@ EPAXOS: Triggers = {
     "promise-integrity: .* different attributes": [vote(2, PREACCEPTED), vote(2, PREACCEPTED, seq=2)],
     "promise-integrity: .* reverts": [vote(1, ACCEPTED), vote(1, PREACCEPTED)],
     "promise-integrity: .* drops to ballot 0": [vote(1, ACCEPTED, 1001), vote(1, ACCEPTED, joined=1001)],
-    "promise-integrity: .* ballot of PreAccept": [PRE_ACCEPT],
-    "promise-integrity: .* ballot of Prepare": [epaxos.Prepare(2, 0, 0, 1002)],
-    "promise-integrity: .* ballot of Accept": [ACCEPT_NOOP],
+    r"promise-integrity: .* ballot that it uses \[PreAccept": [PRE_ACCEPT],
+    r"promise-integrity: .* ballot that it uses \[Prepare": [epaxos.Prepare(2, 0, 0, 1002)],
+    r"promise-integrity: .* ballot that it uses \[Accept": [ACCEPT_NOOP],
     "promise-integrity: .* not stored the value": [
         (2, InstanceRecord(0, 0, 0, NONE, 1003, 0, (), 0, False, None, 0, 0, None)),
         epaxos.ValidateReply(2, 0, 0, 1003, ()),
@@ -226,7 +226,7 @@ EPAXOS: Triggers = {
     "uniqueness: .* uses ballot 1002": [epaxos.Prepare(1, 0, 0, 1002)],
     "uniqueness: .* reuses ballot 0": [*PROPOSAL, RESTART, PRE_ACCEPT],
     "uniqueness: .* uses instance .* twice": [*PROPOSAL, epaxos.PreAccept(1, 0, 0, DEPS, 1, SECOND)],
-    "uniqueness: .* ballot 0, after": [vote(1, ACCEPTED), vote(1, ACCEPTED, seq=2)],
+    "uniqueness: .* two values in .* ballot 0": [vote(1, ACCEPTED), vote(1, ACCEPTED, seq=2)],
     "dependency-visibility": [
         *FAST_COMMIT,
         vote(2, PREACCEPTED, replica=1),

@@ -217,12 +217,13 @@ class EPaxosInvariants(PartialOrderInvariants):
         durable_vote = self.pre_accepts.get((reply.replica, reply.slot), {}).get(node)
         if durable_vote != (reply.deps, reply.seq):
             self.report_rule_breach(
-                "promise-integrity", f"node {node} replies with {reply!r}, but its durable vote is {durable_vote!r}"
+                "promise-integrity",
+                f"node {node} misreports its vote [{reply!r}; its durable vote is {durable_vote!r}]",
             )
 
     def _on_accept_reply(self, node: NodeId, reply: AcceptReply) -> None:
         if reply.ballot not in self.accepts.get((reply.replica, reply.slot), {}).get(node, {}):
-            self.report_rule_breach("promise-integrity", f"node {node} reports a vote that is not durable: {reply!r}")
+            self.report_rule_breach("promise-integrity", f"node {node} reports a vote that is not durable [{reply!r}]")
 
     def _on_commit(self, node: NodeId, commit: Commit) -> None:
         instance_id = (commit.replica, commit.slot)
@@ -257,16 +258,21 @@ class EPaxosInvariants(PartialOrderInvariants):
         self._check_ballot_is_durable(node, reply, reply.ballot)
         stored = self._get_stored(node, (reply.replica, reply.slot))
         if not (stored.has_commands and stored.has_initial_deps):
-            self.report_rule_breach("promise-integrity", f"node {node} has not stored the value of {reply!r}")
+            self.report_rule_breach(
+                "promise-integrity", f"node {node} has not stored the value that it confirms [{reply!r}]"
+            )
 
     def _on_waiting(self, node: NodeId, waiting: Waiting) -> None:
         instance_id = (waiting.replica, waiting.slot)
         if waiting.votes > self._count_unchanged(instance_id, self._get_initial_proposal(instance_id)):
-            self.report_rule_breach("promise-integrity", f"node {node} counts votes that are not durable: {waiting!r}")
+            self.report_rule_breach("promise-integrity", f"node {node} counts votes that are not durable [{waiting!r}]")
 
     def _on_compacted(self, node: NodeId, message: Compacted) -> None:
         if not self.snapshots[node].contains(message.replica, message.slot):
-            self.report_rule_breach("promise-integrity", f"no durable snapshot of node {node} covers {message!r}")
+            self.report_rule_breach(
+                "promise-integrity",
+                f"no durable snapshot of node {node} covers what it reports as compacted [{message!r}]",
+            )
 
     def _on_heartbeat(self, node: NodeId, heartbeat: Heartbeat) -> None:
         """Check the vectors that allow peers to compact their logs and conflict indexes."""
@@ -282,7 +288,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         self._verified_executed[node] = heartbeat.executed
         if any(map(gt, heartbeat.promised, self.promises[node].get(DEPS_PROMISE, repeat(NO_SLOT)))):
             self.report_rule_breach(
-                "promise-integrity", f"node {node} promises dependencies that are not durable: {heartbeat!r}"
+                "promise-integrity", f"node {node} promises dependencies that are not durable [{heartbeat!r}]"
             )
         self._check_highest(node, heartbeat)
 
@@ -290,7 +296,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         if message.highest == UNKNOWN_SLOTS and len(self.nodes) > 1:
             return
         if node not in self.corrupted_nodes and any(map(lt, message.highest, self._highest_stored[node])):
-            self.report_rule_breach("promise-integrity", f"node {node} omits instances that it stored from {message!r}")
+            self.report_rule_breach("promise-integrity", f"node {node} omits instances that it stored [{message!r}]")
 
     def _get_stored(self, node: NodeId, instance_id: InstanceId) -> DurableInstance:
         return DurableInstance(*self.promises[node].get(("state of instance", instance_id), ()))  # type: ignore[arg-type]
@@ -298,7 +304,7 @@ class EPaxosInvariants(PartialOrderInvariants):
     def _check_ballot_is_durable(self, node: NodeId, message: Any, ballot: int) -> None:
         if self.ballots.get((node, (message.replica, message.slot)), -1) < ballot:
             self.report_rule_breach(
-                "promise-integrity", f"node {node} has not durably joined the ballot of {message!r}"
+                "promise-integrity", f"node {node} has not durably joined the ballot that it uses [{message!r}]"
             )
 
     def _get_initial_proposal(self, instance_id: InstanceId) -> InitialProposal:
@@ -346,7 +352,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         elif existing != initial:
             raise InvariantError(
                 "uniqueness",
-                f"node {node} uses instance {instance_id} twice: {existing!r} and {initial!r}",
+                f"node {node} uses instance {instance_id} twice [{existing!r} and {initial!r}]",
                 slots=[instance_id],
             )
 
@@ -369,7 +375,8 @@ class EPaxosInvariants(PartialOrderInvariants):
         proposed = self.proposed.setdefault(instance_id, {})
         if proposed.setdefault(ballot, value) != value:
             raise InvariantError(
-                "uniqueness", f"node {node} proposes {value!r} in {instance_id}, ballot {ballot}, after {proposed!r}"
+                "uniqueness",
+                f"node {node} proposes two values in {instance_id}, ballot {ballot} [{value!r} after {proposed!r}]",
             )
         decided = self.decided.get(instance_id)
         if decided is not None and decided != value and self.deciding_ballots[instance_id] < ballot:
@@ -391,18 +398,19 @@ class EPaxosInvariants(PartialOrderInvariants):
             vote = InstanceValue(reply.deps, reply.seq, reply.body == NOOP)
             if votes.get(reply.vbal) != vote or (earlier and max(earlier) > reply.vbal):
                 self.report_rule_breach(
-                    "promise-integrity", f"node {node} replies with {reply!r}, but its durable votes are {votes!r}"
+                    "promise-integrity", f"node {node} misreports its vote [{reply!r}; its durable votes are {votes!r}]"
                 )
         elif earlier:
-            self.report_rule_breach("promise-integrity", f"node {node} omits its votes {votes!r} from {reply!r}")
+            self.report_rule_breach("promise-integrity", f"node {node} omits its votes [{votes!r} from {reply!r}]")
         elif reply.status == PREACCEPTED:
             if pre_accepted != (reply.deps, reply.seq):
                 self.report_rule_breach(
-                    "promise-integrity", f"node {node} replies with {reply!r}, but it pre-accepted {pre_accepted!r}"
+                    "promise-integrity",
+                    f"node {node} misreports its pre-accept [{reply!r}, but it pre-accepted {pre_accepted!r}]",
                 )
         elif pre_accepted is not None and not (node in self.corrupted_nodes and self._is_sole_voter(instance_id, node)):
             self.report_rule_breach(
-                "promise-integrity", f"node {node} omits its pre-accept {pre_accepted!r} from {reply!r}"
+                "promise-integrity", f"node {node} omits its pre-accept [{pre_accepted!r} from {reply!r}]"
             )
 
     # Log records
@@ -459,7 +467,7 @@ class EPaxosInvariants(PartialOrderInvariants):
             if pre_accepts.setdefault(node, value[:2]) != value[:2]:
                 self.report_rule_breach(
                     "promise-integrity",
-                    f"node {node} pre-accepts {instance_id} again with different attributes: {record!r}",
+                    f"node {node} pre-accepts {instance_id} again with different attributes [{record!r}]",
                 )
             if self.accepts.get(instance_id, {}).get(node):
                 self.report_rule_breach(
@@ -475,7 +483,7 @@ class EPaxosInvariants(PartialOrderInvariants):
                 self._propose(node, instance_id, record.vbal, value)  # A local vote can precede the Accept.
             elif self.proposed.get(instance_id, {}).get(record.vbal) != value:
                 raise InvariantError(
-                    "validity", f"node {node} accepts a value in {instance_id} that was never proposed: {record!r}"
+                    "validity", f"node {node} accepts a value in {instance_id} that was never proposed [{record!r}]"
                 )
             votes[record.vbal] = value
         elif record.status > ACCEPTED:

@@ -253,7 +253,7 @@ class PrimaryBackupInvariants(LogInvariants):
         view = self.known_views.get(view_number)
         if view is not None and view.primary != node:
             raise InvariantError(
-                "uniqueness", f"node {node} acts as the primary of view {view_number}, but that view is {view!r}"
+                "uniqueness", f"node {node} wrongly acts as the primary of view {view_number} [that view is {view!r}]"
             )
         incarnation = self.views[node].incarnation
         if self.primary_incarnations.setdefault(view_number, incarnation) != incarnation:

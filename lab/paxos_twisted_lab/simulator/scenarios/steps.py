@@ -30,7 +30,7 @@ def submit(cluster: SimCluster, op: BankOp, *nodes: NodeId, count: int = 1) -> S
 def execute(cluster: SimCluster, op: BankOp, *nodes: NodeId) -> int:
     """Submit `op`, wait for its reply, and return the balance."""
     client = submit(cluster, op, *nodes)
-    wait(cluster, lambda: bool(client.replies), f"{op} succeeds")
+    wait(cluster, lambda: bool(client.replies), f"a request succeeds [{op}]")
     return int(client.replies[0][2].balance)
 
 
