@@ -25,7 +25,7 @@ from rich.text import Text
 
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.console_svg import save_svg
-from tests.lab.webui.browser import Browser
+from tests.lab.webui.browser import CHROMIUM, Browser
 
 DOCS: Final = Path(__file__).parent
 IMAGES: Final = DOCS / "images"
@@ -33,8 +33,8 @@ BIN: Final = Path(sys.executable).parent
 
 COLUMNS: Final = 96
 ROWS: Final = 24
-BASE_PORT: Final = 7101
-"""The port used in the documentation. Other ports are chosen if it is in use."""
+BASE_PORT: Final = 7100
+"""Node 1 listens on the next port, as in the documentation."""
 
 EXPECT_TIMEOUT_S: Final = 30.0
 SETTLE_S: Final = 0.3
@@ -207,6 +207,8 @@ def running_ui(*arguments: str | Path) -> Iterator[str]:
 @contextmanager
 def open_page(url: str) -> Iterator[Browser]:
     """Yield a browser that has loaded the web UI at `url`, with animations disabled."""
+    if CHROMIUM is None:
+        sys.exit("this scene requires Chromium, which is not installed")
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile, Browser(Path(profile)) as page:
         page.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
         page.open(url)
@@ -389,6 +391,7 @@ SCENES: Final[dict[str, Callable[[], None]]] = {
 
 def main(names: Sequence[str]) -> None:
     """Capture the named scenes, or all scenes if none is named."""
+    os.environ["PATH"] = f"{BIN}{os.pathsep}{os.environ['PATH']}"  # Otherwise, the demo prints this host's paths.
     for name in names or tuple(SCENES):
         if name not in SCENES:
             sys.exit(f"unknown scene {name!r}; expected one of {', '.join(SCENES)}")
