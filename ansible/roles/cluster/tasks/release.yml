@@ -42,10 +42,8 @@
       - "{{ cluster_application }}"
   register: cluster_batch_support
   changed_when: false
-  failed_when: false # a broken release must remain replaceable
-  when:
-    - cluster_client[0] == 'paxosclient'
-    - cluster_machine.facts.programs.current not in ['', cluster_release.release]
+  failed_when: false # the deployed release may be missing or broken
+  when: cluster_client[0] == 'paxosclient'
 
 - name: Require confirmation that no batches remain
   ansible.builtin.fail:
