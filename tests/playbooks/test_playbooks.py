@@ -103,7 +103,6 @@ def test_boolean_variables_use_bool_filter(name: str) -> None:
     """Command-line values are strings, and the string "false" is truthy."""
     paths = [*ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/t*/*")]
     code = re.sub(r"(?m)^ *#.*", "", "\n".join(path.read_text() for path in paths))
-    code = code.replace(f"-e {name}=yes", "")  # Advice in a message does not read the variable.
     assert not re.findall(rf"\b{name}\b(?! is | (\| default\(\w+\) )?\| bool).*", code)
 
 

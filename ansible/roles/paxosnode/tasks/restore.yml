@@ -23,7 +23,7 @@
 
     - name: Show the warnings of the restore
       ansible.builtin.debug:
-        msg: "{{ paxosnode_restored.stderr | replace('--keep-format', '-e paxosnode_restore_keep_format=yes') }}"
+        msg: "{{ paxosnode_restored.stderr | replace('--keep-format', paxosnode_keep_format_option) }}"
       when: paxosnode_restored.stderr | length > 0
   always:
     - name: Remove the backup from the host
