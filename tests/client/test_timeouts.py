@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import CancelledError
 
-from paxos_twisted.protocol.client import ProtocolError, RequestRejected, format_subscription_denial
+from paxos_twisted.protocol.client import NoLeader, ProtocolError, RequestRejected, format_subscription_denial
 from paxos_twisted_client import UnavailableError
 from paxos_twisted_client.core.executor import CONCURRENCY_MAX
 from paxos_twisted_client.core.session import OK
@@ -15,11 +15,28 @@ def get_waits(harness: ClientHarness) -> list[float]:
     return [round(event.waited_s, 1) for event in harness.pool.reconnect_events]
 
 
+def test_one_dead_node_behind_a_load_balancer_does_not_raise_the_dial_timeout() -> None:
+    harness = ClientHarness(1)
+    harness.submit(harness.pool.open_session(), OP)
+    harness.advance(9, step=0.005)
+    assert get_waits(harness) == [0.5, 0.5, 1, 2, 4]
+
+
 def test_dial_timeout_doubles_after_each_silent_round() -> None:
     harness = ClientHarness(2)
     harness.submit(harness.pool.open_session(), OP)
     harness.advance(8, step=0.005)
     assert get_waits(harness) == [0.5, 0.5, 1, 1, 2, 2]
+
+
+def test_quick_redirect_from_a_load_balancer_lowers_the_dial_timeout() -> None:
+    harness = ClientHarness(2, configured=1)
+    balancer, unreachable_leader = harness.nodes
+    harness.submit(harness.pool.open_session(), OP)
+    harness.advance(2.2, step=0.005)
+    balancer.welcome(balancer.make_redirect(unreachable_leader))
+    harness.advance(0.6, step=0.005)
+    assert get_waits(harness) == [0.5, 0.5, 1, 0, 0.5]
 
 
 def test_slow_tcp_connect_extends_the_timeouts(harness: ClientHarness) -> None:
@@ -46,6 +63,20 @@ def test_read_timeout_grows_and_stays_only_if_needed(latency_s: float, next_time
     harness.submit(session, OP)
     harness.advance(next_timeout_s + 0.1)
     assert get_waits(harness) == [1, 1, next_timeout_s]
+
+
+def test_only_new_connections_raise_the_read_timeout_more_than_once() -> None:
+    harness = ClientHarness(4, request_s=20)
+    harness.submit(harness.pool.open_session(), OP)
+    for node in harness.nodes:
+        (command,) = node.welcome().read_commands()
+        node.send(NoLeader(command.client, command.seq, retry_after_ms=0, text="electing"))
+    harness.advance(6.2, step=0.005)
+    assert get_waits(harness) == [0, 0, 0, 0, 1, 1, 2, 2]
+    for wait_s in 2, 4:
+        harness.dialed_nodes[0].welcome()
+        harness.advance(wait_s + 0.1, step=0.005)
+        assert get_waits(harness)[-1] == wait_s
 
 
 def test_deadline_includes_waiting_for_other_calls() -> None:

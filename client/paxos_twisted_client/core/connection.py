@@ -201,7 +201,7 @@ class NodeConnection:
         self._reads: list[ReadRequest[Any]] = []  # Queued reads that bypass the log, batched.
         self._is_flush_due = False  # A flush will run at the end of this turn or of `on_data`.
         self._flush_call: Timer | None = None
-        self._dial_started_ns = 0
+        self.dial_started_ns = 0
         self._dial_timeout_s = timeouts.dial_s
         self._dial_timer: Timer | None = None
         self._read_timer: Timer | None = None
@@ -236,7 +236,7 @@ class NodeConnection:
 
     def dial(self) -> None:
         """Connect and start the handshake. The observer's `on_open` or `on_lost` is called asynchronously."""
-        self._dial_started_ns = self._now_ns()
+        self.dial_started_ns = self._now_ns()
         self._on_dial_tick(TIMEOUT_SLICES)
         self._transport.connect()
 
@@ -452,7 +452,7 @@ class NodeConnection:
     # - A local stall of any length counts as at most one slice of a timeout.
 
     def _get_dial_duration_s(self) -> float:
-        return min((self._now_ns() - self._dial_started_ns) / NS_PER_S, self._dial_timeout_s)
+        return min((self._now_ns() - self.dial_started_ns) / NS_PER_S, self._dial_timeout_s)
 
     def _on_dial_tick(self, slices_left: int) -> None:
         if slices_left:

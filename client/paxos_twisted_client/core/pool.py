@@ -443,6 +443,8 @@ class Pool:
                 self._record_redirect(leader_hint)
                 leader_hint = None
         if leader_hint is not None and self.max_staleness_ms is None:
+            if self._has_just_timed_out(connection.address):  # A load balancer may have picked a live node this time.
+                self._adaptive_timeouts.record_handshake(connection.handshake_s)
             self._on_not_leader(connection, leader_hint)
         else:
             self._adaptive_timeouts.record_handshake(connection.handshake_s)
@@ -552,7 +554,7 @@ class Pool:
         if was_active:
             if self._finder.leader_hint == address:
                 self._finder.leader_hint = None
-            self._record_reconnect(address, cause, text, waited_s)
+            self._record_reconnect(connection, cause, text, waited_s)
         self._detach_connection(connection)
         if not was_active:
             self._send_pending()
@@ -585,7 +587,7 @@ class Pool:
         if candidate is not None:
             self._candidate = None
             text = f"node {notice.leader} became the leader during the dial of {candidate.address}"
-            self._record_reconnect(candidate.address, REDIRECT, text, 0.0)
+            self._record_reconnect(candidate, REDIRECT, text, 0.0)
             self._try_next_node()
 
     def _leave_deposed_leader(self, notice: Redirect) -> None:
@@ -626,7 +628,7 @@ class Pool:
             if isinstance(reply, NoLeader):
                 self._finder.postpone(address, reply.retry_after_ms, self.now_ns())
         self.last_error = text
-        self._record_reconnect(address, cause, text, 0.0)
+        self._record_reconnect(connection, cause, text, 0.0)
         if self._needs_connection():
             self._try_next_node()
 
@@ -733,6 +735,11 @@ class Pool:
         self._record_step("dial", address)
         self._candidate = self._dial(address, self._pick_client_id())
 
+    def _has_just_timed_out(self, address: Address) -> bool:
+        """Return whether the latest failure was a dial timeout of `address`."""
+        events = self.reconnect_events
+        return bool(events) and (events[-1].address, events[-1].cause) == (address, TIMEOUT_DIAL)
+
     def _should_redial(self, connection: NodeConnection, now_ns: int) -> bool:
         """Return whether to replace a connection, to turn forwarding off or to let a balancer pick another node."""
         if connection.uses_forwarding and not self._forwarding.is_active:
@@ -833,16 +840,16 @@ class Pool:
         """Return any session's ID for the handshake. Each request carries its own client ID."""
         return ClientId(next(iter(self.sessions), 0))
 
-    def _record_reconnect(self, address: Address, cause: str, text: str, waited_s: float) -> None:
+    def _record_reconnect(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
         self.reconnects[cause] += 1
         if cause == TIMEOUT_DIAL:
             self._adaptive_timeouts.record_dial_timeout()
         elif cause in TIMEOUT_CAUSES:
-            self._adaptive_timeouts.record_silence()
+            self._adaptive_timeouts.record_silence(connection.dial_started_ns, self.now_ns())
         elif cause == NO_LEADER:
             self._adaptive_timeouts.record_election()
-        self._record_step("left", address, cause)
-        event = ReconnectEvent(self.now_ns(), address, cause, text, waited_s)
+        self._record_step("left", connection.address, cause)
+        event = ReconnectEvent(self.now_ns(), connection.address, cause, text, waited_s)
         self.reconnect_events.append(event)
         if self.on_reconnect is not None:
             self.on_reconnect(event)

@@ -44,7 +44,8 @@ class AdaptiveTimeouts:
         self.read_s = configured.read_s
         self._has_dial_timed_out = False  # In the current discovery round.
         self._has_seen_election = False  # In the current discovery round.
-        self._has_been_silent = False  # A read or write has timed out since the latest result.
+        self._dial_timeout_count = 0  # Since the latest handshake.
+        self._first_silence_ns: int | None = None  # The first read or write timeout since the latest result.
 
     @property
     def write_s(self) -> float:
@@ -54,33 +55,42 @@ class AdaptiveTimeouts:
     def record_dial_timeout(self) -> None:
         """Record that a dial of the current discovery round timed out."""
         self._has_dial_timed_out = True
+        self._dial_timeout_count += 1
 
     def record_election(self) -> None:
         """Record that a node knows no leader, in which case waiting longer for other nodes would not help."""
         self._has_seen_election = True
 
     def record_failed_round(self) -> None:
-        """Raise the dial timeout if it may be the reason that a discovery round found no leader."""
-        if self._has_dial_timed_out and not self._has_seen_election:
+        """Raise the dial timeout if it may be the reason that a discovery round found no leader.
+
+        One timeout is not enough, because a load balancer's single address may have led to a dead node.
+        """
+        if self._has_dial_timed_out and self._dial_timeout_count > 1 and not self._has_seen_election:
             self.dial_s = self._double(self.dial_s)
         self._has_dial_timed_out = self._has_seen_election = False
 
-    def record_silence(self) -> None:
-        """Record a read or write timeout. The second one without a result in between suggests a slow link."""
-        if self._has_been_silent:
+    def record_silence(self, dial_started_ns: int, now_ns: int) -> None:
+        """Record a read or write timeout. The second one without a result in between suggests a slow link.
+
+        Connections that were dialed before the first timeout may all lead to dead nodes, so they double it only once.
+        """
+        if self._first_silence_ns is None:
+            self._first_silence_ns = now_ns
+        elif dial_started_ns >= self._first_silence_ns or self.read_s < 2 * self.configured.read_s:
             self.read_s = self._double(self.read_s)
-        self._has_been_silent = True
 
     def record_handshake(self, duration_s: float) -> None:
         """Fit the timeouts to the time that it took to connect to the node that is now in use."""
         self.dial_s = max(self.configured.dial_s, 2 * duration_s)
         self.read_s = max(self.read_s, duration_s)  # A handshake takes at least two round trips.
+        self._dial_timeout_count = 0
         self._has_dial_timed_out = self._has_seen_election = False
 
     def record_result(self, latency_s: float) -> None:
         """Lower the read timeout as far as the latency of a node's first result allows."""
         self.read_s = max(self.configured.read_s, min(self.read_s, 2 * latency_s))
-        self._has_been_silent = False
+        self._first_silence_ns = None
 
     def _double(self, timeout_s: float) -> float:
         return max(timeout_s, min(2 * timeout_s, self.configured.request_s / 2))
