@@ -6,6 +6,7 @@ import pytest
 from twisted.logger import globalLogPublisher
 
 from paxos_twisted.apps.bank.state_machine import BankResult
+from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.protocol.client import OpReply
 from paxos_twisted_client.core.connection import REDIRECT
@@ -157,3 +158,10 @@ def test_close_during_dial_leaks_nothing(accepted: bool) -> None:
         harness.nodes[0].accept()
     harness.end()
     assert (request.outcome, request.reason) == ("failed", "closed")
+
+
+def test_discovery_continues_after_an_endpoint_fails_synchronously(harness: ClientHarness) -> None:
+    harness.pool.switch_to(Address("unknown", 7101))
+    harness.submit(harness.pool.open_session(), OP)
+    assert len(harness.unknown_addresses) == 1
+    assert harness.dialed_nodes == harness.nodes[:1]

@@ -55,7 +55,10 @@ class EndpointTransport(Protocol):
         factory = Factory.forProtocol(lambda: self)
         factory.noisy = False
         self._attempt = self._endpoint.connect(factory)
-        self._attempt.addCallbacks(lambda _: None, self.connectionLost)
+        if self._attempt.called:  # The observer does not expect a failure before this method returns.
+            self._reactor.callLater(0, self._attempt.addCallbacks, lambda _: None, self.connectionLost)
+        else:
+            self._attempt.addCallbacks(lambda _: None, self.connectionLost)
 
     def write(self, data: bytes) -> None:
         self.transport.write(data)
