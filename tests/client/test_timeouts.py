@@ -39,6 +39,39 @@ def test_quick_redirect_from_a_load_balancer_lowers_the_dial_timeout() -> None:
     assert get_waits(harness) == [0.5, 0.5, 1, 0, 0.5]
 
 
+def test_quick_redirect_lowers_the_dial_timeout_after_another_address_timed_out() -> None:
+    harness = ClientHarness(3, configured=2)
+    harness.submit(harness.pool.open_session(), OP)
+    harness.advance(1.2, step=0.005)
+    (balancer,) = harness.dialed_nodes
+    balancer.welcome(balancer.make_redirect(harness.nodes[2]))
+    harness.advance(0.6, step=0.005)
+    assert get_waits(harness) == [0.5, 0.5, 0, 0.5]
+
+
+def test_quick_redirect_lowers_the_dial_timeout_after_a_refused_connection() -> None:
+    harness = ClientHarness(2, configured=1)
+    balancer, unreachable_leader = harness.nodes
+    harness.submit(harness.pool.open_session(), OP)
+    harness.advance(1.2, step=0.005)
+    balancer.refuse()
+    harness.advance(0.1)
+    balancer.welcome(balancer.make_redirect(unreachable_leader))
+    harness.advance(0.6, step=0.005)
+    assert get_waits(harness) == [0.5, 0.5, 0, 0, 0.5]
+
+
+def test_nearby_node_without_a_leader_does_not_lower_the_dial_timeout() -> None:
+    harness = ClientHarness(1)
+    balancer, request = harness.nodes[0], harness.submit(session := harness.pool.open_session(), OP)
+    harness.advance(1.2, step=0.005)
+    balancer.welcome(NoLeader(session.client, 0, retry_after_ms=0, text="partitioned")).close()
+    harness.advance(0.8, step=0.005)
+    assert get_waits(harness) == [0.5, 0.5, 0]
+    balancer.welcome().send_result(*balancer.read_commands())
+    assert request.outcome == OK
+
+
 def test_slow_tcp_connect_extends_the_timeouts(harness: ClientHarness) -> None:
     node, request = harness.nodes[0], harness.submit(harness.pool.open_session(), OP)
     harness.advance(0.45)

@@ -443,8 +443,8 @@ class Pool:
                 self._record_redirect(leader_hint)
                 leader_hint = None
         if leader_hint is not None and self.max_staleness_ms is None:
-            if self._has_just_timed_out(connection.address):  # A load balancer may have picked a live node this time.
-                self._adaptive_timeouts.record_handshake(connection.handshake_s)
+            if not is_leaderless:  # A nearby node may be partitioned from a distant majority.
+                self._adaptive_timeouts.record_redirect(connection.address, connection.handshake_s)
             self._on_not_leader(connection, leader_hint)
         else:
             self._adaptive_timeouts.record_handshake(connection.handshake_s)
@@ -735,11 +735,6 @@ class Pool:
         self._record_step("dial", address)
         self._candidate = self._dial(address, self._pick_client_id())
 
-    def _has_just_timed_out(self, address: Address) -> bool:
-        """Return whether the latest failure was a dial timeout of `address`."""
-        events = self.reconnect_events
-        return bool(events) and (events[-1].address, events[-1].cause) == (address, TIMEOUT_DIAL)
-
     def _should_redial(self, connection: NodeConnection, now_ns: int) -> bool:
         """Return whether to replace a connection, to turn forwarding off or to let a balancer pick another node."""
         if connection.uses_forwarding and not self._forwarding.is_active:
@@ -843,7 +838,7 @@ class Pool:
     def _record_reconnect(self, connection: NodeConnection, cause: str, text: str, waited_s: float) -> None:
         self.reconnects[cause] += 1
         if cause == TIMEOUT_DIAL:
-            self._adaptive_timeouts.record_dial_timeout()
+            self._adaptive_timeouts.record_dial_timeout(connection.address)
         elif cause in TIMEOUT_CAUSES:
             self._adaptive_timeouts.record_silence(connection.dial_started_ns, self.now_ns())
         elif cause == NO_LEADER:

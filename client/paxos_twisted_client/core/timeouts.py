@@ -1,6 +1,10 @@
 """Client timeout and backoff settings."""
 
+from collections import deque
 from dataclasses import dataclass
+
+from paxos_twisted.common.address import Address
+from paxos_twisted_client.limits import HOPS_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +48,7 @@ class AdaptiveTimeouts:
         self.read_s = configured.read_s
         self._has_dial_timed_out = False  # In the current discovery round.
         self._has_seen_election = False  # In the current discovery round.
-        self._dial_timeout_count = 0  # Since the latest handshake.
+        self._timed_out_dials: deque[Address] = deque(maxlen=HOPS_MAX)  # Since the latest handshake.
         self._first_silence_ns: int | None = None  # The first read or write timeout since the latest result.
 
     @property
@@ -52,10 +56,10 @@ class AdaptiveTimeouts:
         """The write timeout, which grows in proportion to the read timeout."""
         return self.configured.write_s * (self.read_s / self.configured.read_s)
 
-    def record_dial_timeout(self) -> None:
+    def record_dial_timeout(self, address: Address) -> None:
         """Record that a dial of the current discovery round timed out."""
         self._has_dial_timed_out = True
-        self._dial_timeout_count += 1
+        self._timed_out_dials.append(address)
 
     def record_election(self) -> None:
         """Record that a node knows no leader, in which case waiting longer for other nodes would not help."""
@@ -66,7 +70,7 @@ class AdaptiveTimeouts:
 
         One timeout is not enough, because a load balancer's single address may have led to a dead node.
         """
-        if self._has_dial_timed_out and self._dial_timeout_count > 1 and not self._has_seen_election:
+        if self._has_dial_timed_out and len(self._timed_out_dials) > 1 and not self._has_seen_election:
             self.dial_s = self._double(self.dial_s)
         self._has_dial_timed_out = self._has_seen_election = False
 
@@ -84,8 +88,16 @@ class AdaptiveTimeouts:
         """Fit the timeouts to the time that it took to connect to the node that is now in use."""
         self.dial_s = max(self.configured.dial_s, 2 * duration_s)
         self.read_s = max(self.read_s, duration_s)  # A handshake takes at least two round trips.
-        self._dial_timeout_count = 0
+        self._timed_out_dials.clear()
         self._has_dial_timed_out = self._has_seen_election = False
+
+    def record_redirect(self, address: Address, duration_s: float) -> None:
+        """Fit the timeouts to a handshake that ended in a redirect, if a dial of `address` has timed out.
+
+        A load balancer may have picked a live node this time. Any other follower may just be nearer than the leader.
+        """
+        if address in self._timed_out_dials:
+            self.record_handshake(duration_s)
 
     def record_result(self, latency_s: float) -> None:
         """Lower the read timeout as far as the latency of a node's first result allows."""
