@@ -39,6 +39,8 @@ from paxos_twisted_lab.simulator.tuning import TIMEOUT_FACTOR_MAX
 EVENTS_MAX = 400_000
 """The event limit of a run. Exceeding it indicates a livelock and counts as a liveness violation."""
 
+RESTART_DELAY_MS = 1000
+"""The time after which systemd restarts a node that has exited."""
 
 PROBE_PROFILE = WorkloadProfile(requests=3, think_ms=1, timeout_ms=300, restart_share=0)
 """The workload of the client that verifies availability after healing. A crash would abandon its requests."""
@@ -66,6 +68,7 @@ class SimCluster:
         self.model, self.history, self.tracer = env.model, env.history, env.tracer
         self.membership, self.banned, self.stops = env.membership, env.membership.banned, env.stops
         self.make_rng = env.make_rng
+        self.stops.on_allowed_stop = self._restart_if_banned
 
     # Setup
 
@@ -221,6 +224,11 @@ class SimCluster:
     def restart(self, node: NodeId) -> bool:
         """Start the node if it is down, unless `heal_only` has excluded it, and return whether it is running."""
         return node not in self._kept_down and self.nodes[node].ensure_running()
+
+    def _restart_if_banned(self, node: NodeId) -> None:
+        """Restart a node that exits on being fenced after the faults were healed, since it may be readmitted."""
+        if self.is_healed and node in self.banned:
+            self.scheduler.after(RESTART_DELAY_MS, lambda: self.restart(node))
 
     def pause(self, node: NodeId) -> None:
         """Pause the node's process, as SIGSTOP does."""

@@ -120,12 +120,15 @@ class StopChecker:
         """(node, reason) for each process that stopped itself."""
         self.rejections: Counter[NodeId] = Counter()
         """The number of times that each node's data directory was rejected."""
+        self.on_allowed_stop: Callable[[NodeId], None] = lambda node: None
+        """An observer that is called after a process has stopped itself for a valid reason."""
 
     def on_stopped(self, node: NodeId, reason: str, *, has_disk_failed: bool) -> None:
         """Observe a process that stopped itself."""
         self.stopped.append((node, reason))
         if not has_disk_failed:
             self._check(node, f"stops: {reason}")
+        self.on_allowed_stop(node)
 
     def on_rejected(self, node: NodeId, reason: str) -> None:
         """Observe the rejection of a node's data directory."""

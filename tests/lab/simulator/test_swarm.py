@@ -183,6 +183,21 @@ def test_bare_majority_has_a_quorum_of_intact_members_in_every_possible_membersh
     assert choose_majority(cluster, cluster.ids) == []
 
 
+def test_node_that_exits_on_removal_restarts_in_a_healed_cluster_and_can_be_readmitted() -> None:
+    cluster = start_cluster(5)
+    cluster.pause(5)
+    for node in 1, 2, 3, 4:
+        cluster.cut_both(node, 5)
+    cluster.operator.set_members((1, 2, 3))
+    cluster.run(3000)
+    cluster.heal_only((1, 2, 5))
+    cluster.run_until(lambda: "is fenced" in cluster.nodes[5].stop_reason, 5000, "node 5 learns of its removal")
+    cluster.operator.set_members(cluster.ids)
+    cluster.run_until(lambda: cluster.membership.epoch == 2, 5000, "node 5 is readmitted")
+    (client,) = cluster.add_clients(1, PROBE_PROFILE)
+    cluster.run_until(lambda: client.served_count > 0, 10_000, "node 5 completes a quorum")
+
+
 def test_operator_gives_up() -> None:
     cluster = start_cluster(3)
     for node in cluster.ids:
