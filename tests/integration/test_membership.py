@@ -422,3 +422,27 @@ def test_removed_node_tracks_later_members_and_rejects_forced_recovery(tmp_path:
         assert check_output("bankclient", "--config", old_config, "balance", 17) == "account 17: balance 100\n"
         assert "epoch 4: 1 member" in maintenance.paxosctl(old_config, "member", "list")
         maintenance.paxosctl(old_config, "backup", tmp_path / "old-config.backup")
+
+
+def test_node_that_exits_on_removal_is_readmitted_with_its_data_directory(tmp_path: Path) -> None:
+    with LocalCluster.create(tmp_path, nodes=3, engine="primary-backup") as cluster:
+        path, others = cluster.config_path, (NODE_1, NodeId(2))
+        cluster.start()
+        cluster.wait_ready()
+        cluster.pause(NODE_3)
+        cluster.stop(*others)  # Otherwise, node 3 could find the decision in its socket buffers.
+        cluster.start(*others)
+        cluster.wait_ready(*others)
+        maintenance.paxosctl(path, "member", "remove", 3, "--wait=100s")
+        check_output("bankclient", "--config", path, "deposit", 17, 100)
+        cluster.resume(NODE_3)
+        cluster.wait_until(lambda: NODE_3 not in cluster.alive(), 60, "node 3 did not exit")
+        assert "node 3 is fenced" in cluster.read_log_tail(NODE_3)
+        cluster.take_failures()
+
+        cluster.start(NODE_3)
+        maintenance.wait_responsive(cluster, NODE_3)
+        maintenance.paxosctl(path, "member", "apply", "--wait=100s")
+        cluster.stop(NODE_1)
+        cluster.wait_available()
+        assert check_output("bankclient", "--config", path, "deposit", 17, 1) == "account 17: balance 101\n"
