@@ -68,7 +68,7 @@ class SimCluster:
         self.model, self.history, self.tracer = env.model, env.history, env.tracer
         self.membership, self.banned, self.stops = env.membership, env.membership.banned, env.stops
         self.make_rng = env.make_rng
-        self.stops.on_allowed_stop = self._restart_if_banned
+        self.stops.on_allowed_stop = self._restart_if_fenced
 
     # Setup
 
@@ -225,9 +225,9 @@ class SimCluster:
         """Start the node if it is down, unless `heal_only` has excluded it, and return whether it is running."""
         return node not in self._kept_down and self.nodes[node].ensure_running()
 
-    def _restart_if_banned(self, node: NodeId) -> None:
+    def _restart_if_fenced(self, node: NodeId) -> None:
         """Restart a node that exits on being fenced after the faults were healed, since it may be readmitted."""
-        if self.is_healed and node in self.banned:
+        if self.is_healed and "is fenced" in self.nodes[node].stop_reason:
             self.scheduler.after(RESTART_DELAY_MS, lambda: self.restart(node))
 
     def pause(self, node: NodeId) -> None:

@@ -198,6 +198,17 @@ def test_node_that_exits_on_removal_restarts_in_a_healed_cluster_and_can_be_read
     cluster.run_until(lambda: client.served_count > 0, 10_000, "node 5 completes a quorum")
 
 
+def test_removed_node_that_stops_for_another_reason_stays_down() -> None:
+    cluster = start_cluster(5)
+    cluster.operator.set_members((1, 2, 3))
+    cluster.run(3000)
+    cluster.heal_only(cluster.ids)
+    assert 5 in cluster.banned
+    cluster.nodes[5].stop("internal error")
+    cluster.run(3000)
+    assert cluster.nodes[5].stop_reason == "internal error"
+
+
 def test_operator_gives_up() -> None:
     cluster = start_cluster(3)
     for node in cluster.ids:
