@@ -152,7 +152,7 @@ def _start_exporter(
     from twisted.internet.error import CannotListenError  # noqa: PLC0415 - keeps startup fast
 
     from paxos_twisted_client.cli.metrics import BenchMetrics  # noqa: PLC0415 - keeps startup fast
-    from paxos_twisted_client.cli.metrics_exporter import MetricsExporter  # noqa: PLC0415 - needs a reactor
+    from paxos_twisted_client.cli.metrics_exporter import MetricsExporter  # noqa: PLC0415 - keeps startup fast
 
     metrics = BenchMetrics(bench.app_cli.application, bench.clients, bench.app_cli.is_rejected)
     try:

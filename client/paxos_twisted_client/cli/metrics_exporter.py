@@ -1,16 +1,13 @@
-"""Export of a benchmark's metrics over HTTP, or to a file for node-exporter's textfile collector.
-
-Import this module only after choosing a reactor, because `prometheus_client.twisted` installs the default one.
-"""
+"""Export of a benchmark's metrics over HTTP, or to a file for node-exporter's textfile collector."""
 # mypy: disallow-untyped-calls=False
 # twisted.web is mostly unannotated.
 
 from pathlib import Path
 from typing import Any, Final
 
-from prometheus_client import CollectorRegistry, Metric, write_to_textfile
-from prometheus_client.twisted import MetricsResource
-from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from prometheus_client import CollectorRegistry, generate_latest, write_to_textfile
+from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.web.resource import Resource
@@ -55,7 +52,7 @@ class MetricsExporter:
         self._file = file
         self._loop: LoopingCall | None = None
         self._reactor = reactor
-        self._resource = _SampledMetricsResource(registry)
+        self._resource = _MetricsResource(registry)
         root = Resource()
         root.putChild(b"metrics", self._resource)
         self._port = None if port is None else _listen(reactor, port, Site(root, reactor=reactor))
@@ -88,7 +85,6 @@ class MetricsExporter:
         """Stop listening, finish the responses in progress and write the final values."""
         if self._port is not None:
             await maybeDeferred(self._port.stopListening)
-            await gatherResults(list(self._resource.responses))
             await deferLater(self._reactor, FLUSH_DELAY_S)
         if self._loop is not None:
             if self._loop.running:
@@ -96,25 +92,22 @@ class MetricsExporter:
             self.write()
 
 
-class _SampledMetricsResource(MetricsResource):
-    """A resource that samples the metrics on the reactor thread, because its base class responds from another."""
+class _MetricsResource(Resource):
+    """A resource that responds on the reactor thread.
+
+    The one in `prometheus_client.twisted` uses a thread, which deadlocks with a reactor that stops during a scrape.
+    """
+
+    isLeaf = True
 
     def __init__(self, registry: CollectorRegistry) -> None:
-        super().__init__(self)
+        super().__init__()
         self._registry = registry
-        self._sample: list[Metric] = []
         self.next_scrape: Deferred[None] = Deferred()
-        self.responses: set[Deferred[None]] = set()
-        """The responses in progress."""
 
-    def collect(self) -> list[Metric]:
-        return self._sample
-
-    def render(self, request: HttpRequest) -> Any:
-        self._sample = list(self._registry.collect())
-        response = request.notifyFinish()
-        self.responses.add(response)
-        response.addBoth(lambda _: self.responses.remove(response))
+    def render_GET(self, request: HttpRequest) -> bytes:
+        request.setHeader("content-type", CONTENT_TYPE_PLAIN_0_0_4)
+        body = generate_latest(self._registry)  # The callback may start the benchmark.
         if not self.next_scrape.called:
             self.next_scrape.callback(None)
-        return super().render(request)
+        return body

@@ -1,0 +1,24 @@
+"""Tests for the benchmark's metrics endpoint, on a simulated reactor."""
+# mypy: disallow-untyped-calls=False
+
+from prometheus_client import CollectorRegistry, Gauge
+from twisted.internet.defer import Deferred
+from twisted.internet.testing import MemoryReactorClock, StringTransport
+
+from paxos_twisted_client.cli.metrics_exporter import FLUSH_DELAY_S, MetricsExporter
+
+
+def test_scrape_during_shutdown_is_answered_without_another_reactor_turn() -> None:
+    """Prometheus keeps its connection open. A thread that waited for the stopping reactor would deadlock with it."""
+    reactor, registry, transport = MemoryReactorClock(), CollectorRegistry(), StringTransport()
+    Gauge("clients", "The number of clients.", registry=registry).set(4)
+    exporter = MetricsExporter(reactor, registry, 7299, None)
+    channel = reactor.tcpServers[0][1].buildProtocol(transport.getPeer())
+    channel.makeConnection(transport)
+    closed = Deferred.fromCoroutine(exporter.close())
+    reactor.advance(FLUSH_DELAY_S)
+    assert closed.called
+
+    channel.dataReceived(b"GET /metrics HTTP/1.1\r\nHost: client\r\n\r\n")
+    assert transport.value().endswith(b"\nclients 4.0\n")
+    assert b"Content-Type: text/plain; version=0.0.4" in transport.value()
