@@ -17,6 +17,13 @@
         src: "{{ cluster_layout.run_dir }}/load.json"
       register: cluster_load_result
 
+    - name: Check that the test load wrote its results
+      ansible.builtin.fail:
+        msg: >-
+          The test load ended without results. To find out why, run this on {{ inventory_hostname }}:
+          {{ cluster_layout.journal | join(' ') }} --unit={{ cluster_layout.units['paxos-load'] }}
+      when: cluster_load_result.content == ''
+
     - name: Check that no request failed
       ansible.builtin.assert:
         that:
