@@ -206,6 +206,7 @@ class Http2Session:
         self._calls: dict[int, _GrpcCall] = {}
         self._blocked_calls: dict[int, _GrpcCall] = {}
         self._rejected_streams: set[int] = set()
+        self._is_draining = False
         self._filter: AuthorityFilter | None = AuthorityFilter()
         self._http = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         self._http.initiate_connection(_SETTINGS)
@@ -275,6 +276,11 @@ class Http2Session:
 
     def _start_call(self, event: ngh2.RequestReceived) -> None:
         stream_id, headers = event.stream_id, dict(event.headers)
+        if self._is_draining:
+            # The GOAWAY frame declares this stream unprocessed, so the client will resend the call (RFC 9113, sections
+            # 6.8 and 8.7). libnghttp2 accepts new streams until it has written the frame, and then closes them.
+            self._rejected_streams.add(stream_id)
+            return
         method = _METHODS.get(headers.get(b":path", b""))
         is_grpc = headers.get(b"content-type") in _CONTENT_TYPES and headers.get(b":method") == b"POST"
         if method is None or not is_grpc:
@@ -314,16 +320,22 @@ class Http2Session:
                 if http.queued_body_size(stream_id) <= STREAM_BUFFER_BYTES // 2:
                     self._context.scheduler.run_later(self._blocked_calls.pop(stream_id).unblock)
 
+    def _send_goaway(self) -> None:
+        """Queue the GOAWAY frame, once. A second one could name a stream that the first has excluded."""
+        if not self._is_draining:
+            self._is_draining = True
+            with suppress(ngh2.NGH2Error):
+                self._http.send_goaway()
+
     def drain(self) -> None:
-        with suppress(ngh2.NGH2Error):
-            self._http.send_goaway()
+        self._send_goaway()
         self._connection.schedule_write()
 
     def finish(self) -> None:
         for call in list(self._calls.values()):
             call.finish(Code.UNAVAILABLE, STOPPED_MESSAGE)
+        self._send_goaway()
         with suppress(ngh2.NGH2Error):
-            self._http.send_goaway()
             self._connection.transport.write(self._http.data_to_send(WRITE_CHUNK_BYTES))
 
     def discard(self) -> None:

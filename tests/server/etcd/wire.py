@@ -160,6 +160,8 @@ class GrpcClient(RawClient):
         self.headers: defaultdict[int, dict[str, str]] = defaultdict(dict)
         self.messages: defaultdict[int, list[bytes]] = defaultdict(list)
         self.frame_kinds: defaultdict[int, set[int]] = defaultdict(set)
+        self.last_stream_ids: list[int] = []
+        """The last processed stream, according to each GOAWAY frame."""
         self._bodies: defaultdict[int, bytearray] = defaultdict(bytearray)
         self._buffer = bytearray()
         self._decoder = hpack.Decoder()
@@ -173,6 +175,8 @@ class GrpcClient(RawClient):
             self.frame_kinds[stream].add(kind)
             if kind == HEADERS:
                 self.headers[stream].update(self._decoder.decode(payload))
+            elif kind == GOAWAY:
+                self.last_stream_ids.append(int.from_bytes(payload[:4]))
             elif kind == DATA:
                 body = self._bodies[stream]
                 body += payload
