@@ -88,10 +88,10 @@ PAXOSLAB := $$([ "$$(id -u)" = 0 ] || echo sudo) $(BIN)/python ansible/paxoslab 
 
 lab: $(VENV)/.ansible ## create four virtual hosts and deploy a monitored cluster to them (Linux; uses sudo; for five nodes: NODES=5)
 	@$(PAXOSLAB) up --install-packages $(if $(filter-out 0,$(NODES)),--nodes $(NODES))
-	@PATH="$(CURDIR)/$(BIN):$$PATH" ansible-playbook -i "$(LAB_INVENTORY)" ansible/deploy.yml
+	@PATH="$(CURDIR)/$(BIN):$$PATH" ansible-playbook -i "$(LAB_INVENTORY)" deploy.yml
 	@echo "To run other playbooks against the lab:"
 	@echo "  source $(BIN)/activate"
-	@echo "  ansible-playbook -i ansible/inventories/virtual ansible/failover_test.yml"
+	@echo "  ansible-playbook -i ansible/inventories/virtual failover_test.yml"
 	@echo "To remove the lab: make lab-down"
 
 lab-down: $(READY) ## remove the virtual lab and its data

@@ -22,7 +22,12 @@
         msg: |-
           {{ preflight_problem }}
           Inventory: {{ ansible_inventory_sources | join(', ') }}
+          {% if ansible_config_file | default('', true) | dirname in [playbook_dir, playbook_dir | dirname] %}
           To use your own hosts, edit ansible/inventories/lab/hosts.yml or pass another inventory with -i.
+          {% else %}
+          Ansible has not read the project's ansible.cfg, which names the inventory. It looks only in the current directory, and not
+          if that is world-writable, as on a Windows drive under WSL. Run: export ANSIBLE_CONFIG={{ (playbook_dir ~ '/ansible.cfg') | quote }}
+          {% endif %}
           To use the virtual lab, run `make lab`, then pass -i {{ (playbook_dir ~ '/inventories/virtual') | relpath }}
       vars:
         preflight_problem: "{{ hostvars | cluster_hosts(groups['all']) | unconfigured_inventory_problem(groups) }}"

@@ -36,12 +36,28 @@ def test_every_playbook_checks_the_inventory_first(name: str) -> None:
 @pytest.mark.ansible
 @pytest.mark.parametrize(("cwd", "prefix"), [(ROOT, "ansible/"), (ANSIBLE, "")], ids=["root", "ansible"])
 def test_unedited_inventory_suggests_the_virtual_lab(cwd: Path, prefix: str) -> None:
-    output = run_playbook(f"{prefix}deploy.yml", code=2, cwd=cwd)
+    output = run_playbook("deploy.yml", code=2, cwd=cwd)
     assert "ansible_host is still CHANGE_ME for node1, node2, node3 and monitor" in output
     assert f"run `make lab`, then pass -i {prefix}inventories/virtual" in output
     output = run_playbook(f"{prefix}check_inventory.yml", "-i", f"{prefix}inventories/virtual", code=0, cwd=cwd)
     assert "WARNING" not in output
     assert "localhost" not in output.partition("PLAY RECAP")[2]
+
+
+@pytest.mark.ansible
+def test_failover_test_runs_in_the_repository_root() -> None:
+    args = ("-i", "ansible/inventories/virtual", "-e", "crash_test_scenarios=none")
+    assert "Unknown scenario none" in run_playbook("failover_test.yml", *args, code=2, cwd=ROOT)
+
+
+@pytest.mark.ansible
+def test_ignored_configuration_is_explained(tmp_path: Path) -> None:
+    """Under WSL, every directory on a Windows drive is world-writable."""
+    (tmp_path / "ansible.cfg").touch()
+    tmp_path.chmod(0o777)
+    output = run_playbook(str(ROOT / "deploy.yml"), code=2, cwd=tmp_path)
+    assert f"export ANSIBLE_CONFIG={ANSIBLE}/ansible.cfg" in output
+    assert "edit ansible/inventories" not in output
 
 
 @pytest.mark.ansible
