@@ -42,6 +42,7 @@
     - name: Query the node's readiness
       ansible.builtin.uri:
         url: http://{{ cluster_inventory_nodes | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}/readyz
+        use_proxy: false
       register: replace_ready
       failed_when: false
       check_mode: false

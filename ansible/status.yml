@@ -42,6 +42,7 @@
     - name: Query Prometheus for firing alerts
       ansible.builtin.uri:
         url: http://127.0.0.1:{{ cluster_inventory_hosts[groups['monitoring'] | first].prometheus_port }}/api/v1/alerts
+        use_proxy: false
         return_content: true
       register: status_alerts
       failed_when: false

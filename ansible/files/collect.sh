@@ -29,7 +29,7 @@ if [ -f "$CLIENT_DIR/cluster.yml" ]; then
 fi
 if [ -n "$PROMETHEUS_PORT" ]; then
   for page in targets rules alerts; do
-    python3 - "http://127.0.0.1:$PROMETHEUS_PORT/api/v1/$page" >"$d/prometheus-$page.json" 2>&1 <<'PY'
+    no_proxy='*' python3 - "http://127.0.0.1:$PROMETHEUS_PORT/api/v1/$page" >"$d/prometheus-$page.json" 2>&1 <<'PY'
 import sys, urllib.request
 print(urllib.request.urlopen(sys.argv[1], timeout=5).read().decode())
 PY

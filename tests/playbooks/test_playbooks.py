@@ -257,3 +257,19 @@ def test_backup_retention_ignores_unrelated_files(tmp_path: Path) -> None:
     assert [name[:4] > "2001" for name in remaining - others] == [True]
     assert subprocess.run(["sh", "-c", paxosctl + script, "paxos-backup", tmp_path, "0"], check=False).returncode == 2
     assert {path.name for path in tmp_path.iterdir()} == remaining
+
+
+def test_requests_to_the_cluster_bypass_the_proxy() -> None:
+    """Campus hosts often name a proxy in /etc/environment. Only downloads may use it."""
+
+    def find_proxied_urls(node: Any) -> list[str]:
+        if isinstance(node, list):
+            return [url for item in node for url in find_proxied_urls(item)]
+        if not isinstance(node, dict):
+            return []
+        if request := node.get("module_defaults", node).get("ansible.builtin.uri"):
+            return [] if request.get("use_proxy") is False else [request["url"]]
+        return find_proxied_urls(list(node.values()))
+
+    paths = [*ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/tasks/*.yml")]
+    assert find_proxied_urls([read_yaml(path) for path in paths]) == ["{{ grafana_repo_key }}"]

@@ -5,6 +5,7 @@
 - name: Query the node's event log
   ansible.builtin.uri:
     url: "{{ paxosnode_api_url }}/events"
+    use_proxy: false
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
     validate_certs: false # the host connects to its own node

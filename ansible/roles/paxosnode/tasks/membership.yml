@@ -2,6 +2,7 @@
 - name: Wait for the node's HTTP endpoint
   ansible.builtin.uri:
     url: "{{ paxosnode_api_url }}/status"
+    use_proxy: false
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
     validate_certs: false # the host connects to its own node

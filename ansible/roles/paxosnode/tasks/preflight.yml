@@ -35,6 +35,7 @@
 - name: Query the running node's format version
   ansible.builtin.uri:
     url: "{{ paxosnode_api_url }}/status"
+    use_proxy: false
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
     validate_certs: false # the host connects to its own node

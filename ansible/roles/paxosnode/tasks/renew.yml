@@ -2,6 +2,7 @@
 - name: Read the current certificate's expiry time
   ansible.builtin.uri:
     url: "{{ paxosnode_api_url }}/metrics"
+    use_proxy: false
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
     validate_certs: false # the host connects to its own node
@@ -16,6 +17,7 @@
 - name: Wait until the node loads the new certificate
   ansible.builtin.uri:
     url: "{{ paxosnode_api_url }}/metrics"
+    use_proxy: false
     client_cert: "{{ paxosnode_cert or omit }}"
     client_key: "{{ paxosnode_key or omit }}"
     validate_certs: false # the host connects to its own node

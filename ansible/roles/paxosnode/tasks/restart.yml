@@ -5,6 +5,7 @@
 - name: Wait until all other nodes are ready
   ansible.builtin.uri:
     url: "http://{{ item.http }}/readyz"
+    use_proxy: false
     timeout: 3
   loop: "{{ cluster_inventory_nodes | rejectattr('host', 'equalto', inventory_hostname) }}"
   loop_control:

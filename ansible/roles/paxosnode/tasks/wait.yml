@@ -4,6 +4,7 @@
     - name: Wait until the node is ready and has caught up
       ansible.builtin.uri:
         url: "{{ paxosnode_api_url }}/status"
+        use_proxy: false
         client_cert: "{{ paxosnode_cert or omit }}"
         client_key: "{{ paxosnode_key or omit }}"
         validate_certs: false # the host connects to its own node
@@ -20,6 +21,7 @@
     - name: Query the reason that the node is not ready
       ansible.builtin.uri:
         url: "{{ paxosnode_http }}/readyz"
+        use_proxy: false
         return_content: true
         timeout: 3
         status_code: [200, 503]

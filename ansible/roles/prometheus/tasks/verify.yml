@@ -11,6 +11,7 @@
     - name: Wait until all nodes are scraped
       ansible.builtin.uri:
         url: http://127.0.0.1:{{ prometheus_port }}/api/v1/targets?state=active
+        use_proxy: false
         return_content: true
       register: prometheus_targets
       until:
@@ -26,6 +27,7 @@
     - name: Wait until the rules are loaded and healthy
       ansible.builtin.uri:
         url: http://127.0.0.1:{{ prometheus_port }}/api/v1/rules
+        use_proxy: false
         return_content: true
       register: prometheus_loaded
       until:
@@ -38,6 +40,7 @@
     - name: Wait until Prometheus has discovered Alertmanager
       ansible.builtin.uri:
         url: http://127.0.0.1:{{ prometheus_port }}/api/v1/alertmanagers
+        use_proxy: false
         return_content: true
       register: prometheus_alertmanagers
       until:
