@@ -60,12 +60,22 @@
         enabled: false
         state: stopped
 
-    - name: Remove the backup jobs from the crontab
+    - name: Remove the cluster's entries from the crontab
       ansible.builtin.cron:
-        name: "{{ cluster_layout.client_dir }}/{{ item }}"
+        name: "{{ item }}"
         state: absent
-      loop: "{{ destroy_facts.units | select('match', 'paxos-backup') }}"
+      loop:
+        - "{{ cluster_layout.base_dir }} reboot"
+        - "{{ cluster_layout.base_dir }} periodic"
+        - "{{ cluster_layout.client_dir }}/paxos-backup"
+        - "{{ cluster_layout.client_dir }}/paxos-backup-verify"
       when: cluster_layout.manager == 'daemon' and 'crontab' in destroy_facts.commands
+
+    - name: Stop Supervisor
+      ansible.builtin.command:
+        argv: "{{ cluster_layout.control + ['shutdown'] }}"
+      changed_when: true
+      when: destroy_facts.has_supervisor
 
     # The data goes first, because without its configuration it could not be identified.
     - name: Remove the cluster's data, configuration and programs

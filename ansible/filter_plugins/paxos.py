@@ -544,6 +544,9 @@ def _host_problems(facts: Mapping[str, Any]) -> list[str]:
     problems += [f"{path} belongs to another user; choose another directory" for path in facts["foreign_dirs"]]
     if not facts["survives_logout"]:
         problems.append(f"would stop the services at logout; run `loginctl enable-linger` there as {facts['user']}")
+    layout = facts["layout"]
+    if layout["manager"] == "daemon" and not facts["has_supervisor"] and any(u["pid"] for u in facts["units"].values()):
+        problems.append(f"has daemons that Supervisor did not start; run `{layout['base_dir']}/daemonctl stop` there")
     if not facts["programs"]["is_executable"]:
         problems.append(f"cannot run programs in {facts['layout']['install_dir']} (noexec); set cluster_install_dir")
     directories = (facts["layout"][name] for name in ("install_dir", "node_dir", "state_dir"))

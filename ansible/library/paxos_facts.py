@@ -205,6 +205,14 @@ def survives_logout(manager: str, user: Any) -> bool:
     return manager == "system" or is_lingering(user)
 
 
+def list_commands() -> list[str]:
+    """Return the optional commands that this user can run. cron.allow or cron.deny may forbid crontab."""
+    commands = [command for command in ("crontab", "nft", "ss", "tar") if shutil.which(command)]
+    if "crontab" in commands and "not allowed" in run("sh", "-c", "LC_ALL=C crontab -l 2>&1 >/dev/null"):
+        commands.remove("crontab")
+    return commands
+
+
 def inspect_units(layout: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Return the state of each of the cluster's units that exists, by service."""
     units = {key: unit for key, unit in layout["units"].items() if os.path.exists(f"{layout['unit_dir']}/{unit}")}
@@ -369,7 +377,7 @@ def inspect_host(
         "machine": platform.machine(),
         "libc": list(platform.libc_ver()),
         "has_systemd": os.path.isdir("/run/systemd/system"),
-        "commands": [command for command in ("crontab", "nft", "ss", "tar") if shutil.which(command)],
+        "commands": list_commands(),
         "can_install_packages": can_install_packages,
         "survives_logout": survives_logout(layout["manager"], login),
         "is_default": is_root and is_default_cluster(name, layout),
@@ -385,6 +393,7 @@ def inspect_host(
         ),
         "config_file_system": find_mount(find_existing_ancestor(layout["node_dir"]), read("/proc/self/mounts"))[1],
         "foreign_dirs": find_foreign_directories(layout, "state_dir", "monitoring_dir"),
+        "has_supervisor": os.path.exists(f"{layout['run_dir']}/supervisord.conf"),
         "has_daemon_log": os.path.exists(f"{layout['run_dir']}/paxosnode.log"),
         "config": read(f"{layout['node_dir']}/cluster.yml"),
         "client_config": read(f"{layout['client_dir']}/cluster.yml"),

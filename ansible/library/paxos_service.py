@@ -23,7 +23,7 @@ options:
   state:
     description: With C(reloaded), a stopped service is started. By default, the state is not changed.
     choices: [started, stopped, restarted, reloaded]
-  enabled: {description: Whether the services start at boot. Daemons never do., type: bool}
+  enabled: {description: Whether the services start at boot., type: bool}
   log_lines: {description: The number of log lines to return., type: int, default: 0}
 """
 
@@ -55,12 +55,13 @@ def plan_commands(status: dict[str, str], state: str | None, enabled: bool | Non
     """Return the verbs and options that bring a unit into the desired state."""
     commands: list[tuple[str, ...]] = []
     is_running = status["ActiveState"] not in STOPPED_STATES
+    awaits_retry = status["ActiveState"] == "activating" and status.get("MainPID") == "0"
     file_state = status.get("UnitFileState")
     if enabled is not None and file_state != "static" and enabled != (file_state == "enabled"):
         commands.append(("enable" if enabled else "disable",))
     if state == "stopped":
         commands += [("stop",)] if is_running else []
-    elif state and (not is_running or status["ActiveState"] == "deactivating"):
+    elif state and (not is_running or awaits_retry or status["ActiveState"] == "deactivating"):
         commands.append(("start", "--no-block"))
     elif state == "restarted":
         # A separate stop waits for the old process, which would otherwise pass the caller's readiness check.
@@ -104,7 +105,7 @@ def main() -> None:
                 control(module, *command, name)
         result["changed"] |= bool(commands)
         is_untouched = all(command[0] in ("enable", "disable") for command in commands)
-        result["deployment"] = read_deployment(status["MainPID"]) if is_untouched else ""
+        result["deployment"] = read_deployment(status.get("MainPID", "0")) if is_untouched else ""
         if module.params["log_lines"]:
             command = [*layout["journal"], f"--lines={module.params['log_lines']}", f"--unit={name}"]
             result["log"] = module.run_command(command)[1]

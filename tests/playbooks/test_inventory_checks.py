@@ -219,7 +219,7 @@ def test_primary_backup_may_have_an_even_number_of_nodes() -> None:
 
 DATA = {"free_mb": 1000, "mount": "/var", "has_log": False, "entries": [], "file_system": "ext4", "is_writable": True}
 FACTS: dict[str, Any] = {
-    "layout": {"install_dir": "/opt/paxos", "node_dir": "/etc/paxos", "state_dir": "/var/lib/paxos"},
+    "layout": {"manager": "system", "install_dir": "/opt/paxos", "node_dir": "/etc/paxos", "state_dir": "/var/lib/paxos"},
     "python": [3, 11, 2],
     "python_executable": "/usr/bin/python3",
     "libc": ["glibc", "2.36"],

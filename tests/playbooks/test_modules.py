@@ -4,8 +4,8 @@ import ast
 import json
 import os
 import platform
+import re
 import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
@@ -158,19 +159,29 @@ def test_clusters_share_no_path_unit_or_account() -> None:
     assert all(len(layout["node_account"]) <= 32 for layout in layouts)
 
 
+@pytest.fixture(scope="module")
+def supervisor_wheel(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """Pack the installed Supervisor, which has the locked version."""
+    site_packages = Path(str(pytest.importorskip("supervisor").__file__)).parents[1]
+    return shutil.make_archive(str(tmp_path_factory.mktemp("wheel") / "supervisor"), "zip", site_packages, "supervisor")
+
+
 @pytest.fixture
-def layout(tmp_path: Path) -> Iterator[dict[str, Any]]:
+def layout(tmp_path: Path, supervisor_wheel: str) -> Iterator[dict[str, Any]]:
     """Yield the layout of a host that runs daemons, and stop them afterward."""
-    control = [sys.executable, str(shutil.copy(ANSIBLE / "roles/cluster/files/daemonctl", tmp_path))]
+    base = tmp_path / ("too-long-for-a-socket" * 6)
+    base.mkdir()
+    shutil.copy(supervisor_wheel, base / "supervisor.whl")
+    control = [sys.executable, str(shutil.copy(ANSIBLE / "roles/cluster/files/daemonctl", base))]
     units = {"job": "job.service"}
     yield {
         "manager": "daemon",
         "control": control,
         "journal": [*control, "log"],
-        "unit_dir": f"{tmp_path}/units",
+        "unit_dir": f"{base}/units",
         "units": units,
     }
-    subprocess.run([*control, "stop"], check=True)
+    subprocess.run([*control, "shutdown"], check=True)
 
 
 def start_daemon(layout: dict[str, Any], argv: list[str], **service: Any) -> dict[str, Any]:
@@ -193,51 +204,93 @@ def test_daemon_gets_its_exact_arguments_and_starts_only_once(layout: dict[str, 
     assert [result["changed"] for result in stops] == [True, False]
 
 
-def test_daemonctl_spares_a_process_that_reuses_the_id(layout: dict[str, Any], tmp_path: Path) -> None:
-    start_daemon(layout, ["sleep", "600"])
-    identity = tmp_path / "run" / "job.process"
-    _, start = identity.read_text().split(maxsplit=1)
-    subprocess.run([*layout["control"], "stop", "job"], check=True)
-    with subprocess.Popen(["sleep", "600"]) as stranger:
-        identity.write_text(f"{stranger.pid} {start}")
-        subprocess.run([*layout["control"], "stop", "job"], check=True)
-        is_running = stranger.poll() is None
-        stranger.kill()
-    assert is_running
+def daemonctl(layout: dict[str, Any], *arguments: str) -> str:
+    return subprocess.check_output([*layout["control"], *arguments], text=True).strip()
 
 
-def test_daemon_starts_after_a_power_loss_zeroes_its_process_file(layout: dict[str, Any], tmp_path: Path) -> None:
-    (tmp_path / "run").mkdir()
-    (tmp_path / "run" / "job.process").write_bytes(bytes(50))
-    assert start_daemon(layout, ["sleep", "600"]).get("changed")
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
 
 
-def test_daemon_is_found_although_daemonctl_died_during_the_start(layout: dict[str, Any], tmp_path: Path) -> None:
-    pid_file = tmp_path / "pid"
-    start_daemon(layout, ["sh", "-c", f"(sleep 600; :) & echo $! > {pid_file}"], settings={"PIDFile": pid_file})
-    group = os.getpgid(pid := int(pid_file.read_text()))
-    (tmp_path / "run" / "job.process").unlink()
+def has_exited(process: psutil.Process) -> bool:
     try:
-        assert f"MainPID={pid}\n" in subprocess.check_output([*layout["control"], "show"], text=True)
-        pid_file.write_text(str(os.getpid()))
-        assert "MainPID=0\n" in subprocess.check_output([*layout["control"], "show"], text=True)
-    finally:
-        pid_file.unlink()
-        os.killpg(group, signal.SIGKILL)
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
 
 
-@pytest.mark.parametrize("verb", ["start", "restart"])
-def test_daemonctl_starts_only_named_units(layout: dict[str, Any], tmp_path: Path, verb: str) -> None:
-    (tmp_path / "units").mkdir()
-    (tmp_path / "units" / "paxos-load.service").write_text("ExecStart=sleep 600")
+def wait_for_start(layout: dict[str, Any], count: int) -> psutil.Process:
+    """Return the job's process once it has started `count` times."""
+    wait_until(lambda: daemonctl(layout, "log").count("started") == count)
+    return psutil.Process(int(re.findall(r"started (\d+)", daemonctl(layout, "log"))[-1]))
+
+
+@pytest.fixture
+def job(layout: dict[str, Any]) -> psutil.Process:
+    """Start and enable a permanent service that logs its starts and graceful stops."""
+    script = "trap 'echo graceful; exit' TERM; echo started $$; while :; do sleep 1 & wait; done"
+    start_daemon(layout, ["sh", "-c", script], is_permanent=True)
+    return wait_for_start(layout, 1)
+
+
+def test_daemon_returns_after_a_crash(layout: dict[str, Any], job: psutil.Process) -> None:
+    job.kill()
+    assert f"MainPID={wait_for_start(layout, 2).pid}" in daemonctl(layout, "show")
+
+
+@pytest.mark.parametrize("command", ["kill --signal=KILL", "stop --no-block"])
+def test_injected_crash_lasts_until_it_is_healed(layout: dict[str, Any], job: psutil.Process, command: str) -> None:
+    daemonctl(layout, *command.split(), "job")
+    wait_until(lambda: daemonctl(layout, "is-active") == "inactive")
+    daemonctl(layout, "boot")  # cron runs this periodically.
+    assert has_exited(job) and daemonctl(layout, "is-active") == "inactive"
+    assert ("graceful" in daemonctl(layout, "log")) == command.startswith("stop")
+    daemonctl(layout, "start", "job")
+    wait_for_start(layout, 2)
+
+
+def test_boot_recovers_from_a_killed_supervisor_and_damaged_files(layout: dict[str, Any], job: psutil.Process) -> None:
+    run_dir = Path(job.cwd())
+    psutil.Process(job.ppid()).kill()
+    wait_until(lambda: has_exited(job))
+    for name in ("supervisord.conf", "supervisord.pid", "lib/supervisor/options.py"):
+        (run_dir / name).write_bytes(bytes(50))
+    daemonctl(layout, "boot")
+    wait_for_start(layout, 2)
+
+
+def test_disabled_daemon_does_not_start_at_boot(layout: dict[str, Any], job: psutil.Process) -> None:
+    supervisor = psutil.Process(job.ppid())
+    run_module("paxos_service", layout=layout, name="job.service", enabled=False)
+    daemonctl(layout, "shutdown")
+    assert has_exited(job)
+    wait_until(lambda: has_exited(supervisor))
+    daemonctl(layout, "boot")
+    assert daemonctl(layout, "is-active") == "inactive"
+
+
+def test_temporary_job_runs_once(layout: dict[str, Any]) -> None:
+    start_daemon(layout, ["sh", "-c", "echo no disk; false"])
+    wait_until(lambda: daemonctl(layout, "is-active") == "inactive")
+    for verb in ("shutdown", "boot"):
+        daemonctl(layout, verb)
+    assert (daemonctl(layout, "is-active"), daemonctl(layout, "log")) == ("inactive", "no disk")
+
+
+def test_daemon_that_keeps_failing_can_be_stopped(layout: dict[str, Any]) -> None:
+    start_daemon(layout, ["false"], is_permanent=True)
+    wait_until(lambda: daemonctl(layout, "is-active") == "activating")
+    assert run_module("paxos_service", layout=layout, name="job.service", state="stopped")["changed"]
+    assert daemonctl(layout, "is-active") == "inactive"
+
+
+@pytest.mark.parametrize("verb", ["start", "restart", "enable"])
+def test_daemonctl_starts_only_named_units(layout: dict[str, Any], verb: str) -> None:
     result = subprocess.run([*layout["control"], verb], capture_output=True, text=True, check=False)
-    assert not (tmp_path / "run" / "paxos-load.process").exists()
-    assert f"{verb} requires a unit" in result.stderr
-
-
-def test_daemon_that_fails_to_start_is_reported_with_its_output(layout: dict[str, Any], tmp_path: Path) -> None:
-    result = start_daemon(layout, ["sh", "-c", "echo no disk; false"], settings={"PIDFile": tmp_path / "pid"})
-    assert "job failed to start:\nno disk" in result["msg"]
+    assert result.returncode and f"{verb} requires a unit" in result.stderr
 
 
 def test_programs_for_the_hosts_use_no_syntax_newer_than_python_3_8() -> None:

@@ -22,7 +22,7 @@
   ansible.builtin.cron:
     name: "{{ backup_service.argv[0] }}"
     special_time: "{{ backup_job.calendar }}"
-    job: "{{ cluster_layout.control | join(' ') }} start {{ cluster_layout.units[backup_job.name] }}"
+    job: "{{ cluster_cron_control }} start {{ cluster_layout.units[backup_job.name] }}"
   when: cluster_layout.manager == 'daemon' and backup_can_use_cron
 
 - name: Report that the job is not scheduled

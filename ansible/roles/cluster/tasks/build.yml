@@ -21,14 +21,12 @@
   become: false
   delegate_to: localhost
   vars:
-    cluster_pip: "{{ ansible_playbook_python | quote }} -m pip --disable-pip-version-check --no-input --quiet"
-    cluster_pip_locked: "--require-hashes --only-binary=:all: --no-deps"
     cluster_backend_dir: "{{ cluster_cache_dir }}/backend"
   block:
     - name: Download the build backend
       ansible.builtin.command:
         cmd: >-
-          {{ cluster_pip }} download {{ cluster_pip_locked }} --dest {{ cluster_backend_dir | quote }}
+          {{ cluster_download }} --dest {{ cluster_backend_dir | quote }}
           --requirement {{ cluster_lock_dir | quote }}/build.txt
         creates: "{{ cluster_backend_dir }}/hatchling-*.whl"
 
@@ -39,7 +37,7 @@
           set -e
           wheels=$(mktemp -d download.XXXXXX)
           trap 'rm -r "$wheels"' EXIT
-          {{ cluster_pip }} download {{ cluster_pip_locked }} --dest "$wheels" --requirement {{ cluster_lock_file | quote }} \
+          {{ cluster_download }} --dest "$wheels" --requirement {{ cluster_lock_file | quote }} \
             --requirement {{ cluster_repository | quote }}/requirements/installer.txt \
             --implementation cp --python-version {{ item.split('-')[0] | quote }} --platform manylinux2014_{{ cluster_architecture }} \
             {% for glibc in range(item.split('-')[2].split('.')[1] | int, 16, -1) %} --platform manylinux_2_{{ glibc }}_{{ cluster_architecture }}{% endfor +%}

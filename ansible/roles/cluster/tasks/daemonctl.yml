@@ -1,4 +1,14 @@
 ---
+- name: Download Supervisor
+  ansible.builtin.command:
+    cmd: "{{ cluster_download }} --dest {{ cluster_supervisor_dir | quote }} --requirement {{ cluster_supervisor_lock | quote }}"
+  when: cluster_supervisor_dir | list_files('*.whl') | length == 0
+  changed_when: false
+  check_mode: false
+  become: false
+  delegate_to: localhost
+  throttle: 1
+
 - name: Install daemonctl
   paxos_files:
     files:
@@ -6,3 +16,20 @@
       - path: "{{ cluster_layout.base_dir }}/daemonctl"
         content: "{{ lookup('ansible.builtin.file', 'daemonctl', rstrip=false) }}"
         mode: "0700"
+
+- name: Upload Supervisor
+  ansible.builtin.copy:
+    src: "{{ query('ansible.builtin.fileglob', cluster_supervisor_dir ~ '/*.whl') | first }}"
+    dest: "{{ cluster_layout.base_dir }}/supervisor.whl"
+    mode: "0600"
+  diff: false
+
+# The periodic entry covers a home directory that is mounted late, and a Supervisor that was killed.
+- name: Have cron start Supervisor
+  ansible.builtin.cron:
+    name: "{{ cluster_layout.base_dir }} {{ item }}"
+    special_time: "{{ item if item == 'reboot' else omit }}"
+    minute: "{{ omit if item == 'reboot' else '*/5' }}"
+    job: "exec >/dev/null 2>&1; {{ cluster_cron_control }} boot"
+  loop: [reboot, periodic]
+  when: "'crontab' in cluster_machine.facts.commands"

@@ -30,6 +30,14 @@ cluster_lock_dir: "{{ cluster_source_dir if (cluster_source_dir ~ '/requirements
 cluster_lock_file: "{{ cluster_lock_dir }}/{{ 'etcd' if cluster_application == 'etcd' else 'runtime' }}.txt"
 cluster_lock_digest: "{{ lookup('ansible.builtin.file', cluster_lock_file, cluster_lock_dir ~ '/build.txt') | hash('sha256') }}"
 cluster_cache_dir: "{{ [playbook_dir, cluster_build_dir | expanduser, cluster_lock_digest[:12]] | path_join }}"
+cluster_download: >-
+  {{ ansible_playbook_python | quote }} -m pip --disable-pip-version-check --no-input --quiet --retries 1 --timeout 10
+  download --require-hashes --only-binary=:all: --no-deps
+cluster_supervisor_lock: "{{ cluster_repository }}/requirements/supervisor.txt"
+cluster_supervisor_dir: >-
+  {{ [playbook_dir, cluster_build_dir | expanduser, (lookup('ansible.builtin.file', cluster_supervisor_lock) | hash('sha256'))[:12]] | path_join }}
+# How cron runs daemonctl. If the host has cleaned a scratch directory, another user may have recreated it.
+cluster_cron_control: cd {{ cluster_layout.base_dir }} && test -O . && {{ cluster_layout.control[0] }} daemonctl
 cluster_inspect_service_script: "{{ lookup('ansible.builtin.file', cluster_repository ~ '/ansible/roles/cluster/files/inspect-service.sh') }}"
 cluster_application_build: "{{ cluster_application_built.stdout | default('{}') | from_json }}"
 cluster_home: "{{ cluster_layout.install_dir }}/{{ cluster_release.release }}"
