@@ -1,8 +1,9 @@
 ---
-# Deploy a cluster and its monitoring. This playbook is idempotent. See docs/operations.md.
+# Deploy a cluster and its monitoring. This playbook is idempotent, and leaves out hosts that are down. See docs/operations.md.
 #
 #   ansible-playbook deploy.yml                       deploy to inventories/lab
 #   ansible-playbook deploy.yml --check --diff        preview the changes
+#   ansible-playbook deploy.yml --limit node2         deploy to some hosts of an existing cluster
 #   ansible-playbook deploy.yml --tags monitoring     deploy only the monitoring; other tags: grafana, nodes, clients
 #   ansible-playbook deploy.yml --tags verify         verify the deployment without changing any host
 #   ansible-playbook deploy.yml -e deploy_stop_all=yes   stop all nodes to change a cluster-wide setting
@@ -12,9 +13,12 @@
   ansible.builtin.import_playbook: prepare.yml
   vars:
     prepare_monitoring: true
+    preflight_may_be_partial: >-
+      {{ not (scale_members is defined or paxosnode_restore_from | default('') or deploy_stop_all | default(false) | bool
+              or (ansible_run_tags | list == ['verify'] and ansible_limit is not defined)) }}
 
 - name: Restart nodes whose release or configuration changed, one at a time
-  hosts: paxosnodes
+  hosts: paxosnodes:&available_hosts
   gather_facts: false
   become: true
   serial: 1
@@ -28,7 +32,7 @@
       when: paxosnode_is_outdated
 
 - name: Verify the nodes
-  hosts: paxosnodes
+  hosts: paxosnodes:&available_hosts
   gather_facts: false
   become: true
   tags: [nodes, verify]
@@ -43,10 +47,10 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: cleanup
-      when: cluster_release is defined
+      when: cluster_release is defined and paxosnode_deferral.msg is not defined # that node still runs an old one
 
 - name: Configure the clients
-  hosts: clients
+  hosts: clients:&available_hosts
   gather_facts: false
   become: true
   tags: [clients]
@@ -54,7 +58,7 @@
     - role: bankclient
 
 - name: Deploy node_exporter
-  hosts: all
+  hosts: available_hosts
   gather_facts: false
   become: true
   tags: [monitoring]
@@ -62,7 +66,7 @@
     - role: node_exporter
 
 - name: Deploy Prometheus, Alertmanager and Grafana
-  hosts: monitoring
+  hosts: monitoring:&available_hosts
   gather_facts: false
   become: true
   tags: [monitoring]
@@ -72,7 +76,7 @@
       tags: [grafana]
 
 - name: Verify the cluster
-  hosts: clients
+  hosts: clients:&available_hosts
   gather_facts: false
   become: true
   tags: [verify]

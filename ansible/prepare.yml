@@ -18,7 +18,7 @@
         tasks_from: preflight_hosts
 
 - name: Run cluster preflight checks
-  hosts: paxosnodes
+  hosts: paxosnodes:&available_hosts
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -31,7 +31,7 @@
 
 # This precedes the first change to any host. deploy.yml enables it; upgrade.yml does not touch monitoring.
 - name: Check for existing monitoring services
-  hosts: all
+  hosts: available_hosts
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -61,7 +61,7 @@
         - inventory_hostname in groups['monitoring']
 
 - name: Prepare hosts that run daemons
-  hosts: all
+  hosts: available_hosts
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -74,7 +74,7 @@
       when: cluster_layout.manager == 'daemon' and ansible_run_tags | list != ['verify']
 
 - name: Install the software
-  hosts: paxosnodes:clients
+  hosts: paxosnodes:clients:&available_hosts
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -91,7 +91,7 @@
         tasks_from: release
 
 - name: Configure the nodes
-  hosts: paxosnodes
+  hosts: paxosnodes:&available_hosts
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -101,7 +101,7 @@
 
 # Stop the nodes only after the release and the configuration have been validated. Otherwise they might fail to start again.
 - name: Stop all nodes if deploy_stop_all is set
-  hosts: paxosnodes
+  hosts: paxosnodes:&available_hosts
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -119,7 +119,7 @@
 # This must follow the node preflight checks. The tools of a release that is too old for the cluster cannot even take a
 # backup.
 - name: Activate the release's command-line tools
-  hosts: paxosnodes:clients
+  hosts: paxosnodes:clients:&available_hosts
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -131,7 +131,7 @@
         tasks_from: commands
 
 - name: Start stopped nodes
-  hosts: paxosnodes
+  hosts: paxosnodes:&available_hosts
   gather_facts: false
   become: true
   any_errors_fatal: true

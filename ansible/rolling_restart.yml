@@ -108,7 +108,7 @@
       vars:
         rolling_nodes: "{{ (cluster_compared.stdout | from_json).nodes.values() }}"
         rolling_new_leader: "{{ rolling_nodes | selectattr('role', 'equalto', 'leader') | map(attribute='node') | join(', ') }}"
-        rolling_changes: "{{ groups['paxosnodes'] | map('extract', hostvars, 'paxosnode_rounds_won') | map('length') | sum }}"
+        rolling_changes: "{{ groups['paxosnodes'] | map('extract', hostvars) | map(attribute='paxosnode_rounds_won', default=[]) | map('length') | sum }}"
         rolling_profile: "{{ cluster_profile | default('default') }}"
       when: not ansible_check_mode
       run_once: true

@@ -173,9 +173,6 @@ def machine_problems(
     problems = []
     shared_dirs: dict[str, str] = {}
     for host, result in results.items():
-        if result.get("unreachable"):
-            problems.append(f"{host} cannot be reached: {_summarize_error(str(result.get('msg', '')))}")
-            continue
         if not (facts := result.get("facts")):
             problems.append(f"{host}: {_summarize_error(str(result.get('msg', result)))}")
             continue
@@ -194,6 +191,50 @@ def machine_problems(
             texts += port_problems(facts, [hosts[host].get(kind) for kind in ("port", "http_port", "etcd_port")])
         problems += [f"{host}: {text}" for text in texts]
     return problems
+
+
+def plan_deployment(hostvars: Any, groups: Mapping[str, list[str]], may_be_partial: bool) -> dict[str, Any]:
+    """Decide which hosts a playbook leaves out, once the hosts that --limit selects have been inspected.
+
+    A deployment is partial if a host is unreachable or a node is not selected. Such a host may hold the cluster's data,
+    so a partial deployment also leaves out the nodes that have none.
+
+    Returns:
+        `is_partial`, the reason for each `skipped` host, and the `problems` that keep the playbook from proceeding.
+    """
+    results, nodes = {host: hostvars[host].get("cluster_machine") for host in groups["all"]}, groups["paxosnodes"]
+    skipped = {host: "is not selected by --limit" for host, result in results.items() if not result}
+    for host, result in results.items():
+        if result and result.get("unreachable"):
+            skipped[host] = f"cannot be reached: {_summarize_error(str(result.get('msg', '')))}"
+    missing = [f"{host} {reason}" for host, reason in skipped.items() if host in nodes or results[host]]
+    if not missing:
+        return {"is_partial": False, "skipped": skipped, "problems": []}
+    empty = [host for host in nodes if (facts := (results[host] or {}).get("facts")) and not facts["data"]["has_log"]]
+    skipped |= dict.fromkeys(empty, "has no data, and a partial deployment creates none")
+    selected = [host for host in nodes if results[host]] or groups["all"]
+    problems = []
+    if not may_be_partial:
+        problems = [*missing, "this operation needs all hosts; deploy.yml without options starts the reachable nodes"]
+    elif skipped.keys() >= set(selected):
+        problems = missing + [f"{host} {skipped[host]}" for host in empty]
+    return {"is_partial": True, "skipped": skipped, "problems": problems}
+
+
+def readiness_problems(report: str, ignored_ids: Collection[int] = ()) -> list[str]:
+    """Describe the nodes that are not ready, given the JSON output of `paxosctl status` or `paxosctl verify`."""
+    return [
+        f"node {node} is not ready: {status.get('error') or status.get('not_ready') or 'it is recovering its log'}"
+        for node, status in json.loads(report)["nodes"].items()
+        if not status.get("ready") and int(node) not in ignored_ids
+    ]
+
+
+def has_quorum_without(report: str, node_id: int) -> bool:
+    """Return whether a majority of the members would still be ready, given the JSON output of `paxosctl status`."""
+    ready = {int(node): status for node, status in json.loads(report)["nodes"].items() if status.get("ready")}
+    memberships = [{member["node"] for member in status["members"]} for status in ready.values()]
+    return bool(ready) and all(2 * len(members & (ready.keys() - {node_id})) > len(members) for members in memberships)
 
 
 def port_problems(facts: Mapping[str, Any], ports: Iterable[int | str | None]) -> list[str]:
@@ -643,6 +684,7 @@ def _summarize_error(text: str) -> str:
         ("Connection refused", "the SSH connection was refused; check the address and that sshd is running"),
         ("timed out", "no response; check the address and that the host is up"),
         ("No route to host", "no response; check the address and that the host is up"),
+        ("UNKNOWN port 65535", "the jump host cannot connect to it; check the address and that the host is up"),
         ("Could not resolve hostname", "its name does not resolve; set ansible_host to its IP address"),
         ("password is required", NO_SUDO),
         ("Missing sudo password", NO_SUDO),
@@ -689,6 +731,9 @@ class FilterModule:
             "unconfigured_inventory_problem": unconfigured_inventory_problem,
             "inventory_problems": inventory_problems,
             "machine_problems": machine_problems,
+            "plan_deployment": plan_deployment,
+            "readiness_problems": readiness_problems,
+            "has_quorum_without": has_quorum_without,
             "port_problems": port_problems,
             "cluster_nodes": cluster_nodes,
             "console_scripts": console_scripts,

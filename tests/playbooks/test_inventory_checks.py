@@ -2,6 +2,7 @@
 
 import copy
 import importlib.util
+import json
 from pathlib import Path
 from typing import Any
 
@@ -253,10 +254,6 @@ def make_facts(**changes: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("result", "message"),
     [
-        pytest.param(
-            {"unreachable": True, "msg": "ssh: Permission denied (publickey)."}, "SSH authentication failed", id="key"
-        ),
-        pytest.param({"unreachable": True, "msg": "ssh: Connection timed out"}, "no response", id="off"),
         pytest.param({"msg": "sudo: a password is required"}, "--ask-become-pass", id="sudo wants a password"),
         pytest.param(make_facts(python=[3, 10, 12]), "has Python 3.10.12", id="an old Python"),
         pytest.param({"msg": "Task failed: Missing sudo password"}, "ansible_become: false", id="no sudo"),
@@ -284,6 +281,70 @@ def make_facts(**changes: Any) -> dict[str, Any]:
 def test_unusable_host_is_reported(result: dict[str, Any], message: str) -> None:
     (problem,) = find_machine_problems(result)
     assert problem.startswith("node1") and message in problem
+
+
+def make_plan(states: str, may_be_partial: bool = True) -> dict[str, Any]:
+    """Plan a deployment, given one word for each of `HOSTS`."""
+    variables = {
+        "data": {"cluster_machine": make_facts(data=DATA | {"has_log": True})},
+        "empty": {"cluster_machine": make_facts()},
+        "off": {"cluster_machine": {"unreachable": True, "msg": "ssh: Connection timed out"}},
+        "denied": {"cluster_machine": {"unreachable": True, "msg": "ssh: Permission denied (publickey)."}},
+        "excluded": {},
+    }
+    hostvars = {host: variables[state] for host, state in zip(HOSTS, states.split(), strict=True)}
+    return dict(paxos.plan_deployment(hostvars, GROUPS | {"all": list(HOSTS)}, may_be_partial))
+
+
+@pytest.mark.parametrize(
+    ("states", "is_partial", "skipped"),
+    [
+        ("empty empty empty empty", False, ""),
+        ("empty empty empty excluded", False, "monitor"),
+        ("data data off empty", True, "node3"),
+        ("data data data off", True, "monitor"),
+        ("data empty off empty", True, "node2 node3"),
+        ("data empty excluded empty", True, "node2 node3"),
+        ("excluded excluded excluded empty", True, "node1 node2 node3"),
+    ],
+)
+def test_partial_deployment_includes_only_existing_nodes(states: str, is_partial: bool, skipped: str) -> None:
+    plan = make_plan(states)
+    assert (plan["is_partial"], sorted(plan["skipped"]), plan["problems"]) == (is_partial, skipped.split(), [])
+    assert bool(make_plan(states, may_be_partial=False)["problems"]) == is_partial
+
+
+@pytest.mark.parametrize(
+    ("states", "message"),
+    [
+        ("empty empty off empty", "node3 cannot be reached: no response"),
+        ("empty empty empty off", "node1 has no data"),
+        ("empty excluded excluded excluded", "node2 is not selected by --limit"),
+        ("denied denied denied empty", "node1 cannot be reached: SSH authentication failed"),
+        ("excluded excluded excluded off", "monitor cannot be reached"),
+    ],
+)
+def test_partial_deployment_with_nothing_to_start_is_refused(states: str, message: str) -> None:
+    assert message in "; ".join(make_plan(states)["problems"])
+
+
+@pytest.mark.parametrize(
+    ("members", "ready", "expected"),
+    [
+        ("1", "1", False),
+        ("123", "", False),
+        ("123", "12", False),
+        ("123", "123", True),
+        ("123", "1245", False),
+        ("1234", "123", False),
+        ("12345", "123", False),
+        ("12345", "1234", True),
+    ],
+)
+def test_restart_needs_a_majority_of_other_members(members: str, ready: str, expected: bool) -> None:
+    status = {"ready": True, "members": [{"node": int(node)} for node in members]}
+    nodes = {node: status if node in ready else {"error": "timed out"} for node in "12345"}
+    assert paxos.has_quorum_without(json.dumps({"nodes": nodes}), 1) is expected
 
 
 def test_host_needs_capabilities_but_no_particular_system() -> None:

@@ -48,6 +48,8 @@
   ansible.builtin.include_role:
     name: cluster
     tasks_from: stop_load
+  vars:
+    cluster_skipped_ids: "{{ cluster_inventory_nodes | map(attribute='id') }}" # a backup needs no particular node
   # A test restore must also work when the cluster is down.
   when: cluster_test_load_enabled | bool or not backup_is_verification | default(false)
 

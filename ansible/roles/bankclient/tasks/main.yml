@@ -50,5 +50,5 @@
   until: bankclient_etcd_read.json.header.revision is defined
   retries: 5
   delay: 1
-  when: not ansible_check_mode
+  when: not ansible_check_mode and cluster_inventory_nodes[cluster_etcd_urls.index(item)].id not in cluster_skipped_ids
   tags: [verify]

@@ -1,9 +1,9 @@
 ---
 # Run cluster-wide checks before any node is modified, then issue certificates. Run this on the nodes, after preflight_hosts.yml.
 
-- name: Combine the facts of all nodes
+- name: Combine the facts of the nodes
   ansible.builtin.set_fact:
-    cluster_found: "{{ dict(groups['paxosnodes'] | zip(groups['paxosnodes'] | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
+    cluster_found: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
   run_once: true
 
 - name: Check that restoring a backup would not overwrite data
@@ -31,10 +31,18 @@
     cluster_problems: >-
       {{ cluster_config_content | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_new_ids)
          + (cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default('')))
-         + ([] if paxosnode_restore_from | default('') | length > 0 else cluster_machines | bootstrap_problems(groups['paxosnodes'], cluster_name | string)) }}
-    cluster_machines: "{{ dict(groups['all'] | zip(groups['all'] | map('extract', hostvars, ['cluster_machine', 'facts']) | map('default', none))) }}"
+         + ([] if paxosnode_restore_from | default('') | length > 0 else cluster_machines | bootstrap_problems(ansible_play_hosts, cluster_name | string)) }}
+    cluster_machines: "{{ dict(groups['available_hosts'] | zip(groups['available_hosts'] | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
     cluster_ids: "{{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
+  run_once: true
+
+- name: Reject a membership change in a partial deployment
+  ansible.builtin.fail:
+    msg: >-
+      The inventory's nodes differ from the deployed ones. A membership change needs all hosts, but
+      {{ cluster_plan.skipped.items() | map('join', ' ') | join('; ') }}. No changes were made.
+  when: cluster_plan.is_partial and cluster_found | changes_members(cluster_config_content)
   run_once: true
 
 - name: Check whether half or more of the node addresses can change

@@ -2,6 +2,11 @@
 - name: Check that the hosts belong to this cluster
   ansible.builtin.import_tasks: preflight_owner.yml
 
+- name: Decide which hosts to leave out
+  ansible.builtin.set_fact:
+    cluster_plan: "{{ hostvars | plan_deployment(groups, preflight_may_be_partial | default(false)) }}"
+  run_once: true
+
 - name: Run host preflight checks
   ansible.builtin.fail:
     msg: |-
@@ -10,8 +15,25 @@
       - {{ problem }}
       {% endfor %}
   vars:
-    cluster_results: "{{ dict(ansible_play_hosts_all | zip(ansible_play_hosts_all | map('extract', hostvars, 'cluster_machine'))) }}"
+    # If the playbook stops anyway, it reports the problems of every reachable host.
+    cluster_checked: >-
+      {{ ansible_play_hosts_all | map('extract', hostvars) | rejectattr('cluster_machine.unreachable', 'defined') | map(attribute='inventory_hostname')
+         | reject('in', [] if cluster_plan.problems else cluster_plan.skipped) }}
+    cluster_results: "{{ dict(cluster_checked | zip(cluster_checked | map('extract', hostvars, 'cluster_machine'))) }}"
     cluster_problems: >-
-      {{ cluster_results | machine_problems(cluster_inventory_hosts, groups, cluster_python_archive | length > 0, cluster_allow_network_storage | bool) }}
+      {{ cluster_plan.problems
+         + cluster_results | machine_problems(cluster_inventory_hosts, groups, cluster_python_archive | length > 0, cluster_allow_network_storage | bool) }}
   when: cluster_problems | length > 0
   run_once: true
+
+- name: Name the hosts that are left out
+  ansible.builtin.debug:
+    msg: "{{ cluster_plan.skipped.items() | map('join', ' ') }}"
+  when: cluster_plan.is_partial
+  run_once: true
+
+- name: Select the other hosts for the remaining plays
+  ansible.builtin.group_by:
+    key: available_hosts
+  changed_when: false
+  when: inventory_hostname not in cluster_plan.skipped

@@ -62,7 +62,7 @@
       ansible.builtin.wait_for:
         path: "{{ cluster_layout.run_dir }}/{{ cluster_auction }}.prom"
         search_regex: bankclient_request_duration_seconds_count\S* [1-9]
-        timeout: 60
+        timeout: 20
         msg: >-
           The test load received no replies. Check that the cluster is available, and run this on {{ inventory_hostname }}:
           {{ cluster_layout.journal | join(' ') }} --unit={{ cluster_layout.units['paxos-load'] }}

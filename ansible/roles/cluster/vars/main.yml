@@ -54,3 +54,6 @@ cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_cert_dir ~ '/ca.revo
 # IDs of the nodes that join an existing cluster with an empty data directory.
 cluster_new_ids: >-
   {{ cluster_inventory_nodes | selectattr('host', 'in', paxosnode_init_hosts | default([]) + [replace_node | default('')]) | map(attribute='id') }}
+# preflight_hosts.yml replaces this with a fact that names the hosts to leave out.
+cluster_plan: {is_partial: false, skipped: {}}
+cluster_skipped_ids: "{{ cluster_inventory_nodes | selectattr('host', 'in', cluster_plan.skipped) | map(attribute='id') }}"

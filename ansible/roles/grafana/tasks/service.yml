@@ -10,14 +10,17 @@
       {{ grafana_settings is changed or grafana_package | default({}) is changed
          or grafana_provisioning.changed_paths | intersect(grafana_provisioning_files.values()) | length > 0 }}
 
-- name: Wait for Grafana to become healthy
-  ansible.builtin.uri:
-    url: "{{ grafana_api_url }}/health"
-    use_proxy: false
-  register: grafana_health
-  until: grafana_health is succeeded
-  retries: 90
-  delay: 2
+- name: Wait until Grafana is healthy
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: poll
+  vars:
+    cluster_poll:
+      goal: Grafana is healthy
+      url: "{{ grafana_api_url }}/health"
+      timeout: 180
+    cluster_poll_problem: >-
+      {{ cluster_response.msg if cluster_response.status != 200 else '' }}
 
 - name: Check whether Grafana accepts the admin password
   ansible.builtin.uri:

@@ -14,7 +14,7 @@
         url: "{{ grafana_api_url }}/datasources/uid/paxos-prometheus/health"
       register: grafana_datasource
       until: grafana_datasource.status in [200, 401]
-      retries: 15
+      retries: 10
       delay: 2
 
     - name: Check that every dashboard is loaded

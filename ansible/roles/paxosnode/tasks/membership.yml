@@ -1,16 +1,22 @@
 ---
-- name: Wait for the node's HTTP endpoint
-  ansible.builtin.uri:
-    url: "{{ paxosnode_api_url }}/status"
-    use_proxy: false
-    client_cert: "{{ paxosnode_cert or omit }}"
-    client_key: "{{ paxosnode_key or omit }}"
-    validate_certs: false # the host connects to its own node
-    timeout: 3
-  register: paxosnode_responses
-  until: paxosnode_responses is succeeded
-  retries: "{{ paxosnode_ready_timeout }}"
-  delay: 1
+- name: Wait until the node responds
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: poll
+  vars:
+    cluster_poll:
+      goal: the node responds
+      url: "{{ paxosnode_api_url }}/status"
+      cert: "{{ paxosnode_cert }}"
+      key: "{{ paxosnode_key }}"
+      timeout: "{{ paxosnode_ready_timeout }}"
+    cluster_poll_problem: >-
+      {{ cluster_response.msg if cluster_response.status != 200 else '' }}
+
+- name: Report what may delay the membership change
+  ansible.builtin.debug:
+    msg: "{{ cluster_response.json.not_ready | default('the node is recovering its log') }}"
+  when: not cluster_response.json.ready
 
 - name: Apply the membership change
   ansible.builtin.command:

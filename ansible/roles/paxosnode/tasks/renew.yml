@@ -15,19 +15,19 @@
     files: "{{ paxosnode_certificate_files }}"
 
 - name: Wait until the node loads the new certificate
-  ansible.builtin.uri:
-    url: "{{ paxosnode_api_url }}/metrics"
-    use_proxy: false
-    client_cert: "{{ paxosnode_cert or omit }}"
-    client_key: "{{ paxosnode_key or omit }}"
-    validate_certs: false # the host connects to its own node
-    return_content: true
-  register: paxosnode_after
-  until:
-    - paxosnode_after is succeeded
-    - paxosnode_after.content | regex_search(paxosnode_end) != paxosnode_before.content | default('') | regex_search(paxosnode_end)
-  retries: "{{ paxosnode_ready_timeout }}"
-  delay: 1
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: poll
   vars:
+    cluster_poll:
+      goal: the node loads the new certificate
+      url: "{{ paxosnode_api_url }}/metrics"
+      cert: "{{ paxosnode_cert }}"
+      key: "{{ paxosnode_key }}"
+      timeout: "{{ paxosnode_ready_timeout }}"
+    cluster_poll_problem: >-
+      {{ cluster_response.msg if cluster_response.status != 200
+         else '' if cluster_response.content | regex_search(paxosnode_end) != paxosnode_before.content | default('') | regex_search(paxosnode_end)
+         else 'the node still uses its old certificate' }}
     paxosnode_end: "(?m)^paxos_certificate_expiry_timestamp_seconds.*"
   when: cluster_security == 'tls' and not ansible_check_mode

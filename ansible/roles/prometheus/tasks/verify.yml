@@ -8,21 +8,25 @@
 - name: Query the Prometheus API
   when: prometheus_install_method != 'existing' and not ansible_check_mode
   block:
-    - name: Wait until all nodes are scraped
-      ansible.builtin.uri:
-        url: http://127.0.0.1:{{ prometheus_port }}/api/v1/targets?state=active
-        use_proxy: false
-        return_content: true
-      register: prometheus_targets
-      until:
-        - prometheus_targets is succeeded
-        - prometheus_required_targets | selectattr('labels.job', 'equalto', 'paxosnode') | length == groups['paxosnodes'] | length
-        - prometheus_required_targets | rejectattr('health', 'equalto', 'up') | length == 0
+    - name: Wait until the hosts are scraped
+      ansible.builtin.import_role:
+        name: cluster
+        tasks_from: poll
       vars:
-        # Benchmarks and extra jobs may be down without failing the deployment.
-        prometheus_required_targets: "{{ prometheus_targets.json.data.activeTargets | selectattr('labels.job', 'in', ['paxosnode', 'machine']) }}"
-      retries: 40
-      delay: 1
+        cluster_poll:
+          goal: the hosts are scraped
+          url: http://127.0.0.1:{{ prometheus_port }}/api/v1/targets?state=active
+          timeout: 60
+        cluster_poll_problem: >-
+          {{ cluster_response.msg if cluster_response.status != 200
+             else 'Prometheus has not discovered the nodes'
+             if prometheus_targets | selectattr('labels.job', 'equalto', 'paxosnode') | length != groups['paxosnodes'] | length
+             else prometheus_failing_targets | map(attribute='lastError') | map('default', 'a target has not been scraped yet', true) | unique | join('; ') }}
+        prometheus_targets: "{{ cluster_response.json.data.activeTargets }}"
+        # Benchmarks, extra jobs and the hosts that are left out may be down without failing the deployment.
+        prometheus_failing_targets: >-
+          {{ prometheus_targets | selectattr('labels.job', 'in', ['paxosnode', 'machine']) | rejectattr('health', 'equalto', 'up')
+             | rejectattr('labels.node', 'in', cluster_plan.skipped | list + cluster_skipped_ids | map('string')) }}
 
     - name: Wait until the rules are loaded and healthy
       ansible.builtin.uri:
