@@ -14,6 +14,12 @@ def list_files(directory: str, pattern: str) -> list[str]:
     return sorted(str(path.relative_to(directory)) for path in Path(directory).glob(pattern))
 
 
+def file_digest(path: str) -> str:
+    """Return the SHA-256 digest of a file on the controller."""
+    with Path(path).expanduser().open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
 def copy_files(names: Iterable[str], source: str, destination: str, **attributes: str) -> list[dict[str, str]]:
     """Describe copies of the named files in the directory `source`. Private keys are marked as secrets."""
     return [
@@ -75,6 +81,19 @@ def archive_dir(archive: Mapping[str, str], layout: Mapping[str, Any]) -> str:
     return f"{layout['install_dir']}/paxos-programs/{archive['name']}-{version}"
 
 
+def superseded_archives(archive: Mapping[str, str], facts: Mapping[str, Any]) -> list[str]:
+    """Return the directories on the host that hold other versions of an archive, unless its `binary` is in them."""
+    current = archive_dir(archive, facts["layout"])
+    versions = [path for path in facts["programs"]["archives"] if Path(path).name.startswith(f"{archive['name']}-")]
+    return [path for path in versions if path != current and not archive["binary"].startswith(path)]
+
+
+def installation_mb(path: str) -> int:
+    """Return the space that a tar archive and its contents take together, in MB."""
+    with tarfile.open(path) as archive:
+        return (Path(path).stat().st_size + sum(member.size for member in archive)) >> 20
+
+
 def archived_python_version(path: str) -> str:
     """Return the version, such as "3.13", of the interpreter in the archive's TOP/bin, or "" if there is none."""
     with tarfile.open(path) as archive:
@@ -95,11 +114,14 @@ class FilterModule:
         """Return the filters by name."""
         functions = (
             list_files,
+            file_digest,
+            installation_mb,
             copy_files,
             link_files,
             absent_files,
             unit_file,
             archive_dir,
+            superseded_archives,
             archived_python_version,
             certificate_fingerprints,
         )

@@ -19,6 +19,7 @@ NODE_COUNTS = (1, 3, 5, 7, 9)
 PLACEHOLDER = "CHANGE_ME"
 PYTHON_MIN = (3, 11)
 FREE_MB_MIN = 100
+RELEASE_MB = 150
 GLIBC_MIN = (2, 17)
 NETWORK_FILE_SYSTEMS = re.compile(r"nfs4?|cifs|smb3|afs|ceph|lustre|gpfs|beegfs|9p|fuse\.(sshfs|glusterfs|ceph-fuse)")
 
@@ -172,6 +173,7 @@ def machine_problems(
     """
     problems = []
     shared_dirs: dict[str, str] = {}
+    shared_releases = 0  # Each host installs its own copy, also in a shared home directory.
     for host, result in results.items():
         if not (facts := result.get("facts")):
             problems.append(f"{host}: {_summarize_error(str(result.get('msg', result)))}")
@@ -184,6 +186,10 @@ def machine_problems(
             texts.append("does not know the cluster's ports; include a node in --limit")
         if host in groups.get("paxosnodes", []) + groups.get("clients", []):
             texts += _python_problems(facts, has_python_archive)
+            if not facts["programs"]["complete"]:
+                is_remote = bool(NETWORK_FILE_SYSTEMS.fullmatch(facts["programs"]["file_system"]))
+                shared_releases += is_remote
+                texts += space_problems(facts, RELEASE_MB * (shared_releases if is_remote else 1))
             if not (facts["config"] or facts["client_config"]):  # Later, the cluster's own benchmark may be listening.
                 texts += port_problems(facts, [hosts[host].get(kind) for kind in ("bench_port", "agent_port")])
         if host in groups.get("paxosnodes", []):
@@ -344,7 +350,7 @@ def bootstrap_problems(machines: Mapping[str, Mapping[str, Any] | None], nodes: 
     }
     if any((machines[host] or {}).get("data", {}).get("has_log") for host in nodes):
         return []
-    hint = "To create an empty cluster, remove the old one with destroy.yml"
+    hint = "If the data is lost, restore a backup with restore.yml. To start empty, run destroy.yml first"
     if with_data := [host for host, facts in cluster_facts.items() if facts["data"]["has_log"]]:
         return [
             f"no node has data, but {_hosts_have(with_data)} data. Add the new nodes first, then remove the old. {hint}"
@@ -408,12 +414,9 @@ def start_problems(
     empty = [host for host, facts in nodes.items() if not facts["data"]["has_log"]]
     with_data = [host for host in nodes if host not in empty]
     members = {node for host in with_data for node in _addresses(_parse_yaml(nodes[host]["config"]))}
-    nonempty = [host for host in empty if _unexpected_entries(nodes[host]["data"]["entries"])]
-    problems = [
-        f"{host}: its data directory holds {_join_names(_unexpected_entries(nodes[host]['data']['entries']))} "
-        "but no node log; remove those files if you do not need them"
-        for host in nonempty
-    ]
+    if empty and any(facts["data"]["restoring"] for facts in nodes.values()):
+        return ["a restore was interrupted; run restore.yml again with the same backup"]
+    problems = _leftover_problems(nodes, empty)
     for host in allowed.intersection(with_data):
         problems.append(f"{host}: already has a log; remove it from paxosnode_init_hosts")
     missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
@@ -430,6 +433,35 @@ def start_problems(
             f"ansible-playbook scale.yml -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
         )
     return problems
+
+
+def restore_problems(nodes: Mapping[str, Mapping[str, Any]], digest: str) -> list[str]:
+    """Check that the nodes have no data, apart from an interrupted restore of the backup with this digest."""
+    others = [host for host, facts in nodes.items() if facts["data"]["restoring"] != digest]
+    if not (with_data := [host for host in others if nodes[host]["data"]["has_log"]]):
+        return _leftover_problems(nodes, others)
+    is_complete = all(facts["data"]["has_log"] for facts in nodes.values())
+    return [
+        f"A backup can only be restored into a new cluster, but {_hosts_have(with_data)} data. "
+        + ("If an interrupted restore created it, run deploy.yml to finish. " if is_complete else "")
+        + "If you no longer need that data, remove it with destroy.yml"
+    ]
+
+
+def space_problems(facts: Mapping[str, Any], needed_mb: int) -> list[str]:
+    """Check that there is room for programs of the given size. A disk quota may be lower."""
+    if (free_mb := facts["programs"]["free_mb"]) >= needed_mb:
+        return []
+    return [
+        f"has {free_mb} MB left for {facts['layout']['install_dir']}, but the programs need {needed_mb}; "
+        + space_advice(facts)
+    ]
+
+
+def space_advice(facts: Mapping[str, Any]) -> str:
+    """Explain how to make room for programs. A deployed cluster cannot change its `cluster_user_root`."""
+    is_movable = not (facts["is_root"] or facts["config"] or facts["client_config"])
+    return f"free some space, or set cluster_{'user_root' if is_movable else 'install_dir'} to a place that has more"
 
 
 def configured_cluster_name(facts: Mapping[str, Any]) -> str:
@@ -604,7 +636,8 @@ def _python_problems(facts: Mapping[str, Any], has_archive: bool) -> list[str]:
     if tuple(facts["python"][:2]) < PYTHON_MIN and not has_archive:
         problems.append(
             f"has Python {'.'.join(map(str, facts['python']))} as {facts['python_executable']}, and 3.11 is needed; "
-            "set ansible_python_interpreter to a newer one, or cluster_python_archive to have one installed"
+            "set ansible_python_interpreter to a newer one, or cluster_python_archive to have one installed "
+            "(docs/deployment.md has a value to copy)"
         )
     return problems
 
@@ -658,6 +691,15 @@ def _addresses(cluster: Mapping[str, Any], kind: str = "address") -> dict[int, s
 def _current_configs(nodes: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the parsed cluster.yml of each node that has data."""
     return [_parse_yaml(facts["config"]) for facts in nodes.values() if facts["data"]["has_log"]]
+
+
+def _leftover_problems(nodes: Mapping[str, Mapping[str, Any]], empty: Iterable[str]) -> list[str]:
+    return [
+        f"{host}: its data directory holds {_join_names(entries)} but no node log; remove those files if you do not "
+        "need them"
+        for host in empty
+        if (entries := _unexpected_entries(nodes[host]["data"]["entries"]))
+    ]
 
 
 def _unexpected_entries(entries: Iterable[str]) -> list[str]:
@@ -738,6 +780,9 @@ class FilterModule:
             "cluster_nodes": cluster_nodes,
             "console_scripts": console_scripts,
             "change_problems": change_problems,
+            "restore_problems": restore_problems,
+            "space_problems": space_problems,
+            "space_advice": space_advice,
             "start_problems": start_problems,
             "changes_members": changes_members,
             "moves_half": moves_half,

@@ -286,6 +286,7 @@ def inspect_data(directory: str) -> dict[str, Any]:
     return {
         "entries": entries[:10],
         "has_log": "node.db" in entries,
+        "restoring": read(f"{os.path.dirname(directory)}/restoring"),
         "free_mb": shutil.disk_usage(ancestor).free >> 20,
         "mount": mount,
         "file_system": kind,
@@ -298,13 +299,15 @@ def inspect_programs(directory: str) -> dict[str, Any]:
     # Old releases are deleted, and the directory may have other contents, so match only release IDs.
     paths = [path for path in glob.glob(f"{directory}/{'[0-9a-f]' * 12}/") if not os.path.islink(path[:-1])]
     releases = [os.path.basename(path[:-1]) for path in sorted(paths, key=os.path.getmtime)]
-    current = f"{directory}/current"
+    current, ancestor = f"{directory}/current", find_existing_ancestor(directory)
     return {
         "releases": releases,
         "complete": [release for release in releases if os.path.exists(f"{directory}/{release}/.complete")],
         "current": os.readlink(current) if os.path.islink(current) else "",
         "archives": [os.path.dirname(path) for path in glob.glob(f"{directory}/paxos-programs/*/.complete")],
-        "is_executable": not os.statvfs(find_existing_ancestor(directory)).f_flag & os.ST_NOEXEC,
+        "is_executable": not os.statvfs(ancestor).f_flag & os.ST_NOEXEC,
+        "free_mb": shutil.disk_usage(ancestor).free >> 20,
+        "file_system": find_mount(ancestor, read("/proc/self/mounts"))[1],
     }
 
 

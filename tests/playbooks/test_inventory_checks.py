@@ -218,9 +218,23 @@ def test_primary_backup_may_have_an_even_number_of_nodes() -> None:
     assert paxos.inventory_problems(hosts, groups, ROLES) == []
 
 
-DATA = {"free_mb": 1000, "mount": "/var", "has_log": False, "entries": [], "file_system": "ext4", "is_writable": True}
+DATA = {
+    "free_mb": 1000,
+    "mount": "/var",
+    "has_log": False,
+    "entries": [],
+    "file_system": "ext4",
+    "is_writable": True,
+    "restoring": "",
+}
+PROGRAMS = {"is_executable": True, "complete": [], "free_mb": 1000, "file_system": "ext4"}
 FACTS: dict[str, Any] = {
-    "layout": {"manager": "system", "install_dir": "/opt/paxos", "node_dir": "/etc/paxos", "state_dir": "/var/lib/paxos"},
+    "layout": {
+        "manager": "system",
+        "install_dir": "/opt/paxos",
+        "node_dir": "/etc/paxos",
+        "state_dir": "/var/lib/paxos",
+    },
     "python": [3, 11, 2],
     "python_executable": "/usr/bin/python3",
     "libc": ["glibc", "2.36"],
@@ -229,7 +243,7 @@ FACTS: dict[str, Any] = {
     "is_root": True,
     "has_systemd": True,
     "survives_logout": True,
-    "programs": {"is_executable": True},
+    "programs": PROGRAMS,
     "unit": {"pid": 10},
     "config": "",
     "client_config": "",
@@ -261,7 +275,19 @@ def make_facts(**changes: Any) -> dict[str, Any]:
         pytest.param(make_facts(libc=["", ""]), "needs glibc", id="musl"),
         pytest.param(make_facts(commands=["tar"]), "install iproute2", id="no ss"),
         pytest.param(make_facts(survives_logout=False), "loginctl enable-linger", id="logout kills processes"),
-        pytest.param(make_facts(programs={"is_executable": False}), "noexec", id="noexec"),
+        pytest.param(make_facts(programs=PROGRAMS | {"is_executable": False}), "noexec", id="noexec"),
+        pytest.param(
+            make_facts(is_root=False, programs=PROGRAMS | {"free_mb": 60}), "cluster_user_root", id="small home"
+        ),
+        pytest.param(
+            make_facts(
+                layout=FACTS["layout"] | {"manager": "daemon", "base_dir": "/base"},
+                has_supervisor=False,
+                units={"paxosnode": {"pid": 10}},
+            ),
+            "/base/daemonctl stop",
+            id="unsupervised daemons",
+        ),
         pytest.param(make_facts(data=DATA | {"file_system": "nfs4"}), "network file system (nfs4)", id="NFS"),
         pytest.param(make_facts(config="nodes: [{data_dir: /old}]"), "its data is in /old", id="another data root"),
         pytest.param(make_facts(has_systemd=False), "does not run systemd", id="no systemd"),
@@ -281,6 +307,27 @@ def make_facts(**changes: Any) -> dict[str, Any]:
 def test_unusable_host_is_reported(result: dict[str, Any], message: str) -> None:
     (problem,) = find_machine_problems(result)
     assert problem.startswith("node1") and message in problem
+
+
+def test_shared_home_needs_room_for_every_host() -> None:
+    results = dict.fromkeys(
+        GROUPS["paxosnodes"], make_facts(programs=PROGRAMS | {"free_mb": 400, "file_system": "nfs"})
+    )
+    (problem,) = paxos.machine_problems(results, HOSTS, GROUPS)
+    assert "has 400 MB left for /opt/paxos, but the programs need 450" in problem
+
+
+def test_interrupted_restore_resumes_only_with_the_same_backup() -> None:
+    nodes = {
+        "node1": FACTS | {"data": DATA | {"restoring": "digest", "has_log": True}},
+        "node2": FACTS | {"data": DATA | {"restoring": "digest", "entries": ["node.db.new"]}},
+        "node3": FACTS,
+    }
+    assert paxos.restore_problems(nodes, "digest") == []
+    assert "node1 has data. If you no longer need" in paxos.restore_problems(nodes, "other")[0]
+    assert "run restore.yml again" in paxos.start_problems(nodes, [], {"node1": 1, "node2": 2, "node3": 3})[0]
+    finished = dict.fromkeys(nodes, FACTS | {"data": DATA | {"has_log": True}})
+    assert "run deploy.yml to finish" in paxos.restore_problems(finished, "digest")[0]
 
 
 def make_plan(states: str, may_be_partial: bool = True) -> dict[str, Any]:
@@ -443,7 +490,7 @@ def test_port_change_requires_full_stop_and_reconfiguration(kind: str, port: int
     assert f"{kind} of node 1: 10.0.0.1:{port} becomes 10.0.0.1:7000" in problem
     assert "-e deploy_stop_all=yes" in problem
     assert paxos.change_problems(new_config, {"node1": CLUSTER}, True) == []
-    nodes = {"node1": {"data": {"has_log": True}, "config": CLUSTER}}
+    nodes = {"node1": {"data": DATA | {"has_log": True}, "config": CLUSTER}}
     assert paxos.changes_members(nodes, new_config)
     assert paxos.moves_half(nodes, new_config) == (kind == "address")
     assert not paxos.moves_half(nodes, new_config, [2, 3])
@@ -463,7 +510,7 @@ def test_port_change_requires_full_stop_and_reconfiguration(kind: str, port: int
 def test_bootstrap_does_not_replace_existing_cluster(
     name: str, cluster: str, has_log: bool, enabled: str, message: str
 ) -> None:
-    machine = {"config": f"cluster: {cluster}", "data": {"has_log": has_log}, "unit": {"enabled": enabled}}
+    machine = {"config": f"cluster: {cluster}", "data": DATA | {"has_log": has_log}, "unit": {"enabled": enabled}}
     machine["has_daemon_log"] = False
     problems = paxos.bootstrap_problems({"new": None, name: machine}, ["new"], "lab")
     assert [message in problem for problem in problems] == ([True] if message else [])
@@ -478,15 +525,15 @@ def test_replaced_node_may_change_address() -> None:
 def test_changed_node_ids_require_reconfiguration() -> None:
     new_config = CLUSTER.replace("id: 3", "id: 4")
     assert paxos.change_problems(new_config, {"node1": CLUSTER}, False) == []
-    nodes = {name: {"data": {"has_log": True}, "config": CLUSTER} for name in ("node1", "node2")}
+    nodes = {name: {"data": DATA | {"has_log": True}, "config": CLUSTER} for name in ("node1", "node2")}
     assert not paxos.changes_members(nodes, CLUSTER)
     assert paxos.changes_members(nodes, new_config)
 
 
 def test_empty_node_in_existing_cluster_requires_reconfiguration() -> None:
-    nodes = {name: {"data": {"has_log": False}, "config": ""} for name in ("node1", "node2")}
+    nodes = {name: {"data": DATA | {"has_log": False}, "config": ""} for name in ("node1", "node2")}
     assert not paxos.changes_members(nodes, CLUSTER)
-    nodes["node1"] = {"data": {"has_log": True}, "config": CLUSTER}
+    nodes["node1"] = {"data": DATA | {"has_log": True}, "config": CLUSTER}
     assert paxos.changes_members(nodes, CLUSTER)
 
 
@@ -533,6 +580,7 @@ def with_data(*hosts_with_data: str, members: tuple[int, ...] = (1, 2, 3)) -> di
     return {
         name: {
             "data": {
+                "restoring": "",
                 "has_log": name in hosts_with_data,
                 "entries": ["node.db"] if name in hosts_with_data else ["lost+found"],
             },

@@ -146,6 +146,14 @@ def test_file_system_is_that_of_the_innermost_mount(path: str, expected: tuple[s
     assert load_module(ANSIBLE / "library" / "paxos_facts.py").find_mount(path, mounts) == expected
 
 
+def test_only_unused_versions_of_an_archive_are_superseded() -> None:
+    archive, layout = {"name": "grafana", "source": "new.tar", "checksum": "", "binary": ""}, {"install_dir": "/opt"}
+    old, new = (host_files.archive_dir(archive | {"source": source}, layout) for source in ("old.tar", "new.tar"))
+    facts = {"layout": layout, "programs": {"archives": [old, new, old.replace("grafana", "prometheus")]}}
+    assert host_files.superseded_archives(archive, facts) == [old]
+    assert host_files.superseded_archives(archive | {"binary": f"{old}/bin/grafana"}, facts) == []
+
+
 def test_clusters_share_no_path_unit_or_account() -> None:
     facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
     layouts = [facts.plan_system_layout("a", True, "", "")]

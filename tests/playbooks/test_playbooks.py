@@ -186,6 +186,13 @@ def test_restore_requires_a_backup_file() -> None:
     assert "run verify_backup.yml" in output
 
 
+@pytest.mark.ansible
+def test_backup_file_is_looked_up_in_the_current_directory() -> None:
+    args = ("-i", "ansible/inventories/virtual", "ansible/restore.yml", "-e", "paxosnode_restore_from=my.backup")
+    output = run(find_program("ansible-playbook"), *args, code=2, cwd=ANSIBLE.parent)
+    assert f"{ANSIBLE.parent}/my.backup is not a file" in " ".join(output.split())
+
+
 def test_deploy_documents_all_tags() -> None:
     """An undocumented tag would go untested."""
     texts = [

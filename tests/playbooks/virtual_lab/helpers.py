@@ -27,7 +27,8 @@ Versions = dict[str, tuple[str, ...]]
 
 def playbook(name: str, *args: str) -> tuple[str, ...]:
     offline = ("-e", "grafana_repo=http://127.0.0.1:1")  # Behave the same with and without internet access.
-    return ("ansible-playbook", "-i", "inventories/virtual", f"{name}.yml", *offline, *args)
+    backups = ("-e", f"backup_fetch_dir={SECRETS}/backups")
+    return ("ansible-playbook", "-i", "inventories/virtual", f"{name}.yml", *offline, *backups, *args)
 
 
 def parse_recap(output: str) -> dict[str, dict[str, int]]:

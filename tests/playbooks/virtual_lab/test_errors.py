@@ -190,7 +190,7 @@ def test_unsafe_change_leaves_cluster_untouched(run: Run, settings: list[str], m
 @pytest.mark.parametrize("name", sorted(set(PLAYBOOKS) - READ_ONLY_PLAYBOOKS))
 def test_playbook_spares_another_cluster_with_the_same_name(run: Run, tmp_path: Path, name: str) -> None:
     settings = f"cluster_cert_dir={tmp_path} confirm=virtual deploy_stop_all=yes replace_node=node2"
-    settings += " paxosnode_restore_from=/dev/null" if name == "restore.yml" else ""
+    settings += f" paxosnode_restore_from={__file__}" if name == "restore.yml" else ""
     output = run(*playbook(name.removesuffix(".yml"), "-e", settings), code=2)
     assert "monitor and cluster_cert_dir do not have the same CA" in " ".join(output.split())
     assert not any(row["changed"] for row in parse_recap(output).values())

@@ -6,6 +6,7 @@ monitoring programs. Bob's services are daemons, and his monitoring programs com
 
 import hashlib
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -23,7 +24,7 @@ from virtual.plan import SHARED_MOUNT, Lab
 
 from paxos_twisted_client import connect
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
-from tests.playbooks.virtual_lab.helpers import SUBNET, Run, Versions, parse_recap
+from tests.playbooks.virtual_lab.helpers import ANSIBLE, SUBNET, Run, Versions, parse_recap
 from tests.test_doc_examples import ROOT, SCRIPT_PREAMBLE, parse_blocks
 
 pytestmark = pytest.mark.stage("lab-shared")
@@ -73,7 +74,7 @@ class Group:
             "clients": {"hosts": nodes},
             "monitoring": {"hosts": {hosts[0]: None}},
         }
-        variables = common | {"cluster_cert_dir": str(directory / "secrets")} | variables
+        variables = common | {"cluster_cert_dir": str(directory / "secrets"), "backup_fetch_dir": ""} | variables
         (directory / "hosts.json").write_text(json.dumps({"all": {"vars": variables, "children": groups}}))
         return cls(run, user, directory)
 
@@ -185,7 +186,8 @@ def test_missing_sudo_and_wrong_checksum_are_reported(run: Run, tmp_path: Path) 
     group = Group.create(run, "bob", tmp_path, **archive)
     output = group.play("deploy", "-e", "ansible_become=true", code=2)
     assert "set ansible_become: false to deploy without root" in " ".join(output.split())
-    assert "checksum" in group.play("deploy", "-e", f"node_exporter_checksum=sha256:{'0' * 64}", code=2)
+    output = " ".join(group.play("deploy", "-e", f"node_exporter_checksum=sha256:{'0' * 64}", code=2).split())
+    assert "did not match" in output and "--skip-tags monitoring" in output
     assert run_as_root(run, "node1", "find ~bob -name '*paxos*'") == ""
 
 
@@ -252,6 +254,57 @@ def test_bank_demonstration_works_as_documented(run: Run, bob: Group) -> None:
     assert "redirected to node 3" in output
 
 
+def test_cluster_serves_with_one_host_off_and_another_rebooted(run: Run, bob: Group) -> None:
+    def find_node(host: str) -> str:
+        return run_as_root(run, host, "pgrep -u bob -f -- '--node-i[d]'")
+
+    def deposit() -> None:
+        run("bankclient", "--timeout", "120s", "deposit", "5005", "1", PAXOS_CONFIG=str(bob.config))
+
+    for verb, host in (("power-cut", "node3"), ("power-cut", "node2"), ("boot", "node2")):
+        run("./paxoslab", verb, host)
+    try:
+        deposit()
+        run_as_root(run, "node2", f"kill -KILL {find_node('node2')}")
+        deposit()
+
+        # This is what a reboot leaves on a host without cron.
+        run_as_root(run, "node2", "runuser -l bob -c '.local/state/paxos-twisted/lab/node2/daemonctl shutdown'")
+        output = bob.play("deploy", "--limit", "node1", "-e", "paxosnode_ready_timeout=1", code=2)
+        assert "no quorum: connected to 0 of 2 peers" in output
+        before = find_node("node1")
+        output = bob.play("deploy", "-e", "paxosnode_log_level=debug")
+        assert re.search(r"Left out: +node3 cannot be reached.*\s+Deferred: +node1", output)
+        assert find_node("node1") == before
+        deposit()
+        assert "node3 cannot be reached" in bob.play("deploy", "-e", "deploy_stop_all=yes", code=2)
+    finally:
+        run("./paxoslab", "boot", "node3")
+
+    run("paxosctl", "status", "--wait", "120s", PAXOS_CONFIG=str(bob.config))
+    pids = [find_node(host) for host in NODES]
+    assert "node3 is not selected" in bob.play("deploy", "--limit", "node1,node2")
+    assert [host for host, pid in zip(NODES, pids, strict=True) if find_node(host) != pid] == ["node2"]
+
+
+def test_interrupted_restore_of_a_fetched_backup_resumes(run: Run, bob: Group, tmp_path: Path) -> None:
+    run("bankclient", "deposit", "4004", "44", PAXOS_CONFIG=str(bob.config))
+    bob.play("backup", "-e", f"backup_fetch_dir={tmp_path}")
+    (backup,) = tmp_path.glob("*.backup")
+    directories = {host: f"~bob/.local/state/paxos-twisted/lab/{host}" for host in NODES}
+    for host, base in directories.items():
+        run_as_root(run, host, f"runuser -u bob {base}/daemonctl stop paxosnode && rm -r {base}/state/data")
+    assert "restore.yml" in bob.play("deploy", code=2)
+    restore = ("restore", "--tags", "nodes", "-e", f"paxosnode_restore_from={os.path.relpath(backup, ANSIBLE)}")
+    run_as_root(run, "node3", f"touch {directories['node3']}/state/data")  # The restore fails on this host.
+    bob.play(*restore, code=2)
+    run_as_root(run, "node3", f"rm {directories['node3']}/state/data")
+    assert "a restore was interrupted" in bob.play("deploy", code=2)
+    bob.play(*restore)
+    assert "balance 44" in run("bankclient", "balance", "4004", PAXOS_CONFIG=str(bob.config))
+    assert "run deploy.yml to finish" in " ".join(bob.play(*restore, code=2).split())
+
+
 def test_quorum_is_recovered_and_nodes_are_replaced_without_root(run: Run, bob: Group) -> None:
     def run_on(host: str, script: str) -> None:
         script = f"cd ~/.local/state/paxos-twisted/lab/{host} && ./daemonctl stop paxosnode && {script}"
@@ -274,10 +327,6 @@ def test_daemons_are_maintained_and_removed(run: Run, bob: Group, versions: Vers
     assert "none failed" in bob.play("upgrade", *versions["next"])
     assert "the second cluster has the same state" in " ".join(bob.play("backup").split())
     assert "@daily" in run_as_root(run, "node1", "crontab -u bob -l")
-    run("./paxoslab", "power-cut", "node2")
-    run("./paxoslab", "boot", "node2")
-    recap = parse_recap(bob.play("deploy", *versions["next"]))
-    assert (recap["node2"]["changed"], recap["node3"]["changed"]) == (2, 0)  # The node and the exporter start.
     assert "node2: service active" in bob.play("status")
     bob.play("collect", "-e", f"collect_to={tmp_path}/collected")
     with tarfile.open(tmp_path / "collected.tar.gz") as archive:

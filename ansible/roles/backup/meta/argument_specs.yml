@@ -12,3 +12,6 @@ argument_specs:
       backup_retention_count:
         type: int
         description: Number of backups to retain.
+      backup_fetch_dir:
+        type: str
+        description: Directory on the controller that receives each backup that a playbook has verified, or "" to copy none.

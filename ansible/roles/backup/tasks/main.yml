@@ -59,3 +59,28 @@
     success_msg: "{{ backup_result.stdout }}"
     fail_msg: "{{ backup_job.description }} failed: {{ backup_result.stdout_lines[-5:] | join(' ') }}"
   when: not ansible_check_mode
+
+# The backup host may also hold a replica, and would lose both together.
+- name: Copy the verified backup to the controller
+  when: backup_is_verification | default(false) and backup_fetch_dir | length > 0 and not ansible_check_mode
+  block:
+    - name: Create the controller's backup directory
+      ansible.builtin.file:
+        path: "{{ backup_fetch_dir | expanduser | realpath }}"
+        state: directory
+        mode: "0700"
+      changed_when: false
+      become: false
+      delegate_to: localhost
+
+    - name: Fetch the backup
+      ansible.builtin.fetch:
+        src: "{{ backup_result.stdout | regex_search('(?m)^.*(?= was restored: )') }}"
+        dest: "{{ backup_fetch_dir | expanduser | realpath }}/"
+        flat: true
+      register: backup_copy
+      changed_when: false
+
+    - name: Print the path of the copy
+      ansible.builtin.debug:
+        msg: "To restore this backup: restore.yml -e paxosnode_restore_from={{ backup_copy.dest | quote }}"

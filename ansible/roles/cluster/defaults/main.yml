@@ -23,5 +23,5 @@ cluster_user_root: ~/.local/state/paxos-twisted
 cluster_data_root: ""
 cluster_allow_network_storage: false
 cluster_python_archive: ""
-cluster_python_checksum: ""
+cluster_python_checksum: "{{ 'sha256:' ~ cluster_python_archive | dirname ~ '/SHA256SUMS' if cluster_python_archive is match('https://') else '' }}"
 cluster_test_load_enabled: false

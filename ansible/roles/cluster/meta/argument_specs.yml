@@ -129,7 +129,7 @@ argument_specs:
           older than 3.11.
       cluster_python_checksum:
         type: str
-        description: Checksum of cluster_python_archive, in the form sha256:DIGEST.
+        description: Checksum of cluster_python_archive, in the form sha256:DIGEST. For an HTTPS URL, the default is the SHA256SUMS file next to it.
       cluster_test_load_enabled:
         type: bool
         description: >-

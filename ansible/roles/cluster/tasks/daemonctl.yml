@@ -2,12 +2,12 @@
 - name: Download Supervisor
   ansible.builtin.command:
     cmd: "{{ cluster_download }} --dest {{ cluster_supervisor_dir | quote }} --requirement {{ cluster_supervisor_lock | quote }}"
-  when: cluster_supervisor_dir | list_files('*.whl') | length == 0
+    creates: "{{ cluster_supervisor_dir }}/*.whl"
   changed_when: false
   check_mode: false
   become: false
   delegate_to: localhost
-  throttle: 1
+  run_once: true
 
 - name: Install daemonctl
   paxos_files:

@@ -16,8 +16,11 @@
   check_mode: false
   become: false
   delegate_to: localhost
-  throttle: 1
   block:
+    - name: Record which archive the host needs
+      ansible.builtin.set_fact:
+        cluster_missing_archive: "{{ cluster_archive_file }}"
+
     - name: Create the archive cache
       ansible.builtin.file:
         path: "{{ cluster_archive_file | dirname }}"
@@ -32,3 +35,18 @@
         dest: "{{ cluster_archive_file }}"
         mode: "0644"
       changed_when: false
+      # Hosts with the same architecture share an archive. Each attempt would add its own timeout.
+      when: >-
+        inventory_hostname == ansible_play_hosts | map('extract', hostvars) | selectattr('cluster_missing_archive', 'defined')
+        | selectattr('cluster_missing_archive', 'equalto', cluster_archive_file) | map(attribute='inventory_hostname') | first
+      register: cluster_fetched
+      ignore_errors: true
+
+    - name: Explain how to do without the download
+      ansible.builtin.fail:
+        msg: >-
+          The controller cannot fetch and verify {{ cluster_archive.source }}: {{ cluster_fetched.msg }}. If it needs a proxy, export
+          https_proxy. Otherwise, download the archive elsewhere, and set {{ cluster_archive.name }}_archive to its path and
+          {{ cluster_archive.name }}_checksum to sha256:DIGEST.
+          {{ 'To deploy without monitoring, add --skip-tags monitoring.' if cluster_archive.port is defined else '' }}
+      when: cluster_fetched is failed

@@ -6,15 +6,9 @@
     cluster_found: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
   run_once: true
 
-- name: Check that restoring a backup would not overwrite data
-  ansible.builtin.assert:
-    that: cluster_with_data | length == 0
-    quiet: true
-    fail_msg: >-
-      A backup can only be restored into a new cluster, but there is data on {{ cluster_with_data | join(', ') }}. No changes
-      were made. If you no longer need that data, remove it with destroy.yml.
-  vars:
-    cluster_with_data: "{{ cluster_found | dict2items | selectattr('value.data.has_log') | map(attribute='key') }}"
+- name: Identify the backup to restore
+  ansible.builtin.set_fact:
+    cluster_backup_digest: "{{ paxosnode_restore_from | file_digest }}"
   when: paxosnode_restore_from | default('') | length > 0
   run_once: true
 
@@ -30,8 +24,9 @@
     cluster_configs: "{{ dict(cluster_with_data | map(attribute='key') | zip(cluster_with_data | map(attribute='value.config'))) }}"
     cluster_problems: >-
       {{ cluster_config_content | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_new_ids)
-         + (cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default('')))
-         + ([] if paxosnode_restore_from | default('') | length > 0 else cluster_machines | bootstrap_problems(ansible_play_hosts, cluster_name | string)) }}
+         + (cluster_found | restore_problems(cluster_backup_digest) if cluster_backup_digest is defined
+            else cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default(''))
+                 + cluster_machines | bootstrap_problems(ansible_play_hosts, cluster_name | string)) }}
     cluster_machines: "{{ dict(groups['available_hosts'] | zip(groups['available_hosts'] | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
     cluster_ids: "{{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0

@@ -32,3 +32,10 @@
 - name: Fetch the release archive of {{ cluster_archive.name }}
   ansible.builtin.include_tasks: fetch_archive.yml
   when: cluster_archive.binary | length == 0 and cluster_archive_dir not in cluster_machine.facts.programs.archives
+
+- name: Check the space for {{ cluster_archive.name }}
+  ansible.builtin.fail:
+    msg: "{{ inventory_hostname }}: {{ cluster_space_problems | first }}. No changes were made."
+  vars:
+    cluster_space_problems: "{{ cluster_machine.facts | space_problems(cluster_archive_file | installation_mb) }}"
+  when: cluster_archive.binary | length == 0 and cluster_archive_dir not in cluster_machine.facts.programs.archives and cluster_space_problems | length > 0

@@ -27,3 +27,8 @@
           sync --file-system .
           touch .complete
       changed_when: true
+  rescue:
+    - name: Report the failed installation
+      ansible.builtin.fail:
+        msg: "{{ cluster_install_error }}"
+      when: ansible_failed_result is defined # with any_errors_fatal, healthy hosts also enter the rescue section

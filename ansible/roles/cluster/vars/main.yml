@@ -38,6 +38,10 @@ cluster_supervisor_dir: >-
   {{ [playbook_dir, cluster_build_dir | expanduser, (lookup('ansible.builtin.file', cluster_supervisor_lock) | hash('sha256'))[:12]] | path_join }}
 # How cron runs daemonctl. If the host has cleaned a scratch directory, another user may have recreated it.
 cluster_cron_control: cd {{ cluster_layout.base_dir }} && test -O . && {{ cluster_layout.control[0] }} daemonctl
+# The preflight checks cannot see a disk quota.
+cluster_install_error: >-
+  The installation in {{ cluster_layout.install_dir }} failed; see the error above. If the disk or your quota is full,
+  {{ cluster_machine.facts | space_advice }}.
 cluster_inspect_service_script: "{{ lookup('ansible.builtin.file', cluster_repository ~ '/ansible/roles/cluster/files/inspect-service.sh') }}"
 cluster_application_build: "{{ cluster_application_built.stdout | default('{}') | from_json }}"
 cluster_home: "{{ cluster_layout.install_dir }}/{{ cluster_release.release }}"

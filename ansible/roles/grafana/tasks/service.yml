@@ -47,3 +47,9 @@
   when: grafana_login.status != 200
   changed_when: true
   no_log: true
+
+- name: Remove superseded versions of Grafana
+  ansible.builtin.file:
+    path: "{{ item }}"
+    state: absent
+  loop: "{{ grafana_program | superseded_archives(cluster_machine.facts) }}"

@@ -30,3 +30,9 @@
     name: "{{ cluster_layout.units['paxos-node-exporter'] }}"
     enabled: true
     state: "{{ 'restarted' if node_exporter_unit is changed else 'started' }}"
+
+- name: Remove superseded versions of the node exporter
+  ansible.builtin.file:
+    path: "{{ item }}"
+    state: absent
+  loop: "{{ node_exporter_program | superseded_archives(cluster_machine.facts) }}"

@@ -3,7 +3,12 @@
 
 - name: Initialize the node from a backup
   ansible.builtin.include_tasks: restore.yml
-  when: paxosnode_restore_from | length > 0 and not ansible_check_mode
+  when: paxosnode_restore_from | length > 0 and not cluster_machine.facts.data.has_log and not ansible_check_mode
+
+- name: Mark the restore as finished
+  paxos_files:
+    files: "{{ [paxosnode_restore_marker] | absent_files }}"
+  when: paxosnode_restore_from | length > 0 or (cluster_machine.facts.data.restoring | length > 0 and not cluster_plan.is_partial)
 
 - name: Initialize the data directory of a new node
   ansible.builtin.command:
@@ -34,6 +39,7 @@
   when:
     # After a failed scale.yml run, the configuration files may list a membership that the cluster has not committed.
     - scale_members is defined or cluster_found | changes_members(cluster_config_content)
+    - paxosnode_restore_from | length == 0
     - not ansible_check_mode
 
 - name: Wait for the node to become ready

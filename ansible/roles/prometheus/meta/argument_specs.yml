@@ -26,6 +26,9 @@ argument_specs:
       prometheus_retention:
         type: str
         description: How long to keep samples.
+      prometheus_retention_size:
+        type: str
+        description: Size above which the oldest samples are deleted. The last three hours are always kept.
       prometheus_extra_scrape_configs:
         type: list
         elements: dict

@@ -26,3 +26,9 @@
   loop_control:
     label: "{{ item.unit }}"
   when: item.is_used
+
+- name: Remove superseded versions of Prometheus
+  ansible.builtin.file:
+    path: "{{ item }}"
+    state: absent
+  loop: "{{ prometheus_program | superseded_archives(cluster_machine.facts) }}"

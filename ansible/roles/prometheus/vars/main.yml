@@ -10,6 +10,7 @@ prometheus_flags:
   - --web.listen-address={{ prometheus_listen_address }}:{{ prometheus_port }}
   - --web.cors.origin=none # Matches no origin. By default, any website can query the API through a visitor's browser.
   - --storage.tsdb.retention.time={{ prometheus_retention }}
+  - --storage.tsdb.retention.size={{ prometheus_retention_size }}
 prometheus_unit: "{{ 'prometheus.service' if prometheus_is_managed else cluster_layout.units['paxos-prometheus'] }}"
 prometheus_is_standalone: "{{ prometheus_install_method == 'standalone' }}"
 prometheus_program:
