@@ -268,8 +268,7 @@ def test_cluster_serves_with_one_host_off_and_another_rebooted(run: Run, bob: Gr
         run_as_root(run, "node2", f"kill -KILL {find_node('node2')}")
         deposit()
 
-        # This is what a reboot leaves on a host without cron.
-        run_as_root(run, "node2", "runuser -l bob -c '.local/state/paxos-twisted/lab/node2/daemonctl shutdown'")
+        run_as_root(run, "node2", "runuser -l bob -c '.local/state/paxos-twisted/lab/node2/daemonctl stop'")
         output = bob.play("deploy", "--limit", "node1", "-e", "paxosnode_ready_timeout=1", code=2)
         assert "no quorum: connected to 0 of 2 peers" in output
         before = find_node("node1")

@@ -28,7 +28,13 @@
 
 - name: Name the hosts that are left out
   ansible.builtin.debug:
-    msg: "{{ cluster_plan.skipped.items() | map('join', ' ') }}"
+    msg: |-
+      {% for host, reason in cluster_plan.skipped.items() %}
+      {{ host }} {{ reason }}
+      {% endfor %}
+      {% if 2 * cluster_skipped_ids | length >= groups['paxosnodes'] | length %}
+      The other nodes are not a majority. They can become ready only if some of these nodes are running.
+      {% endif %}
   when: cluster_plan.is_partial
   run_once: true
 
