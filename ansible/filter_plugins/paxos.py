@@ -173,7 +173,6 @@ def machine_problems(
     """
     problems = []
     shared_dirs: dict[str, str] = {}
-    shared_releases = 0  # Each host installs its own copy, also in a shared home directory.
     for host, result in results.items():
         if not (facts := result.get("facts")):
             problems.append(f"{host}: {_summarize_error(str(result.get('msg', result)))}")
@@ -186,10 +185,7 @@ def machine_problems(
             texts.append("does not know the cluster's ports; include a node in --limit")
         if host in groups.get("paxosnodes", []) + groups.get("clients", []):
             texts += _python_problems(facts, has_python_archive)
-            if not facts["programs"]["complete"]:
-                is_remote = bool(NETWORK_FILE_SYSTEMS.fullmatch(facts["programs"]["file_system"]))
-                shared_releases += is_remote
-                texts += space_problems(facts, RELEASE_MB * (shared_releases if is_remote else 1))
+            texts += space_problems(facts, len(results))
             if not (facts["config"] or facts["client_config"]):  # Later, the cluster's own benchmark may be listening.
                 texts += port_problems(facts, [hosts[host].get(kind) for kind in ("bench_port", "agent_port")])
         if host in groups.get("paxosnodes", []):
@@ -211,11 +207,15 @@ def plan_deployment(hostvars: Any, groups: Mapping[str, list[str]], may_be_parti
     results, nodes = {host: hostvars[host].get("cluster_machine") for host in groups["all"]}, groups["paxosnodes"]
     skipped = {host: "is not selected by --limit" for host, result in results.items() if not result}
     for host, result in results.items():
-        if result and result.get("unreachable"):
+        if result and result.get("timedout"):
+            skipped[host] = "does not respond; check that you can log in, and that no file system hangs"
+        elif result and result.get("unreachable"):
             skipped[host] = f"cannot be reached: {_summarize_error(str(result.get('msg', '')))}"
     missing = [f"{host} {reason}" for host, reason in skipped.items() if host in nodes or results[host]]
     if not missing:
         return {"is_partial": False, "skipped": skipped, "problems": []}
+    if skipped.keys().isdisjoint(nodes):
+        missing.append(f"to proceed without these hosts, add --limit {','.join(sorted(results.keys() - skipped))}")
     empty = [host for host in nodes if (facts := (results[host] or {}).get("facts")) and not facts["data"]["has_log"]]
     skipped |= dict.fromkeys(empty, "has no data, and a partial deployment creates none")
     selected = [host for host in nodes if results[host]] or groups["all"]
@@ -414,12 +414,12 @@ def start_problems(
     empty = [host for host, facts in nodes.items() if not facts["data"]["has_log"]]
     with_data = [host for host in nodes if host not in empty]
     members = {node for host in with_data for node in _addresses(_parse_yaml(nodes[host]["config"]))}
-    if empty and any(facts["data"]["restoring"] for facts in nodes.values()):
-        return ["a restore was interrupted; run restore.yml again with the same backup"]
     problems = _leftover_problems(nodes, empty)
     for host in allowed.intersection(with_data):
         problems.append(f"{host}: already has a log; remove it from paxosnode_init_hosts")
     missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
+    if set(empty) - {*allowed, replaced} and any(facts["data"]["restoring"] for facts in nodes.values()):
+        return ["a restore was interrupted; run restore.yml again with the same backup"]
     if with_data and len(missing) == 1:
         problems.append(
             f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Is its disk mounted? If "
@@ -448,8 +448,13 @@ def restore_problems(nodes: Mapping[str, Mapping[str, Any]], digest: str) -> lis
     ]
 
 
-def space_problems(facts: Mapping[str, Any], needed_mb: int) -> list[str]:
-    """Check that there is room for programs of the given size. A disk quota may be lower."""
+def space_problems(facts: Mapping[str, Any], host_count: int, archives_mb: int = 0) -> list[str]:
+    """Check that there is room for the first release and for the archives. A disk quota may be lower.
+
+    On a network file system, each of the `host_count` hosts is assumed to install its release in the same place.
+    """
+    copies = host_count if NETWORK_FILE_SYSTEMS.fullmatch(facts["programs"]["file_system"]) else 1
+    needed_mb = archives_mb + (0 if facts["programs"]["complete"] else copies * RELEASE_MB)
     if (free_mb := facts["programs"]["free_mb"]) >= needed_mb:
         return []
     return [
@@ -619,7 +624,10 @@ def _host_problems(facts: Mapping[str, Any]) -> list[str]:
         problems.append(f"would stop the services at logout; run `loginctl enable-linger` there as {facts['user']}")
     layout = facts["layout"]
     if layout["manager"] == "daemon" and not facts["has_supervisor"] and any(u["pid"] for u in facts["units"].values()):
-        problems.append(f"has daemons that Supervisor did not start; run `{layout['base_dir']}/daemonctl stop` there")
+        problems.append(
+            f"has daemons that Supervisor did not start; for one host at a time, run `{layout['base_dir']}/daemonctl "
+            "stop` there, and then deploy.yml with --limit HOST"
+        )
     if not facts["programs"]["is_executable"]:
         problems.append(f"cannot run programs in {facts['layout']['install_dir']} (noexec); set cluster_install_dir")
     directories = (facts["layout"][name] for name in ("install_dir", "node_dir", "state_dir"))

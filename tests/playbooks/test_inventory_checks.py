@@ -313,7 +313,8 @@ def test_shared_home_needs_room_for_every_host() -> None:
     results = dict.fromkeys(
         GROUPS["paxosnodes"], make_facts(programs=PROGRAMS | {"free_mb": 400, "file_system": "nfs"})
     )
-    (problem,) = paxos.machine_problems(results, HOSTS, GROUPS)
+    problem = paxos.machine_problems(results, HOSTS, GROUPS)[0]
+    assert "need 550" in paxos.space_problems(results["node1"]["facts"], 1, archives_mb=400)[0]
     assert "has 400 MB left for /opt/paxos, but the programs need 450" in problem
 
 
@@ -337,6 +338,7 @@ def make_plan(states: str, may_be_partial: bool = True) -> dict[str, Any]:
         "empty": {"cluster_machine": make_facts()},
         "off": {"cluster_machine": {"unreachable": True, "msg": "ssh: Connection timed out"}},
         "denied": {"cluster_machine": {"unreachable": True, "msg": "ssh: Permission denied (publickey)."}},
+        "hung": {"cluster_machine": {"failed": True, "timedout": {"period": 25}}},
         "excluded": {},
     }
     hostvars = {host: variables[state] for host, state in zip(HOSTS, states.split(), strict=True)}
@@ -365,7 +367,8 @@ def test_partial_deployment_includes_only_existing_nodes(states: str, is_partial
     ("states", "message"),
     [
         ("empty empty off empty", "node3 cannot be reached: no response"),
-        ("empty empty empty off", "node1 has no data"),
+        ("empty empty empty off", "add --limit node1,node2,node3"),
+        ("empty empty hung empty", "node3 does not respond"),
         ("empty excluded excluded excluded", "node2 is not selected by --limit"),
         ("denied denied denied empty", "node1 cannot be reached: SSH authentication failed"),
         ("excluded excluded excluded off", "monitor cannot be reached"),

@@ -32,4 +32,6 @@
     minute: "{{ omit if item == 'reboot' else '*/5' }}"
     job: "exec >/dev/null 2>&1; {{ cluster_cron_control }} boot"
   loop: [reboot, periodic]
+  register: cluster_cron
+  ignore_errors: true # the summary reports it
   when: "'crontab' in cluster_machine.facts.commands"

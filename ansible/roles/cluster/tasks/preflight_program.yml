@@ -29,13 +29,19 @@
       {{ inventory_hostname }}. No changes were made.
   when: cluster_archive.binary | length > 0 and not (cluster_binary.stat.executable | default(false) and cluster_archive.binary is abs)
 
-- name: Fetch the release archive of {{ cluster_archive.name }}
-  ansible.builtin.include_tasks: fetch_archive.yml
+- name: Prepare the release archive of {{ cluster_archive.name }}
   when: cluster_archive.binary | length == 0 and cluster_archive_dir not in cluster_machine.facts.programs.archives
+  block:
+    - name: Fetch the archive
+      ansible.builtin.include_tasks: fetch_archive.yml
 
-- name: Check the space for {{ cluster_archive.name }}
-  ansible.builtin.fail:
-    msg: "{{ inventory_hostname }}: {{ cluster_space_problems | first }}. No changes were made."
-  vars:
-    cluster_space_problems: "{{ cluster_machine.facts | space_problems(cluster_archive_file | installation_mb) }}"
-  when: cluster_archive.binary | length == 0 and cluster_archive_dir not in cluster_machine.facts.programs.archives and cluster_space_problems | length > 0
+    - name: Add up the sizes of the host's archives
+      ansible.builtin.set_fact:
+        cluster_archive_sizes: "{{ cluster_archive_sizes | default({}) | combine({cluster_archive.name: cluster_archive_file | installation_mb}) }}"
+
+    - name: Check the space for {{ cluster_archive.name }}
+      ansible.builtin.fail:
+        msg: "{{ inventory_hostname }}: {{ cluster_space_problems | first }}. No changes were made."
+      vars:
+        cluster_space_problems: "{{ cluster_machine.facts | space_problems(ansible_play_hosts | length, cluster_archive_sizes.values() | sum) }}"
+      when: cluster_space_problems | length > 0

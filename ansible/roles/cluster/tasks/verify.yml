@@ -26,5 +26,7 @@
          or 'all nodes are ready; their states could not be compared because of ongoing writes' }}
     fail_msg: "As seen from {{ inventory_hostname }}, {{ cluster_problems | join('; ') }}. To start a stopped node, run deploy.yml."
   vars:
-    cluster_problems: "{{ cluster_compared.stdout | readiness_problems(cluster_skipped_ids) }}"
+    # The nodes that are left out may be down, unless no node serves at all.
+    cluster_is_serving: "{{ cluster_compared.stdout | readiness_problems | length < cluster_inventory_nodes | length }}"
+    cluster_problems: "{{ cluster_compared.stdout | readiness_problems(cluster_skipped_ids if cluster_is_serving else []) }}"
   run_once: true

@@ -20,7 +20,7 @@
       url: "{{ grafana_api_url }}/health"
       timeout: 180
     cluster_poll_problem: >-
-      {{ cluster_response.msg if cluster_response.status != 200 else '' }}
+      {{ cluster_response.msg if cluster_response.status | default(0) != 200 else '' }}
 
 - name: Check whether Grafana accepts the admin password
   ansible.builtin.uri:

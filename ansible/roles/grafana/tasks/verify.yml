@@ -22,5 +22,5 @@
         url: "{{ grafana_api_url }}/search?type=dash-db"
       register: grafana_search
       until: grafana_search.status == 200 and grafana_dashboard_uids is subset(grafana_search.json | map(attribute='uid'))
-      retries: 30
+      retries: 10
       delay: 2

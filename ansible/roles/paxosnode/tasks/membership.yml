@@ -11,7 +11,7 @@
       key: "{{ paxosnode_key }}"
       timeout: "{{ paxosnode_ready_timeout }}"
     cluster_poll_problem: >-
-      {{ cluster_response.msg if cluster_response.status != 200 else '' }}
+      {{ cluster_response.msg if cluster_response.status | default(0) != 200 else '' }}
 
 - name: Report what may delay the membership change
   ansible.builtin.debug:

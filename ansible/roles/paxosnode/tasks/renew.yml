@@ -26,7 +26,7 @@
       key: "{{ paxosnode_key }}"
       timeout: "{{ paxosnode_ready_timeout }}"
     cluster_poll_problem: >-
-      {{ cluster_response.msg if cluster_response.status != 200
+      {{ cluster_response.msg if cluster_response.status | default(0) != 200
          else '' if cluster_response.content | regex_search(paxosnode_end) != paxosnode_before.content | default('') | regex_search(paxosnode_end)
          else 'the node still uses its old certificate' }}
     paxosnode_end: "(?m)^paxos_certificate_expiry_timestamp_seconds.*"

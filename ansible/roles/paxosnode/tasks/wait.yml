@@ -13,7 +13,7 @@
           key: "{{ paxosnode_key }}"
           timeout: "{{ paxosnode_ready_timeout }}"
         cluster_poll_problem: >-
-          {{ cluster_response.msg if cluster_response.status != 200
+          {{ cluster_response.msg if cluster_response.status | default(0) != 200
              else cluster_response.json.not_ready | default('the node is recovering its log') if not cluster_response.json.ready
              else '' if cluster_response.json.caught_up else 'the node is catching up' }}
   rescue:

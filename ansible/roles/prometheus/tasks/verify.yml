@@ -18,7 +18,7 @@
           url: http://127.0.0.1:{{ prometheus_port }}/api/v1/targets?state=active
           timeout: 60
         cluster_poll_problem: >-
-          {{ cluster_response.msg if cluster_response.status != 200
+          {{ cluster_response.msg if cluster_response.status | default(0) != 200
              else 'Prometheus has not discovered the nodes'
              if prometheus_targets | selectattr('labels.job', 'equalto', 'paxosnode') | length != groups['paxosnodes'] | length
              else prometheus_failing_targets | map(attribute='lastError') | map('default', 'a target has not been scraped yet', true) | unique | join('; ') }}
@@ -26,7 +26,9 @@
         # Benchmarks, extra jobs and the hosts that are left out may be down without failing the deployment.
         prometheus_failing_targets: >-
           {{ prometheus_targets | selectattr('labels.job', 'in', ['paxosnode', 'machine']) | rejectattr('health', 'equalto', 'up')
-             | rejectattr('labels.node', 'in', cluster_plan.skipped | list + cluster_skipped_ids | map('string')) }}
+             | rejectattr('labels.node', 'in', prometheus_skipped_labels) }}
+        prometheus_skipped_labels: >-
+          {{ cluster_plan.skipped | list + cluster_plan.skipped | map('extract', cluster_inventory_hosts, 'id') | map('string') }}
 
     - name: Wait until the rules are loaded and healthy
       ansible.builtin.uri:
