@@ -183,6 +183,10 @@ def _check_roles(roles_file: Path, engine: str) -> None:
         raise click.UsageError(str(error)) from None
     if failures := [verdict.text for verdict in verdicts if not verdict.has_passed]:
         raise ClusterError("\n".join([f"{roles_file} is not ready to run a cluster:", *failures]))
+    if any(verdict.warnings for verdict in verdicts):
+        click.echo(
+            f"warning: the roles differ harmlessly from the skeleton; see: paxossim --roles {roles_file}", err=True
+        )
     click.echo(f"Using {', '.join(verdict.name for verdict in verdicts)} from {roles_file}.")
 
 

@@ -74,7 +74,7 @@ class AcceptorAdapter(Acceptor):
         if not all(_is_value(vote.vval) for vote in promise.votes):
             raise reject(VALUE_RULE)
         self.rnd = promise.rnd
-        return Promise(*header, tuple(_merge_votes(promise.votes)), self.first)
+        return Promise(*header, tuple(_merge_votes(select_last_votes(promise.votes, prepare.slot))), self.first)
 
     def handle_accept(self, accept: Accept) -> Learn | None:
         accepts = [single for single in split_accept(accept) if single.slot >= self.first]
@@ -195,6 +195,12 @@ class LearnerAdapter(Learner):
             }
             self._instances[first] = self._role.create(self.node, self._nodes)
         return self._instances[first]
+
+
+def select_last_votes(votes: Iterable[Vote], first: Slot) -> list[Vote]:
+    """Return the votes that matter to a proposer: that with the highest `vrnd` in each slot from `first`, in order."""
+    last = {vote.slot: vote for vote in sorted(votes, key=attrgetter("slot", "vrnd")) if vote.slot >= first}
+    return list(last.values())
 
 
 def _split_votes(votes: Iterable[Vote]) -> Iterator[Vote]:

@@ -129,7 +129,7 @@ def _check_roles(roles_file: Path, roles: Sequence[CustomRole]) -> bool:
     """Check custom roles handler by handler and then in the simulator, and return whether they passed."""
     verdicts = []
     for verdict in check_handlers(roles_file):
-        click.echo(verdict.text)
+        click.echo("\n".join((verdict.text, *verdict.warnings)))
         verdicts.append(verdict)
     for built_in in HANDLERS:
         if all(role.built_in is not built_in for role in roles):

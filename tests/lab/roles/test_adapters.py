@@ -41,6 +41,13 @@ def test_wrong_result_is_not_corrected(name: str, values: bytes, tmp_path: Path)
     assert b"".join(decision.value for decision in recover_log(write_roles(tmp_path, *MISTAKES[name][:2]))) == values
 
 
+def test_redundant_and_unsorted_votes_are_not_sent(tmp_path: Path) -> None:
+    path = write_roles(tmp_path, "crnd, votes)", "crnd, [*reversed(self.accepted.values()), *votes, Vote(1, 1, b'X')])")
+    acceptor = AcceptorAdapter(load_roles(path)[0], 1)
+    acceptor.handle_accept(Accept(2, 0, 2, b"ABC", 3))
+    assert acceptor.handle_prepare(Prepare(3, 1, 3)).votes == (Vote(1, 2, b"BC", 2),)
+
+
 def test_vote_against_a_promise_is_persisted(tmp_path: Path) -> None:
     acceptor = AcceptorAdapter(load_roles(write_roles(tmp_path, *MISTAKES["acceptor breaks its promise"][:2]))[0], 1)
     acceptor.handle_prepare(Prepare(3, 0, 3))

@@ -8,7 +8,7 @@ import pytest
 from paxos_twisted_lab.roles import loader
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import RoleError, load_roles
-from tests.lab.roles.mistakes import MISTAKES, SOLUTION, write_roles
+from tests.lab.roles.mistakes import MISTAKES, SOLUTION, VARIANTS, write_roles
 
 
 def get_failure(path: Path) -> str:
@@ -17,7 +17,7 @@ def get_failure(path: Path) -> str:
 
 
 def test_solution_passes() -> None:
-    assert [verdict.has_passed for verdict in check_handlers(SOLUTION)] == [True] * 3
+    assert [(verdict.has_passed, verdict.warnings) for verdict in check_handlers(SOLUTION)] == [(True, ())] * 3
 
 
 @pytest.mark.parametrize("name", MISTAKES)
@@ -27,6 +27,25 @@ def test_mistake_is_reported_with_the_rule_that_it_breaks(name: str, tmp_path: P
         rf"✗ {name.split(maxsplit=1)[0].title()}\.handle_\w+ Given: .+ Input: .+ Expected: .+ Actual: .+ Rule: .*{hint}"
     )
     assert re.match(pattern, get_failure(write_roles(tmp_path, correct, wrong)))
+
+
+@pytest.mark.parametrize("name", VARIANTS)
+def test_harmless_difference_is_only_a_warning(name: str, tmp_path: Path) -> None:
+    correct, variant, hint = VARIANTS[name]
+    verdicts = list(check_handlers(write_roles(tmp_path, correct, variant)))
+    assert all(verdict.has_passed for verdict in verdicts), verdicts
+    warning = next(warning for verdict in verdicts for warning in verdict.warnings)
+    assert re.search(f"Convention: .*{hint}", warning)
+
+
+@pytest.mark.parametrize("name", VARIANTS)
+def test_harmless_difference_hides_no_mistake(name: str, tmp_path: Path) -> None:
+    path = write_roles(tmp_path, *VARIANTS[name][:2])
+    source = path.read_text()
+    for mistake, (correct, wrong, _) in MISTAKES.items():
+        if mistake.split()[0] == name.split(maxsplit=1)[0] and source.count(correct) == 1:
+            path.write_text(source.replace(correct, wrong))
+            assert "Convention" not in get_failure(path), mistake
 
 
 def test_random_cases_catch_a_constant_node_id(tmp_path: Path) -> None:

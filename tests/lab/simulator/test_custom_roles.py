@@ -10,7 +10,7 @@ from paxos_twisted_lab.simulator import custom_roles
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
 from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.main import cli
-from tests.lab.roles.mistakes import MISTAKES, write_roles
+from tests.lab.roles.mistakes import MISTAKES, VARIANTS, write_roles
 
 pytestmark = [pytest.mark.simulation, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
 
@@ -37,6 +37,16 @@ def test_solution_passes_every_run(tmp_path: Path) -> None:
     result = check(write_roles(tmp_path))
     assert result.exit_code == 0, result.output
     assert "All invariants held in 120 runs" in result.output
+
+
+@pytest.mark.long
+def test_roles_that_depart_from_conventions_pass_every_run(tmp_path: Path) -> None:
+    path = write_roles(tmp_path)
+    for correct, variant, _ in VARIANTS.values():
+        path.write_text(path.read_text().replace(correct, variant))
+    result = check(path)
+    assert result.exit_code == 0, result.output
+    assert "Convention: " in result.output
 
 
 @pytest.mark.parametrize(
