@@ -28,6 +28,7 @@ SQLITE_DURABILITY_PRAGMAS: Final = ("PRAGMA synchronous = FULL", "PRAGMA fullfsy
 """Per-connection settings that make commits and checkpoints as durable as `sync_file`."""
 
 _PR_SET_PDEATHSIG: Final = 1
+_PR_SET_CHILD_SUBREAPER: Final = 36
 _FS_IOC_GETVERSION: Final = 0x8008_7601
 _TCPI_RTT_OFFSET: Final = 68
 """Offset of `tcpi_rtt` (microseconds) in `struct tcp_info` of linux/tcp.h."""
@@ -155,6 +156,12 @@ def read_tree_run_delay(pid: int) -> float:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split()
         total_s += sum(read_tree_run_delay(int(child)) for child in children)
     return total_s
+
+
+def adopt_orphans() -> None:
+    """Make this process the parent of its orphaned descendants, if the system supports that."""
+    if _prctl is not None:
+        _prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def die_with_parent(parent_pid: int) -> None:

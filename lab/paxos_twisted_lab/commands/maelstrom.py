@@ -5,7 +5,8 @@ import json
 import re
 import secrets
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -18,12 +19,15 @@ from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, Verdict, wors
 from paxos_twisted.cli.command_line import EXIT_VIOLATION, Function
 from paxos_twisted.cli.tables import VERDICT_STYLES
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.commands.runner import EXIT_CODE_BY_VERDICT, working_directory
-from paxos_twisted_lab.maelstrom.cases import NEMESES, CaseResult, describe_nemesis, run_cases
-from paxos_twisted_lab.maelstrom.diagram import render_counterexample
+from paxos_twisted_lab.local.isolation import Worker, WorkerError
+from paxos_twisted_lab.maelstrom.cases import NEMESES, CaseResult, compute_timeout_s, describe_nemesis, run_program
+from paxos_twisted_lab.maelstrom.diagram import render_counterexample, truncate
 from paxos_twisted_lab.maelstrom.kafka import Kafka
 from paxos_twisted_lab.maelstrom.lin_kv import LinKv
 from paxos_twisted_lab.maelstrom.network import LATENCY_DISTRIBUTIONS
+from paxos_twisted_lab.maelstrom.node_process import MEMORY_BYTES_MAX
 from paxos_twisted_lab.maelstrom.plan import RunPlan
 from paxos_twisted_lab.maelstrom.services import SERVICES
 from paxos_twisted_lab.maelstrom.topology import TOPOLOGIES
@@ -61,6 +65,13 @@ WORKLOADS: Final[dict[str, type[Workload]]] = {
 
 NODES_MAX: Final = 64
 CLIENTS_MAX: Final = 1000
+
+HARNESS_MEMORY_BYTES_MAX: Final = 4 * 1024**3
+"""Memory that a test case may use in addition to the allowance of its nodes."""
+
+TEXT_CHARS_MAX: Final = 2000
+EVIDENCE_CHARS_MAX: Final = 256 * 1024
+"""Size above which the JSON report omits the history or the messages of a counterexample."""
 
 GRADE_DEFAULTS: Final = RunPlan(LinKv, (), 3, 0)
 MAELSTROM_DEFAULTS: Final = RunPlan(
@@ -253,15 +264,25 @@ def _run(programs: Sequence[str], plan: RunPlan, jobs: int, directory: Path | No
         click.echo(json.dumps({**summary, "submissions": submissions}, indent=2, ensure_ascii=False))
     elif len(programs) > 1:
         for report in reports:
-            console.print(f"{report.describe_score()}  {report.program}")
+            console.print(f"{report.describe_score()}  {escape_control_chars(report.program)}")
     raise SystemExit(EXIT_CODE_BY_VERDICT.get(verdict, EXIT_VIOLATION))
+
+
+class CaseReport(NamedTuple):
+    """A formatted `CaseResult` of limited size. Nothing else leaves the process that runs a test case."""
+
+    verdict: Verdict
+    lines: Sequence[Text]
+    trace: Sequence[Text]
+    fields: dict[str, Any]
+    """The entry in the JSON report."""
 
 
 class SubmissionReport(NamedTuple):
     """The test results for one program."""
 
     program: str
-    outcomes: Sequence[CaseResult]
+    outcomes: Sequence[CaseReport]
 
     @property
     def verdict(self) -> Verdict:
@@ -285,9 +306,53 @@ class SubmissionReport(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Return the report as a JSON-serializable dict."""
-        cases = [_as_json(outcome) for outcome in self.outcomes]
+        cases = [outcome.fields for outcome in self.outcomes]
         points = {"points": self.points, "points_max": len(cases), "inconclusive": self.inconclusive}
         return {"program": self.program, "verdict": self.verdict, **points, "cases": cases}
+
+
+class CaseRunner:
+    """A runner of up to `jobs` concurrent test cases, each in its own process."""
+
+    def __init__(self, plan: RunPlan, jobs: int) -> None:
+        self._plan = plan
+        self._jobs = jobs
+        self._slots = asyncio.Semaphore(jobs)
+        self._admission = asyncio.Lock()
+
+    async def run_cases(self, program: str, directory: Path) -> AsyncIterator[CaseReport]:
+        """Run the test cases in order. If the program fails to start, report that failure for all remaining cases."""
+        startup_failure = ""
+        for nemesis in self._plan.nemeses:
+            if startup_failure:
+                yield _format_result(CaseResult(nemesis, Verdict.VIOLATION, startup_failure))
+                continue
+            report = await self._run_case(nemesis, program, directory / nemesis, slots=1)
+            if report.verdict is Verdict.UNKNOWN and self._jobs > 1:  # Another program may have overloaded the host.
+                report = await self._run_case(nemesis, program, directory / f"{nemesis}-alone", slots=self._jobs)
+            if report.verdict is Verdict.VIOLATION and not report.fields["requests"]:
+                startup_failure = report.fields["text"]
+            yield report
+
+    async def _run_case(self, nemesis: str, program: str, directory: Path, slots: int) -> CaseReport:
+        plan, loop, is_ready = self._plan, asyncio.get_running_loop(), asyncio.Event()
+        async with contextlib.AsyncExitStack() as stack:
+            async with self._admission:  # Two cases that each held some of the slots would deadlock.
+                for _ in range(slots):
+                    await stack.enter_async_context(self._slots)
+            try:
+                worker = Worker(
+                    lambda: [_format_result(run_program(nemesis, program, plan, directory))],
+                    compute_timeout_s(nemesis, plan),
+                    HARNESS_MEMORY_BYTES_MAX + plan.nodes * MEMORY_BYTES_MAX,
+                )
+                loop.add_reader(stack.enter_context(worker), is_ready.set)
+                stack.callback(loop.remove_reader, worker)
+                await is_ready.wait()
+                (report,) = worker
+            except (OSError, WorkerError) as error:
+                report = _format_result(CaseResult(nemesis, Verdict.UNKNOWN, f"Inconclusive: {error}"))
+        return report
 
 
 async def _test_programs(
@@ -295,47 +360,58 @@ async def _test_programs(
 ) -> list[SubmissionReport]:
     """Test up to `jobs` programs concurrently, and print the results in input order."""
     semaphore = asyncio.Semaphore(jobs)
+    runner = CaseRunner(plan, min(jobs, len(programs)))
     status_console = Console(stderr=True, markup=False, quiet=console.quiet)
     reports = []
 
-    async def run(program: str, program_dir: Path, queue: "asyncio.Queue[CaseResult | None]") -> None:
+    async def run(program: str, program_dir: Path, queue: "asyncio.Queue[CaseReport | None]") -> None:
         async with semaphore:
-            async for outcome in run_cases(program, plan, program_dir):
+            async for outcome in runner.run_cases(program, program_dir):
                 queue.put_nowait(outcome)
         queue.put_nowait(None)
 
     async with asyncio.TaskGroup() as group:
-        queues: list[asyncio.Queue[CaseResult | None]] = []
+        queues: list[asyncio.Queue[CaseReport | None]] = []
         for number, program in enumerate(programs, 1):
             queues.append(asyncio.Queue())
             group.create_task(run(program, work_dir / str(number) if len(programs) > 1 else work_dir, queues[-1]))
         for program, queue in zip(programs, queues, strict=True):
             details = f"  {plan.workload.name}, {plan.nodes} node{'s' * (plan.nodes > 1)}, seed {plan.seed}"
-            console.print(Text.assemble((program, "bold"), (details, "dim")))
-            outcomes: list[CaseResult] = []
+            console.print(Text.assemble((escape_control_chars(program), "bold"), (details, "dim")))
+            outcomes: list[CaseReport] = []
             with status_console.status("Testing ...") if status_console.is_terminal else contextlib.nullcontext():
                 while (outcome := await queue.get()) is not None:
-                    _print_outcome(outcome, console, show_trace=not any(outcome.trace for outcome in outcomes))
+                    trace = () if any(earlier.trace for earlier in outcomes) else outcome.trace
+                    for line in (*outcome.lines, *trace):
+                        console.print(line)
                     outcomes.append(outcome)
             reports.append(SubmissionReport(program, outcomes))
             console.print(Text(f"{reports[-1].describe_score()}\n", "bold"))
     return reports
 
 
-def _print_outcome(outcome: CaseResult, console: Console, *, show_trace: bool) -> None:
-    """Print the result of a test case, including its counterexample if `show_trace` is set."""
+def _format_result(outcome: CaseResult) -> CaseReport:
+    outcome = outcome._replace(text=truncate(outcome.text, TEXT_CHARS_MAX))
     symbol, style = VERDICT_SYMBOLS[outcome.verdict], VERDICT_STYLES[outcome.verdict]
-    console.print(Text.assemble((f"{symbol} {outcome.nemesis:<10}", style), describe_nemesis(outcome.nemesis)))
     passed = outcome.verdict is Verdict.OK
-    console.print(Text(f"{INDENT}{outcome.text}", "dim" if passed else style))
+    lines = [
+        Text.assemble((f"{symbol} {outcome.nemesis:<10}", style), describe_nemesis(outcome.nemesis)),
+        Text(f"{INDENT}{outcome.text}", "dim" if passed else style),
+    ]
     if passed and outcome.statistics is not None:
-        for text in outcome.statistics.describe():
-            console.print(Text(f"{INDENT}{text}", "dim"))
-    if show_trace and outcome.counterexample is not None and outcome.counterexample.calls:
-        console.print()
-        for line in render_counterexample(outcome.counterexample, outcome.trace):
-            console.print(Text(INDENT) + line if line else line)
-        console.print(Text(f"\n{INDENT}Recording: {outcome.recording}\n", "dim"))
+        lines += [Text(f"{INDENT}{text}", "dim") for text in outcome.statistics.describe()]
+    trace = []
+    if outcome.counterexample is not None and outcome.counterexample.calls:
+        diagram = render_counterexample(outcome.counterexample, outcome.trace)
+        trace = [Text(), *(Text(INDENT) + line if line else line for line in diagram)]
+        trace.append(Text(f"\n{INDENT}Recording: {outcome.recording}\n", "dim"))
+    return CaseReport(outcome.verdict, lines, trace, _as_json(outcome))
+
+
+def _limit_evidence(items: Sequence[msgspec.Struct]) -> Any:
+    value = msgspec.to_builtins(items)
+    sizes = accumulate(map(len, json.JSONEncoder(indent=2).iterencode(value)))
+    return value if all(size <= EVIDENCE_CHARS_MAX for size in sizes) else []
 
 
 def _as_json(outcome: CaseResult) -> dict[str, Any]:
@@ -348,7 +424,7 @@ def _as_json(outcome: CaseResult) -> dict[str, Any]:
         "requests": len(outcome.calls),
         "replies": sum(call.reply is not None for call in outcome.calls),
         "statistics": msgspec.to_builtins(outcome.statistics),
-        "history": msgspec.to_builtins(outcome.counterexample.calls if outcome.counterexample is not None else []),
-        "messages": msgspec.to_builtins(outcome.trace),
+        "history": _limit_evidence(outcome.counterexample.calls if outcome.counterexample is not None else []),
+        "messages": _limit_evidence(outcome.trace),
         "recording": None if outcome.recording is None or outcome.verdict is Verdict.OK else str(outcome.recording),
     }

@@ -5,7 +5,7 @@ The docstring of a nemesis function is shown to users as its description.
 
 import contextlib
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -146,28 +146,28 @@ class CaseResult(NamedTuple):
     statistics: Statistics | None = None
 
 
-async def run_cases(program: str, plan: RunPlan, directory: Path) -> AsyncIterator[CaseResult]:
-    """Run the test cases in order. If the program fails to start, report that failure for all remaining cases.
+def run_program(nemesis: str, program: str, plan: RunPlan, directory: Path) -> CaseResult:
+    """Run one test case in a new event loop, and save its history.
 
     Args:
+        nemesis: The name of the test case.
         program: A file name, or a command line.
-        plan: The test cases to run.
-        directory: The directory for node files, histories and recordings.
+        plan: The workload and cluster parameters.
+        directory: The directory for node files, the history and the recording.
     """
-    startup_failure: CaseResult | None = None
     try:
         command = parse_command(program)
-    except (NodeProtocolError, ValueError) as error:
-        startup_failure = CaseResult("", Verdict.VIOLATION, str(error))
-    for nemesis in plan.nemeses:
-        if startup_failure is not None:
-            yield startup_failure._replace(nemesis=nemesis)
-            continue
-        outcome = await run_case(nemesis, command, plan, directory / nemesis)
-        (directory / nemesis / "history.jsonl").write_bytes(plan.workload.encode_history(outcome.calls))
-        if outcome.verdict is Verdict.VIOLATION and not outcome.calls:
-            startup_failure = outcome
-        yield outcome
+    except (NodeProtocolError, OSError, ValueError) as error:
+        return CaseResult(nemesis, Verdict.VIOLATION, str(error))
+    outcome = asyncio.run(run_case(nemesis, command, plan, directory))
+    (directory / "history.jsonl").write_bytes(plan.workload.encode_history(outcome.calls))
+    return outcome
+
+
+def compute_timeout_s(nemesis: str, plan: RunPlan) -> float:
+    """Return a time after which a test case must be stuck. It leaves ample room for recovery, audits and checkers."""
+    load_s = plan.time_limit_s or NEMESES[nemesis].default_s
+    return 600 + 10 * (load_s + plan.nodes) + 1000 * (plan.latency_ms / 1000 + 1 / plan.rate)
 
 
 async def run_case(nemesis: str, command: Sequence[str], plan: RunPlan, directory: Path) -> CaseResult:

@@ -1,5 +1,6 @@
 """A simulated network that routes, delays, drops and logs JSON messages between nodes, clients and services."""
 
+import gc
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -22,6 +23,9 @@ LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 
 IN_FLIGHT_BYTES_MAX: Final = 64 * 1024 * 1024
 """Limit on undelivered bytes. Exceeding it makes the test inconclusive."""
+
+DEPTH_MAX: Final = 100
+"""Limit on the nesting of a message. Checkers and reports process messages recursively."""
 
 LATENCY_DISTRIBUTIONS: Final[dict[str, Callable[[Random], float]]] = {
     "constant": lambda _rng: 1.0,
@@ -126,6 +130,8 @@ class Network:
                 f"{src} wrote an invalid message: {format_excerpt(line)} ({error}). Write only messages to "
                 "stdout, and use stderr for logging"
             ) from None
+        if _is_too_deep(message):
+            raise NodeProtocolError(f"{src} nested a message more than {DEPTH_MAX} levels deep: {format_excerpt(line)}")
         for name in (message.src, message.dest):  # A node may forward a request with the client as its source.
             if name not in self.receivers:
                 raise NodeProtocolError(
@@ -192,6 +198,15 @@ class Network:
             elif entry.src in counts and CLIENT.fullmatch(entry.dest) and entry.body.get("type") != "error":
                 counts[entry.src] += 1
         return max(counts, key=lambda node: (node not in self.dead, counts[node]))
+
+
+def _is_too_deep(message: Message) -> bool:
+    level: list[Any] = [message.body, message.id]
+    for _ in range(DEPTH_MAX + 1):
+        level = gc.get_referents(*level)  # The items of all lists and dicts, without a loop in Python.
+        if not level:
+            return False
+    return True
 
 
 def trace_value(value: Any, sent: Iterable[SentMessage]) -> Iterator[SentMessage]:

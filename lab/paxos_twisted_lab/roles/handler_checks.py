@@ -13,20 +13,26 @@ from typing import Any, Final, NamedTuple
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos import NOOP, Accept, Acceptor, Learn, Learner, Prepare, Promise, Proposer, Vote
+from paxos_twisted_lab.local.isolation import Worker, WorkerError
 from paxos_twisted_lab.roles.conventions import find_convention
 from paxos_twisted_lab.roles.loader import (
     HANDLERS,
+    MEMORY_BYTES_MAX,
     CustomRole,
     RoleError,
     abbreviate,
     format_message,
     get_handler_name,
     load_roles,
+    make_excerpt,
     redirect_output,
 )
 
 RANDOM_CASES: Final = 200
 PRINTED_LINES_MAX: Final = 20
+
+TIMEOUT_S: Final = 120
+"""The time limit for all checks. It ends handlers that the watchdog cannot interrupt."""
 
 N1, N2, N3, N4, N5 = (NodeId(node) for node in range(1, 6))
 A, B, C = b"A", b"B", b"C"
@@ -179,12 +185,28 @@ CASES: Final[dict[type, Sequence[Case]]] = {
 
 
 def check_handlers(path: Path) -> Iterator[Verdict]:
-    """Check each role in the file at `path`, up to its first failure.
+    """Check each role in the file at `path`, up to its first failure. The file runs in another process.
 
     Raises:
         RoleError: The file cannot be loaded.
     """
-    for role in _load_quietly(path).values():
+    try:
+        with Worker(lambda: _check_roles(path), TIMEOUT_S, MEMORY_BYTES_MAX) as worker:
+            for item in worker:
+                if isinstance(item, RoleError):
+                    raise item
+                yield item
+    except WorkerError as error:
+        yield Verdict(path.name, f"✗ {path}: {error}", has_crashed=True)
+
+
+def _check_roles(path: Path) -> Iterator[Verdict | RoleError]:
+    try:
+        roles = _load_quietly(path)
+    except RoleError as error:
+        yield error
+        return
+    for role in roles.values():
         cases = [*CASES[role.built_in], *_generate_cases(role.built_in)]
         warnings: dict[str, str] = {}
         for case in cases:
@@ -248,7 +270,7 @@ def _run_case(role: CustomRole, case: Case, warnings: dict[str, str]) -> Verdict
                 return None
         except RoleError as error:
             rows["Actual"], has_crashed = str(error).splitlines(), True
-    rows["Printed"] = printed.getvalue().splitlines()[-PRINTED_LINES_MAX:]
+    rows["Printed"] = [make_excerpt(line) for line in printed.getvalue().splitlines()[-PRINTED_LINES_MAX:]]
     return Verdict(name, _format_report(f"✗ {name}.{handler}", rows), has_crashed=has_crashed)
 
 

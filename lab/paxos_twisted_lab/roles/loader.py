@@ -13,6 +13,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NamedTuple, TextIO
 
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.consensus.multipaxos import (
     NOOP,
     Accept,
@@ -47,6 +48,9 @@ FIELDS: Final[dict[type, tuple[str, ...]]] = {
 HANDLER_TIMEOUT_S: Final = 3
 IMPORT_TIMEOUT_S: Final = 15
 WATCHDOG_INTERVAL_S: Final = 0.1
+
+MEMORY_BYTES_MAX: Final = 4 * 1024**3
+"""The limit for all processes of a check together."""
 
 MESSAGE_CHARACTERS_MAX: Final = 800
 
@@ -237,14 +241,15 @@ def _call_each(path: Path, function: Callable[[Any], Any], messages: Iterable[An
 def _describe_error(path: Path, error: BaseException) -> str:
     """Describe an error by the innermost line in the directory of `path`."""
     if isinstance(error, SyntaxError):
-        return f"{error.filename}, line {error.lineno}: {type(error).__name__}: {error.msg}"
+        return f"{error.filename}, line {error.lineno}: {type(error).__name__}: {make_excerpt(str(error.msg))}"
     if isinstance(error, NotImplementedError):
         text = "not implemented yet; to use the built-in role for now, delete the class"
     else:
         text = str(error) if isinstance(error, _TimedOut) else f"{type(error).__name__}: {error}".removesuffix(": ")
+        text = make_excerpt(text)
     for frame in reversed(traceback.extract_tb(error.__traceback__)):
         if frame.line and Path(frame.filename).resolve().parent == path.resolve().parent:
-            return f"{frame.filename}, line {frame.lineno}: {text}\n    {frame.line}"
+            return f"{frame.filename}, line {frame.lineno}: {text}\n    {make_excerpt(frame.line)}"
     return f"{path}: {text}"
 
 
@@ -260,5 +265,10 @@ def format_message(value: Any) -> str:
 
 def abbreviate(value: Any) -> str:
     """Return the start of `format_message(value)`."""
-    text = format_message(value)
+    return make_excerpt(format_message(value))
+
+
+def make_excerpt(text: str) -> str:
+    """Return the start of text that a custom role has produced, with control characters escaped."""
+    text = escape_control_chars(text[: MESSAGE_CHARACTERS_MAX + 1])
     return text if len(text) <= MESSAGE_CHARACTERS_MAX else f"{text[:MESSAGE_CHARACTERS_MAX]}…"

@@ -1,7 +1,9 @@
 """Search for a short simulated run that fails with custom Paxos roles, and passes without them."""
 
+import multiprocessing
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -9,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos_twisted_lab.roles.adapters import install
-from paxos_twisted_lab.roles.loader import CustomRole, redirect_output
+from paxos_twisted_lab.roles.loader import CustomRole, RoleError, redirect_output
 from paxos_twisted_lab.simulator.counterexample import Counterexample, record_counterexample
 from paxos_twisted_lab.simulator.invariants import ROLE_ERROR
 from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant, make_mutant_plan, run_mutated
@@ -62,8 +64,8 @@ def search(roles: Sequence[CustomRole]) -> SearchResult:
     mutant, baseline, result = make_mutant(roles), make_baseline(roles), SearchResult()
     seeds = range(SMALL_RUNS + FULL_RUNS + len(SCENARIO_NAMES))
     with open(os.devnull, "w", encoding="utf-8") as devnull, redirect_output(devnull):
-        with apply_mutant(mutant), make_worker_pool(min(os.cpu_count() or 1, JOBS_MAX)) as pool:
-            for seed, invariant in enumerate(pool.imap(_find_violated_invariant, seeds)):
+        with apply_mutant(mutant), closing(_run_in_parallel(seeds)) as invariants:
+            for seed, invariant in enumerate(invariants):
                 if not invariant:
                     result.passed += 1
                 elif _make_run(seed)(baseline).violation:
@@ -79,6 +81,19 @@ def search(roles: Sequence[CustomRole]) -> SearchResult:
             run = run if shrunk(baseline).violation else shrunk
         result.counterexample = record_counterexample(partial(run, mutant), mutant)
     return result
+
+
+def _run_in_parallel(seeds: range) -> Generator[str, None, None]:
+    """Yield the invariant that each run violates. Raise `RoleError` if a worker dies, which a pool does not report."""
+    others = set(multiprocessing.active_children())
+    with make_worker_pool(min(os.cpu_count() or 1, JOBS_MAX)) as pool:
+        workers = set(multiprocessing.active_children()) - others
+        for run in [pool.apply_async(_find_violated_invariant, (seed,)) for seed in seeds]:
+            while not run.ready():
+                if not all(worker.is_alive() for worker in workers):
+                    raise RoleError("a process that ran the roles exited during a simulation")
+                run.wait(0.5)
+            yield run.get()
 
 
 def _find_violated_invariant(seed: int) -> str:

@@ -6,7 +6,7 @@ import random
 import secrets
 import shlex
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from importlib import resources
 from pathlib import Path
@@ -14,6 +14,7 @@ from string import ascii_uppercase
 from typing import TYPE_CHECKING, Any
 
 import click
+from rich.console import Console
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.cli_option import application_option
@@ -23,8 +24,9 @@ from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.observability.recording import render_player
 from paxos_twisted.observability.trace_types import TraceLine
+from paxos_twisted_lab.local.isolation import Worker, WorkerError
 from paxos_twisted_lab.roles.handler_checks import check_handlers
-from paxos_twisted_lab.roles.loader import HANDLERS, CustomRole, RoleError, load_roles
+from paxos_twisted_lab.roles.loader import HANDLERS, MEMORY_BYTES_MAX, RoleError, load_roles
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
@@ -45,6 +47,9 @@ else:
 
 EXIT_VIOLATION = 3
 """The exit code for an invariant violation or an undetected or broken mutant."""
+
+ROLES_TIMEOUT_S = 900
+"""The time limit for simulating custom roles, which normally takes half a minute."""
 
 
 def _add_config_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -116,50 +121,68 @@ def cli(context: click.Context, roles_file: Path | None) -> None:
     if context.invoked_subcommand not in (None, "swarm", "replay", "scenario", "record"):
         raise click.UsageError(f"--roles cannot be used with {context.invoked_subcommand}.")
     try:
+        if context.invoked_subcommand is None:
+            sys.exit(0 if _check_roles(roles_file) else EXIT_VIOLATION)
         roles = load_roles(roles_file)
     except RoleError as error:
         raise click.UsageError(str(error)) from None
-    if context.invoked_subcommand is None:
-        sys.exit(0 if _check_roles(roles_file, roles) else EXIT_VIOLATION)
     context.obj = roles
     context.with_resource(mutation.apply_mutant(custom_roles.make_mutant(roles)))
 
 
-def _check_roles(roles_file: Path, roles: Sequence[CustomRole]) -> bool:
+def _check_roles(roles_file: Path) -> bool:
     """Check custom roles handler by handler and then in the simulator, and return whether they passed."""
     verdicts = []
     for verdict in check_handlers(roles_file):
         click.echo("\n".join((verdict.text, *verdict.warnings)))
         verdicts.append(verdict)
-    for built_in in HANDLERS:
-        if all(role.built_in is not built_in for role in roles):
-            click.echo(f"- {built_in.__name__}: not in {roles_file}, so the built-in one is used.")
     if any(verdict.has_crashed for verdict in verdicts):
         return False
-    is_correct = all(verdict.has_passed for verdict in verdicts)
-    click.echo("\nSimulating clusters with faults..." if is_correct else "\nSimulating the effect on a cluster...")
+    failed, is_safe = [verdict.name for verdict in verdicts if not verdict.has_passed], False
+    terminal = Console()  # The worker has no terminal to inspect.
+    console = Console(markup=False, highlight=False, force_terminal=terminal.is_terminal, width=terminal.width)
+    simulate = partial(_simulate_roles, roles_file, console, is_correct=not failed)
+    try:
+        with Worker(simulate, ROLES_TIMEOUT_S, MEMORY_BYTES_MAX) as worker:
+            for item in worker:
+                if isinstance(item, bool):
+                    is_safe = item
+                else:
+                    click.echo(item)
+    except WorkerError as error:
+        click.echo(f"✗ {roles_file}: {error}")
+    if failed:
+        click.echo(f"\nFix {', '.join(failed)}; see above.")
+    elif is_safe:
+        click.echo(f"To run the bank on these roles: paxoscluster up --roles {shlex.quote(str(roles_file))}", err=True)
+    return is_safe and not failed
+
+
+def _simulate_roles(roles_file: Path, console: Console, *, is_correct: bool) -> Iterator[str | bool]:
+    """Yield the text of a report, formatted for `console`, and finally whether all invariants held."""
+    roles = load_roles(roles_file)
+    for built_in in HANDLERS:
+        if all(role.built_in is not built_in for role in roles):
+            yield f"- {built_in.__name__}: not in {roles_file}, so the built-in one is used."
+    yield "\nSimulating clusters with faults..." if is_correct else "\nSimulating the effect on a cluster..."
     search = custom_roles.search(roles)
     if search.discarded:
-        click.echo(f"Ignored {search.discarded} failed run(s) that also fail with the built-in roles.")
-    if search.counterexample is not None:
-        _print_counterexample(search.counterexample, None)
+        yield f"Ignored {search.discarded} failed run(s) that also fail with the built-in roles."
+    if (counterexample := search.counterexample) is not None:
+        with console.capture() as trace:
+            TracePrinter(counterexample.recorder.get_recording().nodes, console=console).show(counterexample.lines)
+        yield f"{trace.get()}\n✗ {counterexample.conclusion}"
         replay_path = roles_file.with_name(f"{roles_file.stem}-counterexample.html")
         try:
-            replay_path.write_text(
-                render_player(counterexamples.pack_counterexample(search.counterexample)), encoding="utf-8"
-            )
-            click.echo(f"To step through this run, open {replay_path} in a browser.")
+            replay_path.write_text(render_player(counterexamples.pack_counterexample(counterexample)), encoding="utf-8")
+            yield f"To step through this run, open {replay_path} in a browser."
         except OSError as error:
-            click.echo(f"Cannot write {replay_path}: {error.strerror}", err=True)
+            yield f"Cannot write {replay_path}: {error.strerror}"
     elif is_correct:
-        click.echo(f"✓ All invariants held in {search.passed} runs.")
-        click.echo(f"To run the bank on these roles: paxoscluster up --roles {shlex.quote(str(roles_file))}", err=True)
-        return True
+        yield f"✓ All invariants held in {search.passed} runs."
     else:
-        click.echo(f"It did no damage in {search.passed} runs, which do not cover every case.")
-    if not is_correct:
-        click.echo(f"\nFix {', '.join(verdict.name for verdict in verdicts if not verdict.has_passed)}; see above.")
-    return False
+        yield f"It did no damage in {search.passed} runs, which do not cover every case."
+    yield counterexample is None
 
 
 def _get_roles_file() -> Path | None:

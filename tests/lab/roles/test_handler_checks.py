@@ -10,6 +10,8 @@ from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import RoleError, load_roles
 from tests.lab.roles.mistakes import MISTAKES, SOLUTION, VARIANTS, write_roles
 
+pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+
 
 def get_failure(path: Path) -> str:
     (text,) = (verdict.text for verdict in check_handlers(path) if not verdict.has_passed)
@@ -39,6 +41,7 @@ def test_harmless_difference_is_only_a_warning(name: str, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("name", VARIANTS)
+@pytest.mark.long
 def test_harmless_difference_hides_no_mistake(name: str, tmp_path: Path) -> None:
     path = write_roles(tmp_path, *VARIANTS[name][:2])
     source = path.read_text()

@@ -1,6 +1,8 @@
 """Tests of `paxossim --roles` and `paxossim skeleton`."""
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -99,3 +101,27 @@ def test_roles_are_not_blamed_for_a_run_that_fails_anyway(tmp_path: Path, monkey
 @pytest.mark.parametrize("arguments", [("swarm", "--engine", "epaxos"), ("mutants",)])
 def test_command_that_would_ignore_the_roles_is_refused(arguments: tuple[str, ...], tmp_path: Path) -> None:
     assert check(write_roles(tmp_path), *arguments).exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("statement", "text"),
+    [
+        ("os._exit(0)", "exited with code 0"),
+        ("learn.slot == 5 and os._exit(0)", "exited during a simulation"),
+        ("raise KeyboardInterrupt", "KeyboardInterrupt"),
+        ("x = []; x.append(x); return x", "RecursionError"),
+        ("raise ValueError(input())", "EOFError"),
+        ("os.write(1, b'\\x1b[2J'); print('\\x1b[2J' * 10**5); raise ValueError('\\x1b[2J')", "\\u001b[2J"),
+    ],
+)
+@pytest.mark.long
+def test_misbehaving_roles_fail_without_disturbing_a_grading_script(statement: str, text: str, tmp_path: Path) -> None:
+    path = write_roles(
+        tmp_path, "self.decided.add(learn.slot)", f"self.decided.add(learn.slot); import os; {statement}"
+    )
+    command = [sys.executable, "-m", "paxos_twisted_lab.simulator.main", "--roles", path]
+    result = subprocess.run(command, input="next.py\n", capture_output=True, text=True, check=False, timeout=120)
+    assert result.returncode == 3
+    assert text in result.stdout
+    assert "\x1b" not in result.stdout
+    assert len(result.stdout) < 50_000
