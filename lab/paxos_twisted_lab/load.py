@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IDelayedCall
 
 from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
-from paxos_twisted.apps.generator import WorkloadProfile
+from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.failover.loaders import ClientTimeline, load_timelines
 from paxos_twisted.checker.history import History, read_history
@@ -69,6 +69,7 @@ class Load:
         requests: The number of requests per client, or None for no limit.
         think_s: The mean delay between a reply and the next request, or 0 for none.
         link: The behavior of the clients' connections.
+        generator: The source of operations, or None for the application's default mix.
     """
 
     def __init__(
@@ -82,10 +83,11 @@ class Load:
         requests: int | None = None,
         think_s: float = 0.0,
         link: ClientLink = RELIABLE_LINK,
+        generator: OpGenerator | None = None,
     ) -> None:
         self.backend = backend
         app = APPLICATIONS[backend.config.shared.application]
-        self.generator = app.make_generator()
+        self.generator = generator or app.make_generator()
         self.profile = WorkloadProfile(accounts=keys, transfer_share=MULTI_KEY_FRACTION, preserves_data=True)
         self.requests = requests
         self.think_s = think_s

@@ -160,3 +160,9 @@ def test_chat_tests_keep_one_directory_per_experiment(tmp_path: Path) -> None:
 def test_every_kill_interrupts_a_short_load() -> None:
     output = check_output("paxoscluster", "chat", "-f", 2, "--kills", 2, "-n", 3, "--clients", 1)
     assert len(re.findall(r"Injected kill-leader.*outage: \d+ ms", output)) == 2, output
+
+
+def test_every_request_posts_a_message(tmp_path: Path) -> None:
+    check_output("paxoscluster", "chat", "-client_n", 2, "-n", 20, "--dir", tmp_path)
+    lines = (tmp_path / "logs" / "applied-1.jsonl").read_text().splitlines()
+    assert len({json.dumps(json.loads(line)["op"]) for line in lines if "message " in line}) == 40, lines

@@ -3,11 +3,14 @@
 Each node writes the commands that it applies to a log file. At the end, the logs are compared slot by slot.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
+from paxos_twisted.apps.chat.generator import ChatOpGenerator
+from paxos_twisted.apps.chat.state_machine import Post
+from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.common.types import Slot
 from paxos_twisted.observability.applied_log import read_applied
 from paxos_twisted_lab.experiment import STATUS_POLL_INTERVAL_S, Experiment
@@ -28,6 +31,15 @@ EXPERIMENTS: Final[dict[str, dict[str, Any]]] = {
     },
 }
 """The assignment's experiments, as a mapping from title to non-default options."""
+
+
+class PostGenerator(ChatOpGenerator):
+    """A generator of posts only, since the assignment's clients neither query nor remove rooms."""
+
+    def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> Post:
+        while True:
+            if isinstance(op := super().generate(rand, profile, client), Post):
+                return op
 
 
 def prepare(cluster: LocalCluster, loss: float = 0.0, skip_slots: Sequence[int] = ()) -> None:
@@ -51,7 +63,12 @@ async def chat(
     """Run sequential chat clients, kill the leader `kills` times during the run, and compare the logs."""
     initial_leader = max(experiment.backend.config.members)  # `prepare` configures this node to skip slots.
     load = await experiment.start(
-        clients, keys=1, initial_leader=initial_leader, requests=messages, link=ClientLink(loss, read_timeout_s)
+        clients,
+        keys=1,
+        initial_leader=initial_leader,
+        requests=messages,
+        link=ClientLink(loss, read_timeout_s),
+        generator=PostGenerator(),
     )
 
     def pause_if_kill_is_due(*_: object) -> None:
