@@ -59,6 +59,15 @@ def _format_summary(file: Path, config: Config) -> str:
     )
 
 
+def _reject_test_option(_context: click.Context, _option: click.Parameter, value: str | None) -> None:
+    """Redirect users of the chat assignment, whose generator has these options."""
+    if value is not None:
+        raise click.UsageError(
+            "-loss and -timeout are not stored in the configuration; pass -loss to paxosnode and both to chatclient, "
+            "or pass both to `paxoscluster chat`"
+        )
+
+
 @config_group.command("generate")
 @click.option(
     "-f", "f", type=click.IntRange(1, (NODES_MAX - 1) // 2), help="Failures to tolerate, using 2f+1 nodes. Default: 1."
@@ -82,7 +91,8 @@ def _format_summary(file: Path, config: Config) -> str:
     help="One host per node, or a single host for all nodes.",
 )
 @click.option("--data", default="data", show_default=True, help="Parent directory of the data directories.")
-@click.option("--out", type=click.Path(path_type=Path), help="Output file. Default: standard output.")
+@click.option("-c", "--out", type=click.Path(path_type=Path), help="Output file. Default: standard output.")
+@click.option("-loss", "-timeout", hidden=True, expose_value=False, callback=_reject_test_option)
 def generate(  # noqa: PLR0913 - one parameter per option
     f: int | None,
     cluster: str,

@@ -42,6 +42,18 @@ def test_generate_assigns_one_node_per_host() -> None:
     assert invoke("config", "generate", "--hosts", "10.0.0.1,10.0.0.2", "-f", 1).exit_code == 2
 
 
+def test_generate_accepts_the_file_option_of_the_chat_assignment(tmp_path: Path) -> None:
+    assert invoke("config", "generate", "-f", 2, "-c", tmp_path / "chat.yml").exit_code == 0
+    assert len(load(tmp_path / "chat.yml").members) == 5
+
+
+@pytest.mark.parametrize("option", ["-loss", "-timeout"])
+def test_generate_says_where_test_options_belong(option: str) -> None:
+    result = invoke("config", "generate", option, 0.1)
+    assert result.exit_code == 2
+    assert "chatclient" in result.stderr
+
+
 def test_generate_does_not_overwrite(config: Path) -> None:
     before = config.read_bytes()
     result = invoke("config", "generate", "--out", config)

@@ -62,10 +62,12 @@ class ClientGroup(click.Group):
     """A Click group whose help lists commands first and benchmark options in a separate, final section."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Accept `bench` in the place of a command as a spelling of `--bench`."""
+        """In the place of a command, accept `bench` for `--bench`, and a number for `--id` if the program has it."""
         value_options, index = list_value_options(self, ctx), 0
         while index < len(args) and args[index].startswith("-"):
             index += 2 if args[index] in value_options else 1
+        if "--id" in value_options and index < len(args) and args[index].isdecimal():
+            return self.parse_args(ctx, [*args[:index], "--id", *args[index:]])
         if "bench" not in self.commands:
             if args[index : index + 1] == ["bench"]:
                 args = [*args[:index], "--bench", *args[index + 1 :]]

@@ -48,6 +48,7 @@ from paxos_twisted.apps.chat.state_machine import Remove as RemoveRoom
 from paxos_twisted.apps.cli import InputError
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted_client.cli.auction_screen import Countdown
+from paxos_twisted_client.cli.auctionclient import AUCTION_CLI
 from paxos_twisted_client.cli.auctionclient import OPTION_ALIASES as AUCTION_ALIASES
 from paxos_twisted_client.cli.auctionclient import cli as auction_cli
 from paxos_twisted_client.cli.bidders import BidAttempt, build_report
@@ -317,6 +318,17 @@ def test_report_detects_lost_bids_and_wrong_winner() -> None:
 )
 def test_chat_option_aliases(command_line: str, expected: str) -> None:
     assert expand_aliases(command_line.split(), CHAT_ALIASES) == expected.split()
+
+
+@pytest.mark.parametrize(
+    ("command_line", "bidder"),
+    [("2", "2"), ("2 -c a.yml", "2"), ("--node 1 -v 2", "2"), ("2 bid 5", "2"), ("--node 1 bid 5", "ann")],
+)
+def test_auction_client_accepts_an_id_argument(command_line: str, bidder: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(AUCTION_CLI, "bidder", "ann")
+    monkeypatch.setattr(AUCTION_CLI, "_has_explicit_name", False)
+    auction_cli.make_context("auctionclient", command_line.split())
+    assert AUCTION_CLI.bidder == bidder
 
 
 def test_auction_option_aliases() -> None:
