@@ -72,7 +72,7 @@ class Load:
         generator: The source of operations, or None for the application's default mix.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - independent keyword options
         self,
         backend: Backend,
         *,

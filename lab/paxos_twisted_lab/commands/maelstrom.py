@@ -21,7 +21,7 @@ from paxos_twisted.cli.tables import VERDICT_STYLES
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.commands.runner import EXIT_CODE_BY_VERDICT, working_directory
-from paxos_twisted_lab.local.isolation import Worker, WorkerError
+from paxos_twisted_lab.isolation import Worker, WorkerError
 from paxos_twisted_lab.maelstrom.cases import NEMESES, CaseResult, compute_timeout_s, describe_nemesis, run_program
 from paxos_twisted_lab.maelstrom.diagram import render_counterexample, truncate
 from paxos_twisted_lab.maelstrom.kafka import Kafka

@@ -36,7 +36,8 @@ def _judge_promise(messages: Sequence[Any], results: Sequence[Any], node: NodeId
     if promise is None and prepare.crnd == 0:  # No node uses this round.
         return "A new acceptor has promised nothing, so its round starts at NO_ROUND."
     rnd = max((result.rnd for result in earlier if result is not None), default=NO_ROUND)
-    cast = [Vote(result.slot, result.rnd, result.values) for result in earlier if type(result) is Learn]
+    learns: list[Any] = [result for result in earlier if type(result) is Learn]
+    cast = [Vote(learn.slot, learn.rnd, learn.values) for learn in learns]
     if not (
         type(promise) is Promise
         and prepare.crnd >= rnd

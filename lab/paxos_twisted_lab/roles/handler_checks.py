@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos import NOOP, Accept, Acceptor, Learn, Learner, Prepare, Promise, Proposer, Vote
-from paxos_twisted_lab.local.isolation import Worker, WorkerError
+from paxos_twisted_lab.isolation import Worker, WorkerError
 from paxos_twisted_lab.roles.conventions import find_convention
 from paxos_twisted_lab.roles.loader import (
     HANDLERS,

@@ -24,7 +24,7 @@ from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.observability.recording import render_player
 from paxos_twisted.observability.trace_types import TraceLine
-from paxos_twisted_lab.local.isolation import Worker, WorkerError
+from paxos_twisted_lab.isolation import Worker, WorkerError
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import HANDLERS, MEMORY_BYTES_MAX, RoleError, load_roles
 from paxos_twisted_lab.simulator.adapters import ADAPTERS

@@ -12,7 +12,7 @@ from typing import Any
 import psutil
 import pytest
 
-from paxos_twisted_lab.local.isolation import Worker, WorkerError
+from paxos_twisted_lab.isolation import Worker, WorkerError
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 
