@@ -225,7 +225,7 @@ class PeerMetrics(MetricGroup):
         reason=("injected", "overflow", "unconnected", "version"),
     )
     peer_up: dict[str, int] = gauge(
-        "paxos_peer_up", "1 if this node's link to the peer is up, otherwise 0.", peer=PEERS
+        "paxos_peer_up", "1 if this node is connected to the peer and does not suspect it, otherwise 0.", peer=PEERS
     )
     peer_reconnects: dict[str, int] = counter(
         "paxos_peer_reconnects_total", "Total times the link to the peer was reestablished.", peer=PEERS

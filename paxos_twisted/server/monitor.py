@@ -107,7 +107,7 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
     driver, links, clients = components.driver, components.links, components.clients
     node = driver.node
     engine: Any = driver.engine
-    state = driver.state
+    state, engine_status = driver.state, engine.status()
     metrics.is_leader = int(driver.leader == node)
     metrics.known_leader_id = driver.leader
     metrics.round = _promised_round(engine)
@@ -117,7 +117,7 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
     metrics.slots_decided["command"] = state.commands_applied + state.duplicates
     metrics.slots_decided["noop"] = state.noops
     metrics.proposals_pending = engine.pending_count
-    metrics.buffered_decisions = engine.status()["log"].get("buffered_slots", 0)
+    metrics.buffered_decisions = engine_status["log"].get("buffered_slots", 0)
     metrics.state_hash_comparisons = driver.divergence.comparisons
     metrics.sessions = len(state.sessions)
     metrics.session_ttl = state.settings.session_ttl_slots
@@ -131,7 +131,9 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
         metrics.messages_dropped[reason] = count
     for peer, link in links.links.items():
         name = str(peer)
-        metrics.peer_up[name] = int(peer in driver.status.established_peers)
+        # A partition can leave the connection open.
+        is_suspected = engine_status.get("peers", {}).get(name, {}).get("suspected", False)
+        metrics.peer_up[name] = int(peer in driver.status.established_peers and not is_suspected)
         metrics.peer_reconnects[name] = max(0, link.connect_count - 1)
         metrics.network_bytes[name, "sent"] = link.bytes_sent
         metrics.network_bytes[name, "received"] = links.bytes_received(peer)

@@ -751,7 +751,16 @@ def test_leader_isolated_by_fault_rule_is_replaced(cluster: InProcessCluster, tm
     assert make_admin_api(cluster, leader).fault(isolate) == {"rules": [f"{leader}<->* partition"], "seed": 1}
     others = [other for other in cluster.nodes.values() if other is not node]
     cluster.pump(lambda: all(other.replica.inputs.leader not in (leader, NO_NODE) for other in others))
+
+    def read_links() -> list[int]:
+        for member in cluster.nodes.values():
+            member.monitor.refresh_metrics()
+        inbound = [other.monitor.metrics.peer_up[str(leader)] for other in others]
+        return [*inbound, *node.monitor.metrics.peer_up.values()]
+
+    cluster.pump(lambda: not any(read_links()))  # Although the TCP connections stay open.
     make_admin_api(cluster, leader).fault({})
+    cluster.pump(lambda: all(read_links()))
     cluster.wait_ready()
     assert cluster.leader != leader
 
