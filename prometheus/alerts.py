@@ -73,8 +73,8 @@ ALERTS: Final = (
         for_duration="5s",
         summary=f"{CLUSTER} has lost its quorum: {{{{ $value }}}} node(s) are up",
         description=(
-            "Fewer than a majority of the nodes are up and connected. The cluster is unavailable until a "
-            "quorum is restored. Acknowledged writes are not lost."
+            "Fewer than a majority of the nodes are connected and reachable from Prometheus. Unless only the "
+            "scrapes are failing, the cluster is unavailable. Acknowledged writes are not lost."
         ),
     ),
     AlertRule(

@@ -88,6 +88,11 @@ class PeerStatus(msgspec.Struct, frozen=True):
     connection_refused: bool = False
     """Whether `error` reports that the peer's port has no listener."""
 
+    @property
+    def is_responsive(self) -> bool:
+        """Whether the peer is connected and answers heartbeats."""
+        return self.up and not self.suspected
+
 
 class DiskStatus(msgspec.Struct, frozen=True):
     """The state of a node's storage."""

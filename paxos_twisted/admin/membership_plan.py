@@ -88,11 +88,12 @@ def plan_membership_change(
         raise ChangeRefusedError("the last member cannot be removed. Nothing was changed")
     if len(staying) < min(len(target) // 2 + 1, len(latest.members)):
         raise ChangeRefusedError(
-            "too few of the new members are running and have the data (only "
+            "too few of the new members are reachable from here and have the data (only "
             f"{', '.join(map(str, staying))}); one failure would stop the cluster. Change fewer members "
             "at once. Nothing was changed"
             if staying
-            else "none of the new members is running with the data. Change fewer members at once. Nothing was changed"
+            else "none of the new members is reachable from here and has the data. "
+            "Change fewer members at once. Nothing was changed"
         )
     if getattr(config.shared.settings, "mode", "") == NO_PARTITIONS and min(nodes) not in live_nodes:
         raise ChangeRefusedError(

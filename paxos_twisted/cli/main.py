@@ -183,7 +183,7 @@ def _report_leader(options: GlobalOptions, *, move: bool) -> None:
             for node, node_status in statuses.items()
             if isinstance(node_status, NodeError)
         )
-        fail("no leader found" + (f" ({errors})" if errors else ""), EXIT_UNKNOWN)
+        fail(f"no leader is reachable from here ({errors})" if errors else "no leader found", EXIT_UNKNOWN)
     previous = None
     if move:
         previous = leader_id

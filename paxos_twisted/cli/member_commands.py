@@ -632,7 +632,8 @@ def _reconfigure(
         now = time.monotonic()
         reachable_ids = [str(member.node) for member in target if is_intact(member, statuses)]
         if len(reachable_ids) <= len(target) // 2:  # Nodes have failed since the initial check.
-            errors = [f"the new members would have no quorum (reachable: {', '.join(reachable_ids) or 'none'})"]
+            names = ", ".join(reachable_ids) or "none"
+            errors = [f"too few of the new members are reachable from here (reachable: {names})"]
         elif not is_decided and now - submitted_s >= RESUBMIT_INTERVAL_S:
             submitted_s, errors = now, _submit_reconfiguration(old_apis, request)
             old_apis.reverse()  # Otherwise a partitioned node could accept every attempt.

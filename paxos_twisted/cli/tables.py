@@ -49,6 +49,9 @@ OPTIONAL_COLUMNS: Final = ("sessions", "up", "round", "disk", "peers")
 UNBOUNDED_WIDTH: Final = 1000
 """A width large enough to measure any table without wrapping."""
 
+ACCESS_PROBLEMS: Final = "firewalls, tunnels and certificates"
+"""The usual reasons that a running node is unreachable."""
+
 Statuses = Mapping[NodeId, NodeStatus | NodeError]
 
 
@@ -79,10 +82,11 @@ def render_cluster_status(
         else _render_node_row(status, max_adu, status.state_hash.digest in diverged)
         for node, status in statuses.items()
     ]
+    verdict, advice = _assess_cluster(statuses, reachable, starting, states)
     return Group(
-        _render_title(name, statuses, reachable, starting),
+        _render_title(name, statuses, reachable, starting, verdict),
         _NodeTable(rows),
-        *_render_warnings(statuses, reachable, starting),
+        *_render_warnings(statuses, reachable, starting, advice),
     )
 
 
@@ -144,32 +148,62 @@ def format_size(size_bytes: int) -> str:
     return f"{value:.1f} TB"
 
 
-def _render_title(name: str, statuses: Statuses, reachable: Mapping[NodeId, NodeStatus], starting: Set[NodeId]) -> Text:
+def _render_title(
+    name: str, statuses: Statuses, reachable: Mapping[NodeId, NodeStatus], starting: Set[NodeId], verdict: Text
+) -> Text:
     any_status = next(iter(reachable.values()), None)
     details = [f"{len(statuses)} nodes"]
     if any_status is not None:
         details += [any_status.engine, any_status.application]
     text = Text.assemble((name, "bold"), "  ", (" · ".join(detail for detail in details if detail), "dim"), "  ")
-    leader = find_leader(reachable.values())
-    if leader is not None:
-        text.append(f"★ leader: node {leader}", "bold green" if reachable[NodeId(leader)].ready else "bold yellow")
-    elif _lacks_quorum(statuses, reachable, starting):
-        text.append("no quorum", "bold red")
-    elif is_available(reachable.values()):
-        text.append("available (leaderless)", "bold green")
-    elif starting or any(status.is_starting for status in reachable.values()):
-        text.append("starting …", "bold yellow")
-    else:
-        text.append("unavailable" if is_leaderless(reachable.values()) else "no leader", "bold red")
+    text.append(verdict)
     unreachable_count = len(statuses) - len(reachable) - len(starting)
     if unreachable_count:
         text.append(f"  {unreachable_count} of {len(statuses)} unreachable", "red")
     return text
 
 
-def _lacks_quorum(statuses: Statuses, reachable: Mapping[NodeId, NodeStatus], starting: Set[NodeId]) -> bool:
-    """Return whether there is no leader and too few nodes are reachable or starting to form a quorum."""
-    return find_leader(reachable.values()) is None and len(reachable) + len(starting) <= len(statuses) // 2
+def _assess_cluster(
+    statuses: Statuses, reachable: Mapping[NodeId, NodeStatus], starting: Set[NodeId], states: Mapping[NodeId, str]
+) -> tuple[Text, str]:
+    """Return the cluster's state, and advice or "".
+
+    A failure to connect from here says nothing about a node, because firewalls and closed tunnels also refuse
+    connections. A node counts as down only if its process is known to be stopped, or if its port refuses a peer.
+    """
+    missing = statuses.keys() - reachable.keys() - starting
+    links = [(NodeId(int(peer)), link) for status in reachable.values() for peer, link in status.peers.items()]
+    hidden = missing & {peer for peer, link in links if link.is_responsive}
+    stopped = missing & {node for node, state in states.items() if state in ("exited", "paused")}
+    hidden -= stopped
+    down = stopped | ((missing - hidden) & {peer for peer, link in links if link.connection_refused})
+    quorum_size = len(statuses) // 2 + 1
+    advice = ""
+    if hidden:
+        nodes = f"node{'s' * (len(hidden) > 1)} {', '.join(map(str, sorted(hidden)))}"
+        advice = f"Unreachable from here, but answering other nodes: {nodes}. Check {ACCESS_PROBLEMS}."
+
+    leader = find_leader(reachable.values())
+    followers = [status for status in reachable.values() if status.ready and status.leader in hidden]
+    if leader is not None:
+        verdict = Text(f"★ leader: node {leader}", "bold green" if reachable[leader].ready else "bold yellow")
+    elif followers and not is_leaderless(followers):
+        verdict = Text(f"★ leader: node {max(followers, key=lambda status: status.round).leader}", "bold yellow")
+    elif len(statuses) - len(down) < quorum_size:
+        verdict = Text("no quorum", "bold red")
+        advice = f"The cluster is unavailable until {quorum_size} of {len(statuses)} nodes are running."
+    elif len(statuses) - len(missing - hidden) < quorum_size:
+        verdict = Text("state unknown", "bold red")
+        advice = f"Too few nodes are reachable from here. If they are running, check {ACCESS_PROBLEMS}."
+    elif is_available(reachable.values()):
+        verdict = Text("available (leaderless)", "bold green")
+    elif starting or any(status.is_starting for status in reachable.values()):
+        verdict = Text("starting …", "bold yellow")
+    elif hidden:
+        verdict = Text("state unknown", "bold red")
+    else:
+        verdict = Text("unavailable" if is_leaderless(reachable.values()) else "no leader", "bold red")
+    return verdict, advice
 
 
 def _render_node_row(status: NodeStatus, max_adu: int, is_diverged: bool) -> dict[str, Text]:
@@ -241,16 +275,15 @@ def _find_diverged_hashes(reachable: Mapping[NodeId, NodeStatus]) -> set[str]:
     return {digest for slot_digests in digests.values() if len(slot_digests) > 1 for digest in slot_digests}
 
 
-def _render_warnings(statuses: Statuses, reachable: Mapping[NodeId, NodeStatus], starting: Set[NodeId]) -> list[Text]:
+def _render_warnings(
+    statuses: Statuses, reachable: Mapping[NodeId, NodeStatus], starting: Set[NodeId], advice: str
+) -> list[Text]:
     warnings: list[Text] = []
     for node, status in statuses.items():
         if isinstance(status, NodeError) and node not in starting:
             warnings.append(Text(f" node {node}: {status}", "red"))
-    if _lacks_quorum(statuses, reachable, starting):
-        quorum_size = len(statuses) // 2 + 1
-        warnings.append(
-            Text(f" The cluster is unavailable until {quorum_size} of {len(statuses)} nodes are running.", "yellow")
-        )
+    if advice:
+        warnings.append(Text(f" {advice}", "yellow"))
     warnings += [Text(f" {text}", "yellow") for text in _describe_link_errors(reachable)]
     for node in sorted(reachable.keys() - select_current(reachable).keys()):
         warnings.append(Text(f" node {node} is left over from before a restore or forced recovery", "red"))

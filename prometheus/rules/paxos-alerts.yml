@@ -22,7 +22,7 @@ groups:
           severity: critical
         annotations:
           summary: "Cluster {{ $labels.cluster }} has lost its quorum: {{ $value }} node(s) are up"
-          description: "Fewer than a majority of the nodes are up and connected. The cluster is unavailable until a quorum is restored. Acknowledged writes are not lost."
+          description: "Fewer than a majority of the nodes are connected and reachable from Prometheus. Unless only the scrapes are failing, the cluster is unavailable. Acknowledged writes are not lost."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosquorumlost"
       - alert: PaxosNodeDown
         expr: |-

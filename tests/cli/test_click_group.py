@@ -129,7 +129,7 @@ def test_status_watch_appends_tables_when_redirected(config: Path, tmp_path: Pat
         process = subprocess.Popen(args, stdout=file, env=os.environ | {"PAXOS_CONFIG": str(config)})
     try:
         deadline = time.monotonic() + 60
-        while output_path.read_text().count("no quorum") < 3:
+        while output_path.read_text().count("state unknown") < 3:
             assert time.monotonic() < deadline
             time.sleep(0.02)
         process.send_signal(signal.SIGINT)

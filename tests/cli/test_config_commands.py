@@ -129,7 +129,7 @@ def test_config_is_discovered(config: Path, monkeypatch: pytest.MonkeyPatch, sou
     env: dict[str, str | None] = {"PAXOS_CONFIG": str(config)} if source == "environment" else {}
     result = invoke(*args, "leader", env=env)
     assert result.exit_code == 4  # The configuration was found, but no node is running.
-    assert "no leader found" in result.stderr
+    assert "no leader is reachable from here" in result.stderr
 
 
 def test_leader_commands_fail_with_leaderless_engine(tmp_path: Path) -> None:

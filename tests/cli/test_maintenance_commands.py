@@ -203,7 +203,7 @@ def test_change_is_not_submitted_if_new_quorum_fails_during_preparation(cluster:
     cluster.add_learner(2)
     cluster.add_learner(3)
     cluster.crash_on["prepare"] = [2, 3]
-    assert "the new members would have no quorum (reachable: 1)" in cluster.change_members("apply").stderr
+    assert "too few of the new members are reachable from here (reachable: 1)" in cluster.change_members("apply").stderr
     assert not cluster.reconfigurations
 
 

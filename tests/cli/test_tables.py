@@ -7,7 +7,9 @@ from rich.console import Console, RenderableType
 
 from paxos_twisted.admin.admin_client import (
     DiskStatus,
+    NodeError,
     NodeNotListeningError,
+    NodeStatus,
     NodeUnreachableError,
     PeerStatus,
     SlotCounts,
@@ -63,10 +65,38 @@ def test_narrow_terminal_drops_columns_without_truncating(width: int, missing: s
 
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos"])
 def test_quorum_loss_shows_required_node_count(engine: str) -> None:
-    survivor = make_status(2, engine=engine, role="replica" if engine == "epaxos" else "follower")
+    peers = dict.fromkeys("13", PeerStatus(connection_refused=True))
+    survivor = make_status(2, engine=engine, role="replica" if engine == "epaxos" else "follower", peers=peers)
     text = to_text(render_cluster_status("test", make_statuses(n1=UNREACHABLE, n2=survivor, n3=UNREACHABLE)))
     assert "no quorum  2 of 3 unreachable" in text
     assert "The cluster is unavailable until 2 of 3 nodes are running." in text
+
+
+def test_stopped_local_processes_prove_quorum_loss() -> None:
+    statuses = make_statuses(n1=UNREACHABLE, n2=UNREACHABLE, n3=UNREACHABLE)
+    assert "no quorum" in to_text(render_cluster_status("test", statuses, {NodeId(1): "exited", NodeId(2): "paused"}))
+
+
+@pytest.mark.parametrize(
+    ("second", "third", "title"),
+    [
+        (UNREACHABLE, UNREACHABLE, "state unknown"),
+        (NodeNotListeningError("a firewall"), NodeNotListeningError("a closed tunnel"), "state unknown"),
+        (make_status(2), UNREACHABLE, "leader: node 1"),
+        (make_status(2), make_status(3), "leader: node 1"),
+        (make_status(2, engine="epaxos", role="replica", leader=2), UNREACHABLE, "available (leaderless)"),
+        # Nodes 1 and 3 may be serving on the other side of a partition.
+        (make_status(2, peers=dict.fromkeys("13", PeerStatus())), UNREACHABLE, "state unknown"),
+        (make_status(2, peers=dict.fromkeys("13", PeerStatus(up=True, suspected=True))), UNREACHABLE, "state unknown"),
+    ],
+)
+def test_unreachable_nodes_do_not_imply_an_outage(
+    second: NodeStatus | NodeError, third: NodeStatus | NodeError, title: str
+) -> None:
+    text = to_text(render_cluster_status("test", make_statuses(n1=UNREACHABLE, n2=second, n3=third)), 200)
+    assert title in text.splitlines()[0]
+    assert "from here" in text
+    assert not any(claim in text for claim in ("no quorum", "unavailable", "no leader"))
 
 
 @pytest.mark.parametrize(
@@ -157,7 +187,7 @@ def test_starting_nodes_are_not_reported_as_dead() -> None:
 
 def test_title_does_not_wrap_to_table_width() -> None:
     text = to_text(render_cluster_status("test", make_statuses(n1=UNREACHABLE, n2=UNREACHABLE, n3=UNREACHABLE)))
-    assert text.splitlines()[0].rstrip() == "test  3 nodes  no quorum  3 of 3 unreachable"
+    assert text.splitlines()[0].rstrip() == "test  3 nodes  state unknown  3 of 3 unreachable"
 
 
 def test_unready_leaderless_cluster_is_unavailable() -> None:

@@ -42,7 +42,7 @@ class ConnectionNotices:
         elif self._server:
             self._show_once(f"{event.text}; reconnecting")
         elif event.time_ns - self._first_attempt_ns >= STARTUP_GRACE_NS:
-            self._show_once("waiting for the cluster to become available; -v shows why")
+            self._show_once("still trying to reach the leader; -v shows why")
 
     def _on_served(self) -> None:
         server = self._pool.leader

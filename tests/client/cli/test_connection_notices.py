@@ -6,7 +6,7 @@ from paxos_twisted.protocol.client import Redirect
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from tests.client.harness import OP, ClientHarness, FakeNode
 
-WAITING = "waiting for the cluster to become available; -v shows why"
+WAITING = "still trying to reach the leader; -v shows why"
 
 
 def observe(harness: ClientHarness, *, verbose: bool = False) -> list[str]:
