@@ -5,7 +5,7 @@ import time
 from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -16,6 +16,11 @@ from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.pool import DiscoveryStep, Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request, WindowFullError
 from paxos_twisted_client.history import HistoryWriter
+
+STALL_NOTICE_S: Final = 5
+"""The time without any result after which a benchmark says why it is waiting. A failover takes much less."""
+STALL_LIMIT_S: Final = 20
+"""The time without any result after which a benchmark gives up, unless the request timeout is longer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +161,7 @@ class BenchClient:
         self.gap.on_failure(request.finished_ns)
         if self._bench.stopped_ns:  # Requests interrupted by `Bench.stop` are not failures.
             return
+        self._bench.last_failure = request
         if request.outcome == FAILED:
             self.failed += 1
         else:
@@ -167,7 +173,7 @@ class BenchClient:
 
 
 class Bench:
-    """A benchmark run. `finished` fires when all requests have completed or `stop` is called."""
+    """A benchmark run. `finished` fires when all requests have completed, the run gives up, or `stop` is called."""
 
     def __init__(
         self,
@@ -179,10 +185,12 @@ class Bench:
         history: HistoryWriter | None = None,
         triggers: Sequence[Trigger] = (),
         run_command: Callable[[str], "subprocess.Popen[bytes]"] | None = None,
+        notify: Callable[[str], object] = lambda text: None,
     ) -> None:
         """Create the clients, assigning each the next `plan.pools_per_client` pools.
 
-        The assignment wraps around, so clients share pools if there are too few.
+        The assignment wraps around, so clients share pools if there are too few. `notify` receives a message
+        whenever the run stalls.
         """
         self.plan = plan
         self.is_out_of_time = False
@@ -202,6 +210,10 @@ class Bench:
         self.cpu_s = 0.0
         self.write_errors: list[str] = []
         """Error messages for output files that could not be written."""
+        self.last_failure: Request | None = None
+        """The latest request that failed or has an unknown outcome."""
+        self.give_up_reason = ""
+        """Why the run stopped for lack of results, or "" if it did not."""
         self.finished: Deferred[None] = Deferred()
         self._reactor = reactor
         self._run_command = run_command or run_shell
@@ -210,6 +222,9 @@ class Bench:
         self._clients_left = plan.clients
         self._send_timer: IDelayedCall | None = None
         self._duration_timer: IDelayedCall | None = None
+        self._progress_timer: IDelayedCall | None = None
+        self._notify = notify
+        self._stalled_s = 0
         self._is_started = False
         self._is_stopped = False
         if history is not None:
@@ -241,12 +256,18 @@ class Bench:
         """The elapsed time so far, or the total duration once stopped."""
         return ((self.stopped_ns if self._is_stopped else self.now_ns()) - self.started_ns) / NS_PER_S
 
+    @property
+    def error(self) -> str:
+        """Why the run gave up or its requests failed, or "" if neither happened."""
+        return self.give_up_reason or (f"last failed request: {self.last_failure.text}" if self.last_failure else "")
+
     def start(self) -> None:
         """Send the first requests."""
         self._is_started = True
         self.started_ns = self.now_ns()
         self.cpu_s = -time.process_time()
         self._fire_triggers()
+        self._schedule_progress_check()
         if self.plan.duration_s is not None:
             self._duration_timer = self._reactor.callLater(self.plan.duration_s, self._on_time_limit)
         if self.plan.rate is not None:
@@ -260,6 +281,8 @@ class Bench:
         if self._is_stopped:
             return
         self._is_stopped = True
+        if self._progress_timer is not None:
+            self._progress_timer.cancel()
         self._stop_sending()
         self.stopped_ns = self.now_ns()
         if not self._is_started:
@@ -274,6 +297,38 @@ class Bench:
             if timer is not None:
                 timer.cancel()
         self._send_timer = self._duration_timer = None
+
+    def _schedule_progress_check(self) -> None:
+        self._progress_timer = self._reactor.callLater(1, self._check_progress, self.answered, self.completed)
+
+    def _check_progress(self, answered_before: int, completed_before: int) -> None:
+        """Count the seconds in which requests were pending or failed, since the last result of any client.
+
+        Unlike elapsed time, this excludes the pauses of a slow open loop and of a suspended process.
+        """
+        self._schedule_progress_check()
+        if self.answered > answered_before:
+            self._stalled_s = 0
+        elif sum(client.sent for client in self.clients) > completed_before:
+            self._stalled_s += 1
+            limit_s = max(STALL_LIMIT_S, self.pools[0].timeouts.request_s)
+            if self._stalled_s > limit_s:
+                self.give_up_reason = f"gave up after {limit_s:g} s without a result: {self._explain_stall()}"
+                self.stop()
+            elif self._stalled_s == STALL_NOTICE_S:
+                self._notify(f"no result for {STALL_NOTICE_S} s, waiting up to {limit_s:g} s: {self._explain_stall()}")
+
+    def _explain_stall(self) -> str:
+        """Return the reason that a node gave for rejecting a request, or else the latest error for each node."""
+        since_ns = self.now_ns() - (self._stalled_s + 1) * NS_PER_S
+        failure = self.last_failure
+        if failure is not None and failure.finished_ns >= since_ns and failure.reason != "timeout":
+            return failure.text
+        for client in self.clients:
+            for pool, session in zip(client.pools, client.sessions, strict=True):
+                if session.outstanding:
+                    return session.rejection or pool.explain_delay(since_ns)
+        return self.error
 
     def _on_time_limit(self) -> None:
         self._duration_timer = None

@@ -6,6 +6,8 @@ import secrets
 import signal
 import sys
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from time import monotonic_ns
 from typing import IO, TYPE_CHECKING, Any, Final
@@ -75,6 +77,8 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         raise click.UsageError("--history cannot be combined with --max-staleness: stale reads are not linearizable")
     history = _open_history(params["history"], app_cli)
     show_progress = sys.stderr.isatty() if params["progress"] is None else params["progress"]
+    console = Console(stderr=True, markup=False)
+    notify = partial(console.out, highlight=False)  # Unlike a plain write, it leaves the progress bar intact.
 
     async def run(reactor: Any) -> int:
         address_orders = await resolve_addresses(reactor)
@@ -83,7 +87,7 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
             for _ in range(1 if params["shared_connection"] else plan.clients)
             for order in address_orders
         ]
-        bench = Bench(reactor, pools, plan, app_cli=app_cli, history=history, triggers=triggers)
+        bench = Bench(reactor, pools, plan, app_cli=app_cli, history=history, triggers=triggers, notify=notify)
         exporter = _start_exporter(
             reactor, bench, params["metrics_port"], target.bench_metrics_port, params["metrics_file"]
         )
@@ -96,9 +100,10 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         if not interrupted:
             tune_garbage_collection()  # Default collection settings would dominate the cost of a request.
             bench.start()
-        await _wait_with_progress(reactor, bench, Console(stderr=True, markup=False), show_progress)
-        for pool in pools:
-            await close_pool(pool)
+        await _wait_with_progress(reactor, bench, console, show_progress)
+        if bench.error:
+            notify(bench.error)
+        await DeferredList([close_pool(pool) for pool in pools])  # Each may have to wait for an unresponsive node.
         if history is not None:
             history.close()
             if history.failure:
@@ -125,6 +130,7 @@ def _make_address_resolver(
     """Return a coroutine function that computes the address order for each of a client's pools."""
     target, identity = settings.resolve_target(app_cli.application), settings.identity
     timeouts = settings.get_timeouts()
+    timeouts = replace(timeouts, dial_s=min(timeouts.dial_s, BENCH_CONNECT_TIMEOUT_S))  # Probes report no progress.
 
     async def resolve(reactor: Any) -> list[tuple[Address, ...]]:
         addresses = target.addresses

@@ -92,7 +92,7 @@ def build_json_report(bench: Bench) -> dict[str, Any]:
             for trigger in bench.triggers
         ],
         "exit_code": get_bench_exit_code(bench),
-    }
+    } | ({"error": bench.error} if bench.error else {})
 
 
 def get_bench_exit_code(bench: Bench) -> int:
@@ -104,7 +104,7 @@ def get_bench_exit_code(bench: Bench) -> int:
     if bench.write_errors:
         return EXIT_OUTPUT_FAILED
     unfinished = bench.total - bench.completed
-    if unfinished or any(client.unknown for client in bench.clients):
+    if unfinished or bench.give_up_reason or any(client.unknown for client in bench.clients):
         return EXIT_UNKNOWN
     return EXIT_FAILED if any(client.failed for client in bench.clients) else EXIT_OK
 

@@ -148,7 +148,7 @@ class Pool:
         self.sessions: dict[int, Session] = {}
         self.subscriptions: dict[str, Subscription] = {}
         """The active subscriptions, by topic."""
-        self._route = Route(self.discover_leader, self._explain_delay)
+        self._route = Route(self.discover_leader, self.explain_delay)
         self.is_confirmed = False  # The current node has returned a result.
         self.reconnects = dict.fromkeys(RECONNECT_CAUSES, 0)  # Counts by cause.
         self.reconnect_events: deque[ReconnectEvent] = deque(maxlen=RECONNECT_EVENTS_MAX)
@@ -310,6 +310,15 @@ class Pool:
                     session.cancel(request, RECOVERED, describe_recovery(latest))
         if self._needs_connection():
             self.discover_leader()
+
+    def explain_delay(self, time_ns: int) -> str:
+        """Return a message that lists the latest error for each node since `time_ns`."""
+        errors: dict[Address, str] = {}
+        for event in reversed(self.reconnect_events):
+            if event.time_ns < time_ns:
+                break
+            errors.setdefault(event.address, event.text)
+        return "; ".join(errors.values()) or self.last_error or "no reply"
 
     def steps_since(self, time_ns: int) -> Sequence[DiscoveryStep]:
         """Return the leader discovery steps taken at or after `time_ns`, oldest first."""
@@ -675,15 +684,6 @@ class Pool:
         elif connection is not self.current and self._get_node_at(address) == leader:
             self._forwarding.state.is_needed = False
             self.switch_to(address)
-
-    def _explain_delay(self, time_ns: int) -> str:
-        """Return a message that lists the latest error for each node since `time_ns`."""
-        errors: dict[Address, str] = {}
-        for event in reversed(self.reconnect_events):
-            if event.time_ns < time_ns:
-                break
-            errors.setdefault(event.address, event.text)
-        return "; ".join(errors.values()) or self.last_error or "no reply"
 
     def _adopt_view(self) -> None:
         self._finder.add_addresses(self._view.addresses)

@@ -188,6 +188,11 @@ class Session:
             self._schedule_timeout_check()
         return request
 
+    @property
+    def rejection(self) -> str:
+        """The reason for which a node has rejected a request that is being retried, or ""."""
+        return next((request.text for request in self._outstanding.values() if request.text), "")
+
     def cancel(self, request: Request, reason: str = "canceled", text: str = "the request was canceled") -> None:
         """Stop retrying a request, and complete it as if it had timed out."""
         self._fail(request, reason, text)

@@ -24,8 +24,10 @@ from tests.client.harness import ClientHarness, FakeNode
 class BenchScenario:
     """A benchmark against fake nodes that reply to each request after `delay_s` of virtual time."""
 
-    def __init__(self, plan: BenchPlan, delay_s: float = 0.002, **bench_options: Any) -> None:
-        self.harness = ClientHarness()
+    def __init__(
+        self, plan: BenchPlan, delay_s: float = 0.002, timeouts: dict[str, Any] | None = None, **bench_options: Any
+    ) -> None:
+        self.harness = ClientHarness(**(timeouts or {}))
         self.triggered: list[tuple[int, str]] = []
         self.delay_s = delay_s
         self.received: list[Command[Any]] = []
@@ -359,3 +361,52 @@ def test_requests_that_are_pending_at_an_interrupt_are_not_failures() -> None:
     scenario.bench.stop()
     scenario.harness.pool.close()
     assert (client.in_flight, client.failed, client.unknown) == (0, 0, 0)
+
+
+def stall(scenario: BenchScenario, seconds: int) -> None:
+    """Let time pass while the nodes accept no connections and read no requests."""
+    for _ in range(10 * seconds):
+        scenario.harness.clock.advance(0.1)
+
+
+@pytest.mark.parametrize("healthy_s", [0, 0.1], ids=["at the start", "midway"])
+@pytest.mark.parametrize(
+    "options", [{}, {"clients": 3, "outstanding": 4}, {"rate": 50.0}, {"duration_s": 600.0}], ids=str
+)
+def test_stalled_benchmark_says_why_and_gives_up(options: dict[str, Any], healthy_s: float) -> None:
+    notices: list[str] = []
+    scenario = BenchScenario(BenchPlan(requests=10**6, **options), notify=notices.append).run(healthy_s)
+    stall(scenario, 25)
+    assert scenario.bench.finished.called
+    scenario.harness.end()
+    (notice,) = notices
+    report = build_json_report(scenario.bench)
+    assert report["error"].startswith("gave up")
+    for event in report["reconnect_events"]:
+        assert event["address"] in notice
+        assert event["address"] in report["error"]
+    assert report["exit_code"] == 4
+    assert report["totals"]["answered"] == len(scenario.received)
+    assert report["totals"]["longest_gap"]["ms"] >= 19_000
+
+
+@pytest.mark.parametrize(
+    ("plan", "delay_s", "timeout_s"),
+    [
+        pytest.param(BenchPlan(requests=4), 9, 10, id="repeated outages"),
+        pytest.param(BenchPlan(requests=1), 25, 30, id="long timeout"),
+        pytest.param(BenchPlan(requests=2, rate=0.04), 2, 10, id="idle between requests"),
+    ],
+)
+def test_slow_benchmark_does_not_give_up(plan: BenchPlan, delay_s: float, timeout_s: float) -> None:
+    scenario = BenchScenario(plan, delay_s, {"read_s": 600, "request_s": timeout_s}).run()
+    assert (scenario.bench.answered, scenario.bench.error) == (plan.requests, "")
+    scenario.harness.end()
+
+
+def test_benchmark_that_ends_with_failures_says_why() -> None:
+    scenario = BenchScenario(BenchPlan(requests=1)).run(0)
+    stall(scenario, 12)
+    assert scenario.bench.finished.called
+    assert "no reply within 10 s" in scenario.bench.error
+    scenario.harness.end()
