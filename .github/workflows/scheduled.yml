@@ -42,6 +42,27 @@ jobs:
           init-shell: none
       - run: sudo env "PATH=$PATH" .ci/run ${{ matrix.stage }}
 
+  grafana:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: docker compose up -d
+      - run: docker compose run --rm -T bankclient deposit 17 100 # waits for the cluster
+      - run: curl --fail --retry 60 --retry-delay 2 --retry-all-errors http://127.0.0.1:3000/api/health
+      - run: docker compose run --rm -T bench
+      # As root, the browser runs without its sandbox, which Ubuntu's AppArmor policy blocks.
+      - run: sudo python3 -m tests.monitoring.real_grafana http://127.0.0.1:3000 build/dashboards
+      - if: failure()
+        run: docker compose logs
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: dashboards
+          path: build/dashboards
+
   seeds:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
