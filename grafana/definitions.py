@@ -26,7 +26,7 @@ OVERVIEW: Final = DashboardSpec(
             panel_row(6, (12, p.KNOWN_LEADER), (12, p.ALERTS_FIRING)),
         ),
         section("Throughput and latency", panel_row(8, (12, p.REPLIES), (12, p.LATENCY))),
-        section("Node status", panel_row(6, (24, p.NODES)), panel_row(8, (12, p.APPLIED), (12, p.REPLICA_LAG))),
+        section("Node status", panel_row(7, (24, p.NODES)), panel_row(8, (12, p.APPLIED), (12, p.REPLICA_LAG))),
         HOSTS,
         SCRAPE_HEALTH,
     ),
@@ -56,7 +56,9 @@ FAILOVER: Final = DashboardSpec(
             panel_row(11, (24, p.LINKS)),
             label_width=190,
         ),
-        section("Failover test results", panel_row(19, (24, p.SCENARIOS)), panel_row(12, (24, p.SCENARIO_PHASES))),
+        collapsed_section(
+            "Failover test results", panel_row(19, (24, p.SCENARIOS)), panel_row(12, (24, p.SCENARIO_PHASES))
+        ),
         HOSTS,
         collapsed_section(
             "Election and catch-up",
@@ -72,7 +74,7 @@ NODE: Final = DashboardSpec(
     title="Paxos: Node internals",
     description="CPU, memory, disk and network usage per node. Use the Node filter to select or compare nodes.",
     sections=(
-        section("Node status", panel_row(6, (24, p.NODES)), panel_row(3, (12, p.WAL_ERRORS), (12, p.MISMATCHES))),
+        section("Node status", panel_row(7, (24, p.NODES)), panel_row(3, (12, p.WAL_ERRORS), (12, p.MISMATCHES))),
         section(
             "Resource usage",
             panel_row(8, (8, p.CPU), (8, p.REACTOR_LAG), (8, p.FSYNC)),

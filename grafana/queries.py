@@ -1,7 +1,7 @@
 """PromQL queries for the dashboards.
 
 `$cluster` and `$node` are dashboard variables, and `$__rate_interval` spans at least four scrapes. Slot gauges are per
-node and must never be summed.
+node and must never be summed. Missing data must never look healthy, so no query substitutes a good value for it.
 """
 
 from collections.abc import Sequence
@@ -14,6 +14,7 @@ from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.statemachine.application import MetricSpec
 from prometheus import hosts
 from prometheus.recording import (
+    DOWN,
     FSYNC_P99,
     HEALTH,
     HEALTH_SINCE,
@@ -34,6 +35,14 @@ CLUSTER: Final = 'cluster="$cluster"'
 NODES: Final = 'cluster="$cluster", node=~"$node"'
 RATE: Final = "$__rate_interval"
 NODE_LEGEND: Final = "node {{node}}"
+NO_DATA: Final = "no data"
+
+_IF_ANY_SCRAPED: Final = f'and on () up{{{CLUSTER}, job="{JOB}"}} == 1'
+"""A filter for values that outlive the nodes, such as a rate over minutes."""
+_IF_SCRAPED: Final = f'and on (node) up{{{NODES}, job="{JOB}"}} == 1'
+"""The same filter for each node."""
+_AVAILABLE: Final = f"max({HEALTH}{{{CLUSTER}}} > {DOWN})"
+"""Evidence that the rules are evaluated and the cluster serves. Without it, a lack of failures means nothing."""
 
 
 class Query(msgspec.Struct, frozen=True):
@@ -88,21 +97,41 @@ def event_count(counter: str, by: str, legend: str) -> Query:
     return Query(f"sum by ({by}) (round(increase({counter}{{{NODES}}}[{RATE}])))", legend)
 
 
+def error_total(counter: str, legend: str) -> Query:
+    """Build a query for a counter's sum, which is zero only if every selected node says so."""
+    total = f"sum({counter}{{{NODES}}})"
+    return instant(f'{total} > 0 or ({total} unless on () up{{{NODES}, job="{JOB}"}} == 0)', legend)
+
+
+def or_message(query: Query, label: str, text: str, condition: str = "vector(1)") -> Query:
+    """Give an empty table one row with `text` in the column `label`, if `condition` has a result.
+
+    Grafana's own text for an empty panel is unconditional, and does not appear in a table of several queries.
+    """
+    row = f'label_replace({condition} * NaN, "{label}", "{text}", "", "")'
+    return msgspec.structs.replace(query, expr=f"{query.expr} or on () {row}")
+
+
 # Current status
 
 HEALTH_NOW: Final = instant(f"{HEALTH}{{{CLUSTER}}}", "health")
 HEALTH_OVER_TIME: Final = interval_minimum(f"{HEALTH}{{{CLUSTER}}}", "health")
 HEALTH_SINCE_NOW: Final = instant(f"{HEALTH_SINCE}{{{CLUSTER}}} * 1000", "since")
-LEADER_NOW: Final = instant(f"{LEADER}{{{CLUSTER}}}", "leader")
-LEADER_SINCE_NOW: Final = instant(f"{LEADER_SINCE}{{{CLUSTER}}} * 1000", "since")
+LEADER_NOW: Final = instant(f"{LEADER}{{{CLUSTER}}} {_IF_ANY_SCRAPED}", "leader")
+LEADER_SINCE_NOW: Final = instant(f"{LEADER_SINCE}{{{CLUSTER}}} * 1000 {_IF_ANY_SCRAPED}", "since")
 NODES_MISSING: Final = instant(f"{MEMBERS}{{{CLUSTER}}} - {NODES_UP}{{{CLUSTER}}}", "missing")
-ALERTS_FIRING: Final = instant(f'count(ALERTS{{{CLUSTER}, alertstate="firing"}}) or vector(0)', "alerts")
-ALERTS_SINCE: Final = table_query(
-    f"max by (alertname, node, severity) (ALERTS_FOR_STATE{{{CLUSTER}}} and ignoring (alertstate) "
-    f'ALERTS{{{CLUSTER}, alertstate="firing"}}) * 1000',
-    empty_when="no alert is firing",
+ALERTS_FIRING: Final = instant(f'count(ALERTS{{{CLUSTER}, alertstate="firing"}}) or 0 * {_AVAILABLE}', "alerts")
+ALERTS_SINCE: Final = or_message(
+    table_query(
+        f"max by (alertname, node, severity) (ALERTS_FOR_STATE{{{CLUSTER}}} and ignoring (alertstate) "
+        f'ALERTS{{{CLUSTER}, alertstate="firing"}}) * 1000',
+        empty_when="no alert is firing",
+    ),
+    "alertname",
+    "no firing alerts",
+    _AVAILABLE,
 )
-CHANGES_NOW: Final = instant(f"{LEADER_CHANGES}{{{CLUSTER}}}", "changes")
+CHANGES_NOW: Final = instant(f"{LEADER_CHANGES}{{{CLUSTER}}} {_IF_ANY_SCRAPED}", "changes")
 KNOWN_LEADER: Final = gauge("paxos_known_leader_id")
 
 # Clients
@@ -118,14 +147,14 @@ REQUESTS_UNSERVED: Final = rate(
 THROUGHPUT_NOW: Final = instant(f"sum(rate(paxos_client_requests_total{{{CLUSTER}, {SERVED}}}[{RATE}]))", "throughput")
 SUCCESS_RATIO: Final = instant(
     f"sum(increase(paxos_client_requests_total{{{CLUSTER}, {SERVED}}}[5m])) / "
-    f"sum(increase(paxos_client_requests_total{{{CLUSTER}}}[5m]))",
+    f"sum(increase(paxos_client_requests_total{{{CLUSTER}}}[5m])) and on () {_AVAILABLE}",
     "success rate",
 )
 LATENCY: Final = tuple(
     quantile(fraction, "paxos_client_request_duration_seconds", "", f"p{fraction * 100:g}")
     for fraction in (0.5, 0.9, 0.99)
 )
-LATENCY_P99_NOW: Final = instant(f"{LATENCY_P99}{{{CLUSTER}}}", "p99")
+LATENCY_P99_NOW: Final = instant(f"{LATENCY_P99}{{{CLUSTER}}} and on () {_AVAILABLE}", "p99")
 LATENCY_BY_OP: Final = quantile(0.99, "paxos_client_request_duration_seconds", "op", "{{op}}")
 LATENCY_BUCKETS: Final = Query(
     f"sum by (le) (increase(paxos_client_request_duration_seconds_bucket{{{NODES}}}[{RATE}]))", "{{le}}"
@@ -151,7 +180,7 @@ BENCH_WAITING: Final = (
     Query(f"max(bankclient_longest_gap_seconds{{{CLUSTER}}}) > 0", "max gap so far"),
 )
 BENCH_LONGEST_WAIT: Final = instant(
-    f"max(max_over_time(bankclient_longest_gap_seconds{{{CLUSTER}}}[$__range]))", "longest wait"
+    f"max(max_over_time(bankclient_longest_gap_seconds{{{CLUSTER}}}[$__range])) > 0", "longest wait"
 )
 BENCH_RECONNECTS: Final = Query(
     f"sum by (cause) (round(increase(bankclient_reconnects_total{{{CLUSTER}}}[{RATE}])))", "{{cause}}"
@@ -162,7 +191,7 @@ BENCH_RECONNECTS: Final = Query(
 COMMIT_LATENCY: Final = quantile(0.99, "paxos_commit_duration_seconds", "node", NODE_LEGEND)
 APPLY_LATENCY: Final = quantile(0.99, "paxos_apply_duration_seconds", "node", NODE_LEGEND)
 BUFFERED: Final = gauge("paxos_buffered_decisions")
-MISMATCHES: Final = instant(f"sum(paxos_state_hash_mismatches_total{{{NODES}}})", "mismatches")
+MISMATCHES: Final = error_total("paxos_state_hash_mismatches_total", "mismatches")
 APPLIED: Final = rate("paxos_slots_decided_total", "node", NODE_LEGEND)
 REPLICA_LAG: Final = Query(f"{LAG}{{{NODES}}}", NODE_LEGEND)
 RETAINED_SLOTS: Final = Query(
@@ -174,7 +203,7 @@ SINCE_SNAPSHOT: Final = Query(
 
 # Failover tests. They publish the figures of their report; see `paxos_twisted_lab.machines.metrics`.
 
-NO_TEST: Final = "no failover test ran"
+NO_TEST: Final = "no data from a failover test"
 _SCENARIO: Final = "run, number, scenario"
 
 
@@ -202,7 +231,7 @@ SCENARIO_REGIONS: Final = Query(
     f"max by (scenario) (paxos_scenario_state{{{CLUSTER}}})", "{{scenario}}", empty_when=NO_TEST
 )
 SCENARIO_COLUMNS: Final = {
-    "started": _result_column(f"{_result('start_timestamp_seconds')} * 1000"),
+    "started": or_message(_result_column(f"{_result('start_timestamp_seconds')} * 1000"), "scenario", NO_TEST),
     "safety": _result_column(_result("safety_verdict")),
     "timing": _result_column(_result("timing_verdict")),
     "outage": _result_column(f"{_result('outage_seconds')} * 1000"),
@@ -211,7 +240,9 @@ SCENARIO_COLUMNS: Final = {
     "host CPU": _result_column(_result("host_cpu_ratio")),
 }
 SCENARIO_PHASE_COLUMNS: Final = {
-    "outage": _result_column(f"{_result('outage_seconds')} * 1000 and {_result('phase_seconds')}"),
+    "outage": or_message(
+        _result_column(f"{_result('outage_seconds')} * 1000 and {_result('phase_seconds')}"), "scenario", NO_DATA
+    ),
     **{
         PHASE_LABELS[phase]: _result_column(f"{_result('phase_seconds', _phase_matchers(phase))} * 1000")
         for phase in PHASES
@@ -275,21 +306,21 @@ DROPPED: Final = rate("paxos_messages_dropped_total", "reason", "{{reason}}")
 
 # Node internals
 
-REACTOR_LAG: Final = Query(f"{REACTOR_P99}{{{NODES}}}", NODE_LEGEND)
+REACTOR_LAG: Final = Query(f"{REACTOR_P99}{{{NODES}}} {_IF_SCRAPED}", NODE_LEGEND)
 REACTOR_BUCKETS: Final = Query(f"sum by (le) (increase(paxos_reactor_lag_seconds_bucket{{{NODES}}}[{RATE}]))", "{{le}}")
 HEARTBEATS: Final = quantile(0.99, "paxos_heartbeat_lateness_seconds", "node", NODE_LEGEND)
 SNAPSHOTS: Final = Query(
     f"sum by (node) (increase(paxos_snapshot_duration_seconds_sum{{{NODES}}}[5m])) / "
-    f"sum by (node) (increase(paxos_snapshot_duration_seconds_count{{{NODES}}}[5m]) > 0)",
+    f"sum by (node) (increase(paxos_snapshot_duration_seconds_count{{{NODES}}}[5m]) > 0) {_IF_SCRAPED}",
     NODE_LEGEND,
     empty_when="no snapshot was taken in five minutes",
 )
-FSYNC: Final = Query(f"{FSYNC_P99}{{{NODES}}}", NODE_LEGEND)
+FSYNC: Final = Query(f"{FSYNC_P99}{{{NODES}}} {_IF_SCRAPED}", NODE_LEGEND)
 COMMITS: Final = rate("paxos_wal_fsync_duration_seconds_count", "node", NODE_LEGEND)
 WRITE_QUEUE: Final = gauge("paxos_write_queue_bytes")
 WAL_SIZE: Final = gauge("paxos_wal_size_bytes")
 DISK_FREE: Final = gauge("paxos_disk_free_bytes")
-WAL_ERRORS: Final = instant(f"sum(paxos_wal_errors_total{{{NODES}}})", "errors")
+WAL_ERRORS: Final = error_total("paxos_wal_errors_total", "errors")
 CPU: Final = Query(f'rate(process_cpu_seconds_total{{{NODES}, job="{JOB}"}}[{RATE}])', NODE_LEGEND)
 MEMORY: Final = Query(f'process_resident_memory_bytes{{{NODES}, job="{JOB}"}}', NODE_LEGEND)
 OPEN_FILES: Final = Query(f'process_open_fds{{{NODES}, job="{JOB}"}}', NODE_LEGEND)
@@ -298,7 +329,7 @@ GC_RATE: Final = Query(
 )
 
 NODE_COLUMNS: Final[Sequence[tuple[str, str, Query]]] = (
-    ("up", "bool", table_query(f"max by (node) ({NODE_UP}{{{NODES}}})")),
+    ("up", "bool", or_message(table_query(f"max by (node) ({NODE_UP}{{{NODES}}})"), "node", NO_DATA)),
     ("role", "bool", table_query(f"max by (node) (paxos_is_leader{{{NODES}}})")),
     ("leader ID", "none", table_query(f"max by (node) (paxos_known_leader_id{{{NODES}}})")),
     ("applied slot", "none", table_query(f"max by (node) (paxos_applied_slot{{{NODES}}})")),
@@ -315,7 +346,7 @@ NODE_COLUMNS: Final[Sequence[tuple[str, str, Query]]] = (
 
 # Hosts
 
-NO_EXPORTER: Final = "no host runs node-exporter"
+NO_EXPORTER: Final = "no data from node-exporter"
 _HOSTS: Final = f'{NODES}, job="{HOST_JOB}"'
 
 HOST_CPU: Final = Query(hosts.cpu_share(_HOSTS), NODE_LEGEND, empty_when=NO_EXPORTER)
@@ -453,4 +484,4 @@ ETCD_TRAFFIC: Final = tuple(
 # Scrapes
 
 UP: Final = interval_minimum(f'up{{{NODES}, job="{JOB}"}}', NODE_LEGEND, "node")
-SCRAPE_S: Final = Query(f'max by (node) (scrape_duration_seconds{{{NODES}, job="{JOB}"}})', NODE_LEGEND)
+SCRAPE_S: Final = Query(f'max by (node) (scrape_duration_seconds{{{NODES}, job="{JOB}"}}) {_IF_SCRAPED}', NODE_LEGEND)

@@ -156,6 +156,21 @@ def check_values(directory: Path, cluster: SyntheticCluster, second: int, expect
     _promtool(directory, cluster, promql_expr_test=tests)
 
 
+def check_queries(
+    directory: Path, cluster: SyntheticCluster, second: int, expected: Mapping[str, float | None]
+) -> None:
+    """Assert that each query returns the expected value without labels at `second`, or nothing for None."""
+    tests = [
+        {
+            "expr": expr,
+            "eval_time": f"{second}s",
+            "exp_samples": [] if value is None else [{"labels": "{}", "value": value}],
+        }
+        for expr, value in expected.items()
+    ]
+    _promtool(directory, cluster, promql_expr_test=tests)
+
+
 def _promtool(directory: Path, cluster: SyntheticCluster, **tests: list[dict[str, Any]]) -> None:
     series = [{"series": key, "values": format_values(values)} for key, values in cluster.series.items()]
     content = {

@@ -1,6 +1,7 @@
 """A comparison of a failover test's report with the results of the failover dashboard's queries."""
 
 import json
+import math
 from collections.abc import Callable
 from pathlib import Path
 from string import Template
@@ -47,6 +48,8 @@ def read_table(api: Api, title: str, link: str) -> dict[str, dict[str, Any]]:
     }
     rows: dict[str, dict[str, Any]] = {}
     for target, labels, value in query_panel(api, title, link):
+        if math.isnan(value):  # The message in an empty table.
+            continue
         column = names[f"Value #{target['refId']}"]
         cell = mappings[column][f"{value:.0f}"]["text"] if column in mappings else value
         rows.setdefault(labels["scenario"], {})[column] = cell
