@@ -1,10 +1,11 @@
 """A reader for the cluster configuration keys that clients need. Nodes validate the remaining keys."""
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from paxos_twisted.apps.registry import APPLICATIONS, find_application
-from paxos_twisted.common.address import Address, parse_address
+from paxos_twisted.common.address import Address, parse_address, parse_tunnel
 from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
 from paxos_twisted.security.identity import CERT_DIR_NAME
 from paxos_twisted_client.limits import ADDRESSES_MAX
@@ -24,6 +25,8 @@ class ClusterTarget(NamedTuple):
     """The certificate directory, or None for plaintext connections."""
     bench_metrics_port: int | None = None
     """The default for `--metrics-port`."""
+    tunnel: Mapping[Address, Address] = {}
+    """The local address through which to reach each tunneled address."""
 
 
 def read_cluster_file(path: Path, first_node: int | None = None) -> ClusterTarget:
@@ -80,6 +83,10 @@ def read_cluster_file(path: Path, first_node: int | None = None) -> ClusterTarge
     port = content.get("bench_metrics_port")
     if port is not None and not (type(port) is int and 1 <= port <= 65535):
         raise ClusterFileError(f"{path}: bench_metrics_port: expected a port from 1 to 65535, found {port!r}")
+    try:
+        tunnel = parse_tunnel(content.get("tunnel", []))
+    except ValueError as error:
+        raise ClusterFileError(f"{path}: tunnel: {error}") from error
     return ClusterTarget(
-        cluster, app.name, tuple(addresses), path.parent / CERT_DIR_NAME if security == "tls" else None, port
+        cluster, app.name, tuple(addresses), path.parent / CERT_DIR_NAME if security == "tls" else None, port, tunnel
     )

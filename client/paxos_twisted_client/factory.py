@@ -120,7 +120,7 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
             application=self._target.application,
             timeouts=self._timeouts,
             identity=self._identity,
-            io=io,
+            io=io._replace(tunnel=self._target.tunnel),
             view=self._view,
         )
 

@@ -74,7 +74,7 @@ class LatencyProbe:
         self._dial(self)
 
 
-async def sort_by_latency(
+async def sort_by_latency(  # noqa: PLR0913 - the options are keyword-only
     reactor: IReactorTime,
     addresses: Sequence[Address],
     *,
@@ -84,9 +84,10 @@ async def sort_by_latency(
     now_ns: Callable[[], int],
     identity: Identity | None = None,
     endpoint: Callable[[Address], IStreamClientEndpoint] | None = None,
+    tunnel: Mapping[Address, Address] | None = None,
 ) -> tuple[Address, ...]:
     """Return `addresses` sorted by handshake latency, with unreachable nodes last in their original order."""
-    io = make_reactor_io(reactor, now_ns=now_ns, endpoint=endpoint)
+    io = make_reactor_io(reactor, now_ns=now_ns, endpoint=endpoint)._replace(tunnel=tunnel or {})
     codec = Codec(application)
     hello = ClientHello(PROTOCOL_VERSION, cluster, application, 0, "" if identity is None else identity.token)
 

@@ -62,7 +62,7 @@ class LiveBackend:
         return load_factor()
 
     def dial(self, address: Address) -> IStreamClientEndpoint:
-        return TcpEndpoint(self.clock, address, self.identity)
+        return TcpEndpoint(self.clock, self.config.tunnel.get(address, address), self.identity)
 
     async def fetch_events(self) -> tuple[Event, ...]:
         responses = await deferToThread(query_all, self.responsive_apis(), AdminClient.events)

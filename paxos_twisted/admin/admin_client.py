@@ -294,7 +294,9 @@ class AdminClient:
         address: Address | None,
         timeout_s: float = TIMEOUT_S,
         identity: Identity | IdentityError | None = None,
+        tunnel: Mapping[Address, Address] | None = None,
     ) -> None:
+        self._tunnel = tunnel or {}
         self.node = node
         self.address = address
         """The HTTP address, or None if the node has none configured."""
@@ -420,8 +422,13 @@ class AdminClient:
         except TimeoutError as error:
             raise NodeUnreachableError(f"{address}: timed out after {self.timeout_s:g} s") from error
         except ConnectionRefusedError as error:
+            if local := self._tunnel.get(address):
+                raise NodeUnreachableError(f"{address}: the tunnel at {local} is not open") from error
             raise NodeNotListeningError(f"{address}: connection refused") from error
         except ssl.SSLError as error:
+            if address in self._tunnel and isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
+                # SSH accepts a connection before it knows whether the node does.
+                raise NodeUnreachableError(f"{address}: the tunnel closed the connection") from error
             raise NodeTlsError(f"{address}: {describe_tls_error(error.reason or str(error))}") from error
         except AuthenticationError as error:
             raise NodeTlsError(f"{address}: {error}") from error
@@ -435,7 +442,7 @@ class AdminClient:
         """Connect to the node and, if TLS is enabled, verify its certificate."""
         if isinstance(self._identity, IdentityError):
             raise NodeError(str(self._identity))
-        connection = connect(address, self.timeout_s)
+        connection = connect(self._tunnel.get(address, address), self.timeout_s)
         if self._identity is None:
             return connection
         tls_socket = self._identity.credentials.client_context.wrap_socket(connection)
@@ -460,7 +467,7 @@ def make_admin_clients(
 ) -> dict[NodeId, AdminClient]:
     """Create a client for each configured node. `identity` defaults to the current user's."""
     caller = identity or load_caller_identity(config)
-    return {node.id: AdminClient(node.id, node.http, timeout_s, caller) for node in config.nodes}
+    return {node.id: AdminClient(node.id, node.http, timeout_s, caller, config.tunnel) for node in config.nodes}
 
 
 def query_all(apis: Iterable[AdminClient], query: Callable[[AdminClient], Value]) -> dict[NodeId, Value | NodeError]:

@@ -143,7 +143,7 @@ class GlobalOptions:
     def api(self, config: Config, member: MemberStatus) -> AdminClient:
         """Return an admin client for a member, which need not be in the configuration."""
         http = parse_address(member.http) if member.http else None
-        return AdminClient(NodeId(member.node), http, self.timeout_s, identity=load_caller_identity(config))
+        return AdminClient(NodeId(member.node), http, self.timeout_s, load_caller_identity(config), config.tunnel)
 
 
 def load_or_exit(path: Path) -> Config:

@@ -66,6 +66,24 @@ def parse_address(value: object) -> Address:
     return Address(host, int(port))
 
 
+def parse_tunnel(forwards: object) -> dict[Address, Address]:
+    """Parse a list of `local-port:host:port`, as for `ssh -L`, and return the local address of each remote one.
+
+    Raises:
+        ValueError: The value is malformed. The message is suitable for end users.
+    """
+    if not isinstance(forwards, list):
+        raise ValueError(f"{quote_value(forwards)} is not a list")
+    tunnel = {}
+    for forward in forwards:
+        port, _, remote = str(forward).partition(":")
+        try:
+            tunnel[parse_address(remote)] = parse_address(f"127.0.0.1:{port}")
+        except ValueError:
+            raise ValueError(f"{quote_value(forward)} is invalid; expected local-port:host:port") from None
+    return tunnel
+
+
 def _is_host(host: str) -> bool:
     if re.fullmatch(r"[0-9.]+", host):  # Only an IPv4 address may consist of digits and dots.
         return _is_ip(host, 4)

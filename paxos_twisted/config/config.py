@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos_twisted.apps.registry import find_application
-from paxos_twisted.common.address import Address, parse_address
+from paxos_twisted.common.address import Address, parse_address, parse_tunnel
 from paxos_twisted.common.limits import CONFIG_BYTES_MAX
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NodeId
@@ -164,6 +164,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """The URL of the Grafana server that the web UI links to."""
     bench_metrics_port: int | None = None
     """The port on which benchmark clients export metrics. Nodes ignore it."""
+    tunnel: Mapping[Address, Address] = {}
+    """The local address through which tools reach each tunneled address. Nodes ignore it."""
     warnings: tuple[str, ...] = ()
     """Messages about settings that are valid but probably unintended."""
 
@@ -363,6 +365,10 @@ def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationRe
     """Run cross-field validation and build the configuration, or return None if there are errors."""
     settings = _build_engine_settings(file)
     validate(file, settings, path.parent, report)
+    try:
+        tunnel = parse_tunnel([forward for forward in file.tunnel or () if forward])  # Others are already reported.
+    except ValueError as error:
+        report.error(("tunnel",), str(error))
     if report.errors:
         return None
     app = find_application(file.application, path.parent)
@@ -392,6 +398,7 @@ def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationRe
         http_anonymous_read=file.http_anonymous_read,
         grafana_url=file.grafana_url,
         bench_metrics_port=file.bench_metrics_port,
+        tunnel=tunnel,
         warnings=tuple(report.warnings),
     )
 

@@ -49,6 +49,8 @@ def render_effective(config: Config, node_id: int | None = None) -> str:
         keys["grafana_url"] = config.grafana_url
     if config.bench_metrics_port is not None:
         keys["bench_metrics_port"] = config.bench_metrics_port
+    if config.tunnel:
+        keys["tunnel"] = tuple(f"{local.port}:{remote}" for remote, local in config.tunnel.items())
     lines = [f"{name}: {as_yaml(value)}" for name, value in keys.items()]
     lines += [
         "nodes:",

@@ -196,6 +196,14 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         ]
         | None
     ) = None
+    tunnel: (
+        Annotated[
+            list[str],
+            "Ports of an [SSH tunnel](deployment.md#jump-hosts-and-tunnels), each as `local-port:host:port`. Clients "
+            "and `paxosctl` connect to the local port instead of that address. Nodes ignore it.",
+        ]
+        | None
+    ) = None
     failure_detector: FailureDetectorSection = FailureDetectorSection()
     timeouts: TimeoutsSection = TimeoutsSection()
     multipaxos: MultiPaxosSection = MultiPaxosSection()

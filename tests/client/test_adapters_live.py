@@ -12,12 +12,17 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
 import psutil
 import pytest
+import yaml
 
+from paxos_twisted.admin.admin_client import make_admin_clients
+from paxos_twisted.common.address import parse_address
+from paxos_twisted.config.config import load
 from paxos_twisted_client import ClientClosedError, OutcomeUnknownError, RejectedError, UnavailableError, connect
 from paxos_twisted_client.adapters import blocking
 from paxos_twisted_client.cluster_file import read_cluster_file
@@ -366,3 +371,21 @@ def test_asyncio_calls_can_be_canceled(relay: Relay, relayed: Options) -> None:
             await waiting
 
     asyncio.run(main())
+
+
+def test_clients_and_tools_connect_through_the_configured_tunnel(
+    cluster: LocalCluster, relay: Relay, tmp_path: Path
+) -> None:
+    content, path = yaml.safe_load(cluster.config_path.read_text()), tmp_path / "cluster.yml"
+    (tmp_path / "certs").symlink_to(cluster.config_path.with_name("certs"))
+    node = content["nodes"][0]
+    with run_relay(parse_address(node["http"])) as http_relay:
+        node |= {"address": "lab.invalid:1", "http": "lab.invalid:2"}
+        tunnel = [f"{relay.server_address[1]}:lab.invalid:1", f"{http_relay.server_address[1]}:lab.invalid:2"]
+        path.write_text(yaml.safe_dump(content | {"tunnel": tunnel}))
+        with connect(path, "chat", timeout=60) as chat:
+            list(chat.rooms())
+        assert relay.clients
+        api = make_admin_clients(load(path), 60)[node["id"]]
+        assert api.readiness_error() is None
+    assert api.readiness_error() == f"lab.invalid:2: the tunnel at {http_relay.endpoint} is not open"

@@ -616,11 +616,13 @@ def test_generator_rejects_invalid_arguments(arguments: dict[str, object]) -> No
 @pytest.mark.parametrize("engine", ["multipaxos", "epaxos", "primary-backup"])
 def test_effective_config_round_trips(engine: str) -> None:
     settings = "failure_detector: {timeout: 61s, timeout_increment: 1250ms}\nbench_metrics_port: 9200\n"
+    settings += 'tunnel: ["10002:[fd00::1]:7101"]\n'
     settings += "grafana_url: http://monitor:3000\n"
     config = parse(make_config(1, engine=engine, directory="it's: #odd", extra_config=settings))
     reloaded = parse(render_effective(config, 1), "/elsewhere/cluster.yml")
     assert (reloaded.shared, reloaded.nodes, reloaded.profile) == (config.shared, config.nodes, config.profile)
     assert reloaded.bench_metrics_port == 9200
+    assert reloaded.tunnel == {Address("fd00::1", 7101): Address("127.0.0.1", 10002)}
     assert reloaded.grafana_url == "http://monitor:3000"
     assert ("leader_election:" in render_effective(config)) == (engine == "multipaxos")
     assert config.shared.digest() in render_effective(config)

@@ -115,11 +115,11 @@ def test_role_variables_match_config_schema() -> None:
     template = (ANSIBLE / "roles/cluster/templates/cluster.yml.j2").read_text()
     shared = load_module(ANSIBLE / "filter_plugins/paxos.py").SHARED_KEYS
     tuning = "alpha", "read_mode", "snapshot_interval_slots", "failure_detector", "timeouts", "multipaxos", "epaxos"
-    local = "http_anonymous_read", "grafana_url", "tls_extra_names", "bench_metrics_port"
+    local = "http_anonymous_read", "grafana_url", "tls_extra_names", "bench_metrics_port", "tunnel"
     assert {*shared, *tuning, *local} == section_keys(ClusterFile).keys()
     for key_path, key in iter_keys(ClusterFile):
         name, _, subkey = key_path.partition(".")
-        if key.is_required or name in ("nodes[]", "bench_metrics_port"):  # The latter is in the bankclient role.
+        if key.is_required or name in ("nodes[]", "bench_metrics_port", "tunnel"):  # Only clients get the last two.
             continue
         assert f"\n{name}: {{{{ cluster_{name} " in template
         option = specs[f"cluster_{name}"]

@@ -143,6 +143,7 @@ def _make_address_resolver(
                 timeouts=timeouts,
                 now_ns=monotonic_ns,
                 identity=identity,
+                tunnel=target.tunnel,
             )
         return make_address_orders(plan.target, addresses)
 

@@ -52,7 +52,7 @@ def make_silent_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Calla
             identity=identity,
             max_staleness_ms=max_staleness_ms,
             view=ClusterView(forwarding=ForwardingState(is_forced=forward)),
-            io=io._replace(loss=loss),
+            io=io._replace(loss=loss, tunnel=target.tunnel),
         )
 
     return make_pool

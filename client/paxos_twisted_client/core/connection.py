@@ -215,7 +215,7 @@ class NodeConnection:
         self._has_opened = False
         self._has_connected = False
         self._on_closed: Callable[[], object] | None = None
-        self._transport = io.create_transport(address, identity, self)
+        self._transport = io.create_transport(io.tunnel.get(address, address), identity, self)
 
     # Public interface
 
@@ -354,11 +354,14 @@ class NodeConnection:
     def on_disconnected(self, error: str = "", *, is_tls_error: bool = False) -> None:
         if not self.is_closed:
             if not error:
-                detail = "" if self._has_opened else " before the handshake; check that it is a Paxos node"
+                expected = "running" if self.address in self._io.tunnel else "a Paxos node"
+                detail = "" if self._has_opened else f" before the handshake; check that it is {expected}"
                 self._abort(CLOSED, f"{self.address} closed the connection{detail}")
             else:
                 if is_tls_error:  # Retrying will not help.
                     self.rejection = HandshakeRejected("certificate", error)
+                elif local := self._io.tunnel.get(self.address):
+                    error += f" (through the tunnel at {local})"
                 self._abort(ERROR, f"{self.address}: {error}")
         elif self._on_closed is not None:
             on_closed, self._on_closed = self._on_closed, None

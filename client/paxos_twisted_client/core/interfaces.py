@@ -1,6 +1,6 @@
 """The interfaces between the client core and the adapters that perform its I/O."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
@@ -108,3 +108,5 @@ class PoolIO(NamedTuple):
     """The fraction of messages to drop in each direction."""
     runs_while_idle: bool = True
     """Whether timers and sockets are served between requests, which standby connections require."""
+    tunnel: Mapping[Address, Address] = {}
+    """The local address through which to reach each tunneled address, including the target of a redirect."""
