@@ -28,7 +28,7 @@ PORTS = {
     "http_port": ("cluster_http_port", 7201),
     "etcd_port": ("cluster_etcd_port", 2379),
     "bench_port": ("bankclient_metrics_port", 7299),
-    "agent_port": ("crash_test_port", 7399),
+    "controller_port": ("prometheus_controller_port", 7399),
     "node_exporter_port": ("node_exporter_port", 9100),
     "prometheus_port": ("prometheus_port", 9090),
     "grafana_port": ("grafana_port", 3000),
@@ -187,7 +187,7 @@ def machine_problems(
             texts += _python_problems(facts, has_python_archive)
             texts += space_problems(facts, len(results))
             if not (facts["config"] or facts["client_config"]):  # Later, the cluster's own benchmark may be listening.
-                texts += port_problems(facts, [hosts[host].get(kind) for kind in ("bench_port", "agent_port")])
+                texts += port_problems(facts, [hosts[host].get("bench_port")])
         if host in groups.get("paxosnodes", []):
             texts += _node_problems(facts, allow_network_storage)
             texts += port_problems(facts, [hosts[host].get(kind) for kind in ("port", "http_port", "etcd_port")])
@@ -256,14 +256,13 @@ def port_problems(facts: Mapping[str, Any], ports: Iterable[int | str | None]) -
 
 
 def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Return the `nodes` section of cluster.yml, sorted by ID, with the `host` and `agent` of each node."""
+    """Return the `nodes` section of cluster.yml, sorted by ID, with the `host` of each node."""
     rows = [
         {
             "host": name,
             "id": int(hosts[name]["id"]),
             "address": _host_port(hosts[name]["address"], hosts[name]["port"]),
             "http": _host_port(hosts[name]["address"], hosts[name]["http_port"]),
-            "agent": _host_port(hosts[name]["address"], hosts[name].get("agent_port", "")),
             "etcd": _host_port(hosts[name]["address"], hosts[name].get("etcd_port", "")),
         }
         for name in names

@@ -136,6 +136,6 @@ class RemoteHistory(NamedTuple):
 class RemoteClientRunner(Protocol):
     """A backend that can also run clients on separate hosts."""
 
-    async def run_remote_clients(self, requests: int, seed: int) -> Sequence[RemoteHistory]:
-        """Run one client per host, and return their histories."""
+    async def run_remote_clients(self, count: int, requests: int, seed: int) -> Sequence[RemoteHistory]:
+        """Run one client on each of the first `count` hosts, and return their histories."""
         ...

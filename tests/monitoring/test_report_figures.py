@@ -1,6 +1,5 @@
 """Publish the results of scenarios through a relay to Prometheus, and compare the dashboard with the report."""
 
-import os
 import subprocess
 import sys
 import time
@@ -16,11 +15,12 @@ from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, run_crash_test
 from paxos_twisted_lab.host_load import HostLoad
 from paxos_twisted_lab.local.ports import allocate_ports
 from paxos_twisted_lab.machines import __main__ as runner
+from paxos_twisted_lab.machines.backend import Service
 from paxos_twisted_lab.machines.publisher import RelayClient
 from paxos_twisted_lab.outage_limits import OutageLimit
 from paxos_twisted_lab.report.model import Report, ScenarioResult
 from paxos_twisted_lab.simulator.backend import SimulatedBackend
-from tests.monitoring.live_prometheus import running_prometheus, wait_until
+from tests.monitoring.live_prometheus import running_prometheus
 from tests.monitoring.report_figures import assert_dashboard_matches_report
 
 pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
@@ -46,20 +46,20 @@ def test_terminal_report_and_dashboard_agree(tmp_path: Path, monkeypatch: pytest
     ]
     (port,) = allocate_ports(1)
     address, report_dir = f"127.0.0.1:{port}", tmp_path / "report"
-    state = runner.RunState(Report("run", "Test", []), RelayClient(address, "secret"))
+    state = runner.RunState(Report("run", "Test", []), RelayClient(Service(["sh", "-c"], sys.executable, address)))
     state.dashboard_url = "http://grafana.test/d/paxos-failover?var-cluster=lab"
     targets = f'- targets: ["{address}"]\n  labels: {{cluster: lab}}\n'
-    command = [sys.executable, "-m", "paxos_twisted_lab.machines.relay", address]
+    command = [sys.executable, "-m", "paxos_twisted_lab.machines.relay", address, address]
     with (
         running_prometheus(tmp_path / "prometheus", "[]", bankclient=targets) as prometheus,
-        subprocess.Popen(command, env=os.environ | {"PAXOS_RELAY_TOKEN": "secret"}) as relay,
+        subprocess.Popen(command) as relay,
     ):
         try:
             for count, scenario in enumerate(scenarios, 1):
                 start_s = time.time()
                 scenario.period_s = start_s, start_s
                 state.metrics.record("run", scenario)
-                wait_until(lambda: state.relay.push(state.metrics.render()) is not None, TIMEOUT_S, "the relay")
+                assert state.relay.push(state.metrics.render()) is not None, state.relay.error
                 prometheus.wait(f"count(paxos_scenario_safety_verdict) == {count}", TIMEOUT_S)
                 # End the scenario's link now, however long the scrape took, and before the next result.
                 scenario.period_s = start_s, time.time() - runner.LINK_MARGIN_S + 0.01

@@ -434,9 +434,9 @@ def test_ports_are_not_derived_without_inspecting_a_node() -> None:
     assert "include a node in --limit" in problem
 
 
-@pytest.mark.parametrize(("host", "kind"), [("node1", "agent_port"), ("monitor", "bench_port")])
-def test_first_deployment_checks_the_ports_of_tests_and_benchmarks(host: str, kind: str) -> None:
-    hosts = {host: HOSTS[host] | {kind: 5000}}
+@pytest.mark.parametrize("host", ["node1", "monitor"])
+def test_first_deployment_checks_the_port_of_benchmarks(host: str) -> None:
+    hosts = {host: HOSTS[host] | {"bench_port": 5000}}
     listeners = [{"port": 5000, "pid": 7, "process": "bankclient", "is_ours": False}]
     (problem,) = paxos.machine_problems({host: make_facts(listeners=listeners)}, hosts, GROUPS)
     assert "port 5000 is in use" in problem

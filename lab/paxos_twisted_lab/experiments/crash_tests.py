@@ -47,13 +47,16 @@ class ScenarioSpec(NamedTuple):
     fault_count: int = 1
     after_replies: int = FAULT_AFTER_REPLIES
     load: Mapping[str, Any] = {"clients": 4, "think_s": 0.013}
+    remote_clients: int = 0
+    """Number of nodes' hosts that run one client each."""
 
 
 SINGLE_CLIENT_LOAD: Final = {"clients": 1, "requests": REQUESTS_PER_CLIENT}
+FINAL_READS_ONLY: Final = {"clients": 1, "requests": 0}
 
 SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
-    "one-client": ScenarioSpec("One client, 500 commands, no faults", load=SINGLE_CLIENT_LOAD),
-    "three-clients": ScenarioSpec("Clients on three hosts, 500 commands each", load={"clients": 1, "requests": 0}),
+    "one-client": ScenarioSpec("One client, 500 commands, no faults", load=FINAL_READS_ONLY, remote_clients=1),
+    "three-clients": ScenarioSpec("Clients on three hosts, 500 commands each", load=FINAL_READS_ONLY, remote_clients=3),
     "lossy-clients": ScenarioSpec(
         "Clients lose 2% of messages and retry",
         load={"clients": 16, "requests": 60, "link": ClientLink(loss=0.02, read_timeout_s=0.25)},
@@ -121,8 +124,8 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
         await experiment.sleep(max(spec.hold_s - observe_s - held_s, 0.0))
     for impact in impacts:
         await experiment.heal(impact)
-    if load.requests == 0:
-        await _run_remote_load(experiment)
+    if spec.remote_clients:
+        await _run_remote_load(experiment, spec.remote_clients)
     if load.requests is not None:
         await experiment.wait_until(lambda: load.is_done)
     if not has_recovered:
@@ -140,12 +143,12 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
         experiment.expect_leader_changes(statuses, min_changes, max_changes + (config.profile == "lab"))
 
 
-async def _run_remote_load(experiment: Experiment) -> None:
-    """Run a client on each host and merge the histories. The local client performs only the final reads."""
+async def _run_remote_load(experiment: Experiment, count: int) -> None:
+    """Run a client on `count` hosts and merge the histories. The local client performs only the final reads."""
     if not isinstance(experiment.backend, RemoteClientRunner):
         raise UnsupportedFaultError("this backend cannot run clients on separate hosts")
     load = experiment.load
-    histories = await experiment.backend.run_remote_clients(REQUESTS_PER_CLIENT, experiment.rng.getrandbits(16))
+    histories = await experiment.backend.run_remote_clients(count, REQUESTS_PER_CLIENT, experiment.rng.getrandbits(16))
     for history in histories:
         load.merge_remote_history(history)
     expected = len(histories) * REQUESTS_PER_CLIENT

@@ -61,7 +61,7 @@ def make_run_state(backend: RemoteBackend) -> RunState:
     settings = config.path.read_text("utf-8") if config.path else ""
     state = RunState(
         Report(name, f"Failover test: {name}", [], dict(backend.describe_environment()), settings),
-        RelayClient(agent_config.relay, agent_config.relay_token),
+        RelayClient(agent_config.relay),
     )
     if (grafana_url := agent_config.grafana_url or config.grafana_url) and agent_config.relay:
         base_url = grafana_url.partition("/d/")[0].rstrip("/")  # The setting may name another dashboard.
@@ -79,6 +79,7 @@ async def run_scenario(backend: RemoteBackend, name: str, state: RunState) -> Sc
         await deferToThread(state.relay.push, state.metrics.render())  # The dashboard link may end here.
         return skipped
     publisher = MetricsPublisher(backend.clock, state.relay, make_key(run_name, name), state.metrics)
+    backend.on_remote_client = publisher.on_remote_client
     experiment = Experiment(backend, name, title, secrets.randbelow(2**31), publisher)
     await experiment.wait_quiescent()
     if spec.fault:
@@ -119,24 +120,23 @@ def get_skip_reason(backend: RemoteBackend, spec: ScenarioSpec) -> str:
 
 
 def add_comparisons(scenarios: Sequence[ScenarioResult]) -> None:
-    """Add a latency comparison with the single-client baseline to each fault-free, multi-client scenario."""
-    fault_free = [scenario for scenario in scenarios if not scenario.faults and scenario.clients]
-    baseline = next(
-        (scenario for scenario in fault_free if len(scenario.clients) == 2), None
-    )  # One client row, plus the total.
-    for scenario in fault_free:
-        if baseline is None or len(scenario.clients) == 2:
+    """Compare the latency of a single client with that of the client on the same host in a multi-client scenario.
+
+    Clients on other hosts have another network path, and the one on the leader's host has none.
+    """
+    fault_free = [(scenario, scenario.clients[:-1]) for scenario in scenarios if not scenario.faults]  # Omit the total.
+    baselines = {rows[0]["client"]: (scenario.name, rows[0]) for scenario, rows in fault_free if len(rows) == 1}
+    for scenario, rows in fault_free:
+        row = next((row for row in rows if row["client"] in baselines), None)
+        if row is None or len(rows) == 1:
             continue
-        rows, texts = scenario.clients[:-1], []
-        for key in ("mean", "median", "p99"):
-            baseline_ms, average_ms = baseline.clients[0][key], sum(row[key] for row in rows) / len(rows)
-            texts.append(
-                f"{key} {average_ms:.2f} vs. {baseline_ms:.2f} ms"
-                + (f" (× {average_ms / baseline_ms:.2f})" if baseline_ms else "")
-            )
-        scenario.comparison = (
-            f"Per-client latency with {len(rows)} clients, compared with {baseline.name}: {', '.join(texts)}."
+        name, alone = baselines[row["client"]]
+        figures = ", ".join(
+            f"{key} {row[key]:.2f} vs. {alone[key]:.2f} ms"
+            + (f" (× {row[key] / alone[key]:.2f})" if alone[key] else "")
+            for key in ("mean", "median", "p99")
         )
+        scenario.comparison = f"Latency on {row['client']} with {len(rows)} clients, compared with {name}: {figures}."
 
 
 def add_dashboard_links(results: Report, dashboard_url: str) -> None:
@@ -171,6 +171,7 @@ def print_summary(scenario: ScenarioResult) -> None:
 
 def save_result(work_dir: Path, scenario: ScenarioResult, state: RunState) -> None:
     """Store the result of a scenario, and the state of the test after it."""
+    state.relay.close()  # A connection cannot be stored.
     (work_dir / f"{scenario.name}.pickle").write_bytes(pickle.dumps(scenario))
     (work_dir / STATE_FILE).write_bytes(pickle.dumps(state))
 
@@ -251,6 +252,7 @@ def report(work_dir: Path, report_dir: Path, names: Sequence[str], *, strict: bo
         add_dashboard_links(results, state.dashboard_url)
     write_report(results, report_dir)
     state.relay.wait_until_scraped(metrics, scrapes)  # The playbook stops the relay next.
+    state.relay.close()
     for scenario in results.scenarios:
         print_summary(scenario)
     print(f"Report: {report_dir / 'index.html'}")

@@ -2,18 +2,14 @@
 
     python -m paxos_twisted_lab.machines.agent CONFIG [heal]
 
-The agent serves one connection at a time. It sends a challenge, which the controller answers with `sign`. Each later
-line is a JSON request, which gets a one-line reply. The agent heals its host whenever a connection closes, so faults
-are removed even if the controller crashes. If the agent itself is killed, its systemd unit runs the `heal` command.
+The agent serves one `paxos_twisted_lab.machines.channel` at a time. It heals its host whenever the controller
+disconnects or falls silent. If the agent itself is killed, its systemd unit runs the `heal` command.
 """
 
-import hmac
 import json
 import os
 import platform
 import re
-import secrets
-import select
 import shutil
 import signal
 import socket
@@ -21,38 +17,29 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from io import BufferedRWPair
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 import psutil
 
-from paxos_twisted.common.address import parse_address
-from paxos_twisted.common.portability import tune_keepalive
 from paxos_twisted_lab.host_load import read_boot_ns, sample_host
+from paxos_twisted_lab.machines.channel import accept_controllers, read_requests, send_reply
 
 DATA_MB_MAX: Final = 4096
 """Size of the largest file system that the agent may fill. A larger one is probably the system disk."""
 
-IDLE_TIMEOUT_S: Final = 300.0
-"""The agent exits after this long without an authenticated connection."""
-KEEPALIVE_INTERVAL_S: Final = 5
-"""TCP keepalive interval. Three missed probes close the connection."""
-UNAUTHENTICATED_MAX: Final = 256
-"""Maximum number of connections that have yet to answer their challenge. The oldest is closed first."""
 EXIT_TIMEOUT_S: Final = 20.0
 """Maximum time to wait for a stopped or killed node to exit."""
-
-Stream = BufferedRWPair
 
 
 class HostConfig(msgspec.Struct, forbid_unknown_fields=True):
     """The contents of `agent.json`, which the `crash_test` Ansible role writes."""
 
-    address: str
-    token: str
+    channel: str
+    """The name of the agent's socket."""
+    login_uid: int
+    """The user as whom the controller logs in."""
     cluster: str
     node_id: int
     control: list[str]
@@ -111,7 +98,7 @@ class Host:
             self._control("stop", "--no-block")
         elif kind == "disk-full":
             self._fill_disk()
-        else:  # Filter only the cluster's ports, so that SSH, the agent and other clusters stay reachable.
+        else:  # Filter only the cluster's ports, so that SSH and other clusters stay reachable.
             hooks = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("direction", "both")]
             ruleset = build_ruleset(self._table, hooks, options["ports"], int(options.get("lost", 1000)))
             run("nft", "--file", "-", text=ruleset)
@@ -164,105 +151,39 @@ class Host:
                     chunk_size //= 2
 
 
-def serve(host: Host) -> None:
-    """Handle authenticated connections, one at a time, until the agent is idle."""
-    address = parse_address(host.config.address)
-    family = socket.getaddrinfo(address.host, address.port)[0][0]
-    with socket.create_server((address.host, address.port), family=family) as server:
-        while connection := accept_controller(server, host.config.token, host.config.node_id):
-            with suppress(OSError), connection, connection.makefile("rwb") as stream:
-                enable_keepalive(connection)
-                serve_controller(host, stream)
-
-
-def sign(token: str, node_id: int, challenge: bytes) -> bytes:
-    """Return the line that answers a challenge. The token itself never crosses the unencrypted connection.
-
-    The answer is valid for only one node. Otherwise, a user who takes one agent's port could have the controller
-    answer another agent's challenge.
-    """
-    return hmac.new(token.encode(), b"%d %s" % (node_id, challenge), "sha256").hexdigest().encode() + b"\n"
-
-
-def accept_controller(server: socket.socket, token: str, node_id: int) -> socket.socket | None:
-    """Return the first connection that answers a fresh challenge correctly, or None after `IDLE_TIMEOUT_S`.
-
-    Connections are challenged concurrently, so that a silent one does not delay the controller.
-    """
-    deadline = time.monotonic() + IDLE_TIMEOUT_S
-    pending: dict[socket.socket, tuple[bytes, bytearray]] = {}  # The expected answer, and what has arrived of it.
-    try:
-        while (remaining_s := deadline - time.monotonic()) > 0:
-            for connection in select.select([*pending, server], [], [], remaining_s)[0]:
-                if connection is server:
-                    with suppress(OSError):
-                        accepted, challenge = server.accept()[0], secrets.token_hex().encode() + b"\n"
-                        pending[accepted] = sign(token, node_id, challenge), bytearray()
-                        accepted.sendall(challenge)
-                    continue
-                (expected, answer), data = pending[connection], b""
-                with suppress(OSError):
-                    answer += (data := connection.recv(len(expected) - len(answer)))
-                if not data or len(answer) == len(expected):
-                    del pending[connection]
-                    if hmac.compare_digest(answer, expected):
-                        return connection
-                    connection.close()
-            for oldest in list(pending)[:-UNAUTHENTICATED_MAX]:
-                del pending[oldest]
-                oldest.close()
-        return None
-    finally:
-        for connection in pending:
-            connection.close()
-
-
-def enable_keepalive(connection: socket.socket) -> None:
-    """Turn on TCP keepalives, to detect a dead controller."""
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    tune_keepalive(connection, interval_s=KEEPALIVE_INTERVAL_S, probes=3)
-
-
-def serve_controller(host: Host, stream: Stream) -> None:
+def serve_controller(host: Host, connection: socket.socket) -> None:
     """Handle requests sequentially. Heal the host unless the controller's last request says that it has done so."""
     action = ""
     try:
-        with suppress(OSError):
-            send_reply(stream, host.describe())
-            for line in stream:
-                request = json.loads(line)
-                action = request["action"]
-                if action == "done":
-                    return
-                handle_request(host, stream, request)
+        for request in read_requests(connection):
+            action = request["action"]
+            if action == "done":
+                return
+            handle_request(host, connection, request)
     finally:
         if action != "done":
             host.heal()
             host.clear_message_faults()
 
 
-def handle_request(host: Host, stream: Stream, request: Mapping[str, Any]) -> None:
+def handle_request(host: Host, connection: socket.socket, request: Mapping[str, Any]) -> None:
     """Perform a request and send the reply."""
     try:
-        if request["action"] == "inject":
+        if request["action"] == "describe":
+            send_reply(connection, host.describe())
+        elif request["action"] == "inject":
             host.inject(request["kind"], request["options"])
-            send_reply(stream, {})
+            send_reply(connection, {})
             host.wait_exited(request["kind"])
         elif request["action"] == "heal":
             host.heal()
-            send_reply(stream, {})
+            send_reply(connection, {})
         elif request["action"] == "sample-host":
-            send_reply(stream, {"sample": sample_host()})
+            send_reply(connection, {"sample": sample_host()})
         else:
-            send_reply(stream, host.run_client(request["requests"], request["seed"]))
+            send_reply(connection, host.run_client(request["requests"], request["seed"]))
     except OSError as error:
-        send_reply(stream, {"error": str(error)})
-
-
-def send_reply(stream: Stream, value: Mapping[str, Any]) -> None:
-    """Send `value` as one line of JSON."""
-    stream.write(json.dumps(value).encode() + b"\n")
-    stream.flush()
+        send_reply(connection, {"error": str(error)})
 
 
 def count_deployed_nodes() -> int:
@@ -296,7 +217,8 @@ def main(config_path: str, command: str = "serve") -> None:
     try:
         if command == "serve":
             host.set_restarts(enabled=False)
-            serve(host)
+            for connection in accept_controllers(host.config.channel, host.config.login_uid):
+                serve_controller(host, connection)
     finally:
         host.set_restarts(enabled=True)
         host.heal()

@@ -4,8 +4,9 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -19,11 +20,10 @@ import paxos_twisted
 from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError, query_all
 from paxos_twisted.admin.cluster_events import ClockOffset, measure_clock_offset
 from paxos_twisted.admin.consistency_check import Statuses
-from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import to_wall_time_ns
-from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.config import load
+from paxos_twisted.config.config import Config, load
 from paxos_twisted_lab.backend import ClusterError, RemoteHistory
 from paxos_twisted_lab.faults import (
     DISK_FULL,
@@ -38,10 +38,14 @@ from paxos_twisted_lab.faults import (
 )
 from paxos_twisted_lab.host_load import HostSample, describe_placement, sample_host
 from paxos_twisted_lab.live_backend import LiveBackend
-from paxos_twisted_lab.machines.agent import sign
+from paxos_twisted_lab.local.ports import allocate_ports
+from paxos_twisted_lab.machines import channel
 
 READY_TIMEOUT_S: Final = 90.0
 """Maximum time for a host to boot and for its node to become ready."""
+
+PRECHECK_TIMEOUT_S: Final = 6.0
+"""Time for which a node may be unready or silent before a test, which then does not start."""
 
 NODE_TIMEOUT_S: Final = 20.0
 """Timeout for admin API requests. It can be generous, because nodes that are known to be down are skipped."""
@@ -52,20 +56,31 @@ AGENT_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.05
 
 
+class Service(msgspec.Struct, forbid_unknown_fields=True):
+    """The way to reach an agent or the relay."""
+
+    login: list[str]
+    """The local command that runs its last argument on the service's host."""
+    python: str
+    channel: str
+
+    def connect(self, timeout_s: float) -> channel.Session:
+        """Open a session with the given timeout for replies, or raise `OSError`."""
+        return channel.Session(self.login, [self.python, "-I", "-m", channel.__name__, self.channel], timeout_s)
+
+
 class AgentConfig(msgspec.Struct, forbid_unknown_fields=True):
     """The contents of `machines.json`, which the `crash_test` Ansible role writes."""
 
-    token: str
-    agents: dict[NodeId, str]
-    """The address of each node's agent."""
+    agents: dict[NodeId, Service]
     hosts: dict[NodeId, str]
     """The inventory hostname of each node."""
     power_cut: list[str] = []
     """A local command that powers off the host substituted for `{}`, or an empty list if there is none."""
     power_on: list[str] = []
-    relay: str = ""
-    """The host:port of the metrics relay, or "" if there is none."""
-    relay_token: str = ""
+    relay: Service | None = None
+    gateway: list[str] = []
+    """The SSH command for the host through which to reach the nodes, or an empty list to connect directly."""
     grafana_url: str = ""
     """The base URL of Grafana, for links in the report, or "" to use that of the cluster configuration."""
 
@@ -74,24 +89,37 @@ class RemoteBackend(LiveBackend):
     """A `paxos_twisted_lab.backend.Backend` for remote hosts. As a context manager, it heals the hosts on exit."""
 
     def __init__(self, work_dir: Path, directory: Path) -> None:
-        """Connect to the agents.
+        """Connect to the nodes and their agents.
 
         Args:
             work_dir: The private directory with `cluster.yml`, `machines.json` and the credentials.
             directory: The directory for results. Users share it, so it must not contain or link to credentials.
 
         Raises:
-            ClusterError: An agent is unreachable.
+            ClusterError: A node is not ready, or a host is unreachable.
         """
-        super().__init__(load(work_dir / "cluster.yml"), directory, NODE_TIMEOUT_S)
         self.agent_config = msgspec.json.decode((work_dir / "machines.json").read_bytes(), type=AgentConfig)
-        self._agents = {
-            node: _AgentClient(node, address, self.agent_config) for node, address in self.agent_config.agents.items()
-        }
+        self.on_remote_client: Callable[[Mapping[str, int], Sequence[int]], None] = lambda outcomes, rtts_ns: None
+        """Receives the request counts and round-trip times of each client that has run on a host."""
         self._unresponsive: dict[NodeId, str] = {}
         """The active fault kind of each node that cannot respond."""
         self._unhealed = 0
         """The number of faults that may be active."""
+        with ExitStack() as stack:
+            config = load(work_dir / "cluster.yml")
+            if self.agent_config.gateway:
+                config = stack.enter_context(open_tunnel(self.agent_config.gateway, config))
+            super().__init__(config, directory, NODE_TIMEOUT_S)
+            self._require_ready_nodes()
+
+            def connect(node: NodeId) -> tuple[NodeId, _AgentClient]:
+                agent = _AgentClient(self.agent_config.hosts[node], self.agent_config.agents[node])
+                stack.callback(lambda: agent.close(is_healed=not self._unhealed))
+                return node, agent
+
+            with ThreadPoolExecutor() as threads:
+                self._agents = dict(threads.map(connect, self.agent_config.agents))
+            self._connections = stack.pop_all()
         wall_offset_ns = to_wall_time_ns(0)
         clocks = query_all(self.apis.values(), lambda api: measure_clock_offset(api, wall_offset_ns))
         measured = {node: clock for node, clock in clocks.items() if isinstance(clock, ClockOffset)}
@@ -104,11 +132,10 @@ class RemoteBackend(LiveBackend):
     def __exit__(
         self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        for node, fault_kind in self._unresponsive.items():
-            if fault_kind == POWER_LOSS:
-                self._run_power_command(self.agent_config.power_on, node)
-        for agent in self._agents.values():
-            agent.close(is_healed=not self._unhealed)
+        with self._connections:
+            for node, fault_kind in self._unresponsive.items():
+                if fault_kind == POWER_LOSS:
+                    self._run_power_command(self.agent_config.power_on, node)
 
     async def start_nodes(self, *nodes: NodeId) -> None:
         waiting = set(nodes or self.config.members)
@@ -143,6 +170,9 @@ class RemoteBackend(LiveBackend):
             return "a power loss would also affect another cluster on these hosts"
         if fault.kind == POWER_LOSS and not self.agent_config.power_cut:
             return "crash_test_power_off_command is not set (in the virtual lab, it requires root or passwordless sudo)"
+        logins = [agent.login for agent in self.agent_config.agents.values()]
+        if fault.kind == POWER_LOSS and self.agent_config.gateway in logins:
+            return "a power loss could break the SSH tunnel, which ends on a node's host"
         if fault.kind == DISK_FULL and not all(host["has_small_disk"] for host in hosts):
             return "filling a disk requires a small, dedicated data file system on every node"
         supported = (*UNRESPONSIVE_FAULTS, PARTITION, PACKET_LOSS, DISK_FULL, MESSAGE_FAULT, LEADER_TRANSFER)
@@ -185,11 +215,10 @@ class RemoteBackend(LiveBackend):
         self._unhealed -= 1
         await self.start_nodes(*nodes)
 
-    async def run_remote_clients(self, requests: int, seed: int) -> list[RemoteHistory]:
-        """Run one client on each host concurrently, with `requests` requests each."""
-        agent_requests = {
-            node: {"action": "run-client", "requests": requests, "seed": seed + node} for node in self._agents
-        }
+    async def run_remote_clients(self, count: int, requests: int, seed: int) -> list[RemoteHistory]:
+        """Run one client on each of the first `count` hosts concurrently, with `requests` requests each."""
+        nodes = list(self._agents)[:count]
+        agent_requests = {node: {"action": "run-client", "requests": requests, "seed": seed + node} for node in nodes}
         histories = []
         for process, (node, reply) in enumerate((await self._call_agents(agent_requests)).items(), 1):
             shift_ns = reply["ahead_ns"] - self.clock_offsets_ns.get(node, 0) - to_wall_time_ns(0)
@@ -198,6 +227,7 @@ class RemoteBackend(LiveBackend):
                 for line in map(json.loads, reply["history"].splitlines())
             ]
             histories.append(RemoteHistory(self.agent_config.hosts[node], lines, reply["reads"]))
+            self.on_remote_client(reply["outcomes"], reply["rtts_ns"])
         return histories
 
     async def sample_hosts(self) -> Mapping[str, HostSample]:
@@ -214,6 +244,7 @@ class RemoteBackend(LiveBackend):
             "paxos-twisted": paxos_twisted.__version__,
             "engine": shared.engine,
             "application": shared.application,
+            "controller's path": "SSH tunnel" if self.config.tunnel else "direct",
             "network faults": "packet filter"
             if self._can_filter
             else "nodes drop peer messages; clients are not cut off",
@@ -224,6 +255,18 @@ class RemoteBackend(LiveBackend):
     @property
     def _can_filter(self) -> bool:
         return all(agent.host_info["can_filter"] for agent in self._agents.values())
+
+    def _require_ready_nodes(self) -> None:
+        apis = [api.with_timeout(PRECHECK_TIMEOUT_S) for api in self.apis.values()]
+        deadline = time.monotonic() + PRECHECK_TIMEOUT_S
+        while errors := {node: error for node, error in query_all(apis, AdminClient.readiness_error).items() if error}:
+            if time.monotonic() > deadline:
+                reasons = [f"{self.agent_config.hosts[node]} is not ready ({error})" for node, error in errors.items()]
+                advice = "Run status.yml for details, and deploy.yml to start a node."
+                if self.config.tunnel and len(errors) == len(apis):
+                    advice += f" If they are running, check AllowTcpForwarding on {self.agent_config.gateway[-1]}."
+                raise ClusterError(f"The test needs every node, but {', '.join(reasons)}. {advice}")
+            time.sleep(POLL_INTERVAL_S)
 
     def _is_message_fault(self, fault: Fault) -> bool:
         """Return whether the nodes inject the fault themselves, which they do unless every host can filter packets."""
@@ -241,8 +284,33 @@ class RemoteBackend(LiveBackend):
             raise ClusterError(f"{' '.join(args)}: {result.stderr.strip()}")
 
 
+@contextmanager
+def open_tunnel(gateway: Sequence[str], config: Config) -> Iterator[Config]:
+    """Forward local ports to the nodes with the SSH command `gateway`, and yield a configuration that uses them.
+
+    Raises:
+        ClusterError: SSH failed.
+    """
+    addresses = [address for node in config.nodes for address in (node.address, node.http) if address]
+    ports = allocate_ports(len(addresses))
+    tunnel = {address: Address("127.0.0.1", port) for address, port in zip(addresses, ports, strict=True)}
+    program, *options = gateway
+    options = ["-oExitOnForwardFailure=yes", *(f"-L{local}:{remote}" for remote, local in tunnel.items()), *options]
+    wait = ["sh", "-c", f"echo {channel.READY}; exec cat >/dev/null"]  # Unlike -N, it ends if this process dies.
+    try:
+        session = channel.Session([program, *options], wait, AGENT_TIMEOUT_S)
+    except OSError as error:
+        raise ClusterError(f"cannot open a tunnel through {gateway[-1]}: {error}") from error
+    try:
+        yield msgspec.structs.replace(config, tunnel=tunnel)
+    finally:
+        session.close()
+        # A shared connection keeps the ports after the session has ended.
+        subprocess.run([program, "-O", "cancel", *options], stdin=subprocess.DEVNULL, capture_output=True, check=False)
+
+
 def prepare_hosts(inventory: Path, work_dir: Path) -> None:
-    """Start the agents with Ansible, and write their addresses and the credentials to `work_dir`.
+    """Start the agents with Ansible, and write their SSH commands and the credentials to `work_dir`.
 
     Raises:
         ClusterError: The playbook could not be run or failed. Its output goes to stderr.
@@ -266,16 +334,13 @@ def prepare_hosts(inventory: Path, work_dir: Path) -> None:
 class _AgentClient:
     """A blocking connection to a host's `paxos_twisted_lab.machines.agent`."""
 
-    def __init__(self, node: NodeId, address: str, agent_config: AgentConfig) -> None:
-        self._address = address
+    def __init__(self, host: str, service: Service) -> None:
+        self._host = host
         try:
-            self._socket = connect(parse_address(address), AGENT_TIMEOUT_S)
+            self._session = service.connect(AGENT_TIMEOUT_S)
         except OSError as error:
-            raise ClusterError(f"cannot connect to the agent at {address}: {error}") from error
-        self._stream = self._socket.makefile("rwb")
-        with suppress(OSError):  # Reading the reply reports the failure.
-            self._stream.write(sign(agent_config.token, node, self._stream.readline()))
-        self.host_info = self._read_reply()
+            raise ClusterError(f"cannot connect to paxos-agent on {host}: {error}") from error
+        self.host_info = self.call({"action": "describe"})
 
     def call(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """Send a request and return the reply.
@@ -283,21 +348,16 @@ class _AgentClient:
         Raises:
             ClusterError: The request failed, or the connection was lost.
         """
-        self._stream.write(json.dumps(request).encode() + b"\n")
-        return self._read_reply()
+        try:
+            reply = self._session.call(request)
+        except (OSError, ValueError) as error:
+            raise ClusterError(f"lost the connection to the agent on {self._host}: {error}") from error
+        if "error" in reply:
+            raise ClusterError(f"{self._host}: {reply['error']}")
+        return reply
 
     def close(self, *, is_healed: bool) -> None:
         """Close the connection. The agent then heals its host, unless `is_healed` is set."""
-        with suppress(OSError), self._stream:  # The host may have lost power.
-            self._stream.write(b'{"action": "done"}\n' if is_healed else b"")
-        self._socket.close()
-
-    def _read_reply(self) -> dict[str, Any]:
-        try:
-            self._stream.flush()
-            reply: dict[str, Any] = json.loads(self._stream.readline())
-        except (OSError, ValueError) as error:
-            raise ClusterError(f"lost the connection to the agent at {self._address}: {error}") from error
-        if "error" in reply:
-            raise ClusterError(f"{self._address}: {reply['error']}")
-        return reply
+        if is_healed:
+            self._session.send({"action": "done"})
+        self._session.close()

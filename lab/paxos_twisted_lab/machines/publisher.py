@@ -1,9 +1,7 @@
 """Publication of a failover test's metrics through `paxos_twisted_lab.machines.relay`."""
 
 import time
-from contextlib import closing
-from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -15,6 +13,8 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted_client.cli.metrics import BenchMetrics
 from paxos_twisted_lab.experiment import Experiment, Reporter
 from paxos_twisted_lab.load import Load
+from paxos_twisted_lab.machines.backend import Service
+from paxos_twisted_lab.machines.channel import Session
 from paxos_twisted_lab.machines.metrics import FAULT_ACTIVE, RUNNING, Key, ProgressMetrics, ResultMetrics
 
 SCRAPE_INTERVAL_S: Final = 1.0
@@ -22,33 +22,34 @@ SCRAPE_WAIT_S: Final = 1.5 * SCRAPE_INTERVAL_S
 """Maximum time to wait for a scrape, which never comes if Prometheus is down."""
 SCRAPE_POLL_INTERVAL_S: Final = 0.05
 PUSH_INTERVAL_S: Final = SCRAPE_INTERVAL_S / 4
-PUSH_TIMEOUT_S: Final = 2.0
+PUSH_TIMEOUT_S: Final = 10.0
 
 
 class RelayClient:
-    """A blocking client of the relay at `address` (host:port). An empty address disables it, and errors are stored."""
+    """A blocking client of the relay, if there is one. It connects on demand, and stops at the first error."""
 
-    def __init__(self, address: str, token: str) -> None:
-        self.address = address
+    def __init__(self, service: Service | None) -> None:
+        self.service = service
         self.error = ""
-        """The reason the last push failed, or "" if it succeeded."""
-        self._token = token
+        """The reason that a push failed, or "" if none has."""
+        self._session: Session | None = None
 
     def push(self, body: bytes) -> int | None:
         """Replace the relay's metrics, and return the number of times that it has been scraped, or None on failure."""
-        if not self.address:
+        if self.service is None or self.error:
             return None
         try:
-            with closing(HTTPConnection(self.address, timeout=PUSH_TIMEOUT_S)) as connection:
-                connection.request("PUT", "/metrics", body, {"Authorization": f"Bearer {self._token}"})
-                response = connection.getresponse()
-                self.error = (
-                    "" if response.status == HTTPStatus.OK else f"{self.address} returned HTTP {response.status}"
-                )
-                return None if self.error else int(response.read(20))
-        except (OSError, HTTPException, ValueError) as error:
-            self.error = f"cannot push to {self.address}: {error}"
+            self._session = self._session or self.service.connect(PUSH_TIMEOUT_S)
+            return int(self._session.call({"metrics": body.decode()})["scrapes"])
+        except (OSError, ValueError) as error:
+            self.error = f"cannot push to paxos-relay: {error}"
             return None
+
+    def close(self) -> None:
+        """Disconnect. The relay keeps serving the last metrics."""
+        if self._session is not None:
+            self._session.close()
+            self._session = None
 
     def wait_until_scraped(self, body: bytes, scrapes: int | None) -> None:
         """Wait briefly for a scrape of `body`, given the result of pushing it."""
@@ -71,7 +72,7 @@ class MetricsPublisher(Reporter):
 
     async def attach(self, load: Load) -> None:
         """Start pushing, once Prometheus has scraped the counters at zero."""
-        if not self._relay.address:
+        if self._relay.service is None:
             return
         app = APPLICATIONS[load.backend.config.shared.application]
         self._clients = BenchMetrics(app.name, load.clients, load_app_cli(app).is_rejected)
@@ -87,6 +88,14 @@ class MetricsPublisher(Reporter):
         self._progress.state[self._key] = FAULT_ACTIVE if is_active else RUNNING
 
     on_healed = on_injected
+
+    def on_remote_client(self, outcomes: Mapping[str, int], rtts_ns: Sequence[int]) -> None:
+        """Count the requests of a client that has finished on another host."""
+        if self._clients is not None:
+            for outcome, count in outcomes.items():
+                self._clients.requests[outcome] += count
+            for rtt_ns in rtts_ns:
+                self._clients.request_duration.observe(rtt_ns / 1e9)
 
     async def close(self, results: ResultMetrics) -> None:
         """Push the final values of the client metrics, and `results`."""

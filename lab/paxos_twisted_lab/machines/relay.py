@@ -1,42 +1,34 @@
-"""Metrics relay for failover tests: `python -m paxos_twisted_lab.machines.relay HOST:PORT`.
+"""Metrics relay for failover tests: `python -m paxos_twisted_lab.machines.relay HOST:PORT CHANNEL`.
 
 The test's clients run on the Ansible controller, which Prometheus often cannot reach (NAT, a laptop's firewall). They
-therefore push their metrics to this relay, which serves them on a client host's benchmark port. Pushing requires the
-token in `$PAXOS_RELAY_TOKEN`.
+therefore push their metrics over a `paxos_twisted_lab.machines.channel` to this relay, which serves them on a client
+host's benchmark port. It runs as the SSH user.
 """
 
-import hmac
 import os
 import sys
+from threading import Thread
 from typing import Any, Final
 
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet import task
 from twisted.internet.defer import Deferred
-from twisted.web import http
+from twisted.internet.threads import blockingCallFromThread
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
 from paxos_twisted.common.address import parse_address
+from paxos_twisted_lab.machines.channel import accept_controllers, read_requests, send_reply
 
-IDLE_TIMEOUT_S: Final = 120
-"""The relay exits after this long without a push, so that an interrupted test leaves nothing running."""
-
-BODY_BYTES_MAX: Final = 256 * 1024
+HTTP_TIMEOUT_S: Final = 120
 
 
 class MetricsRelay(Resource):
-    """A resource that responds to GET with the body of the last authenticated PUT."""
+    """A resource that serves the metrics of the last push."""
 
     isLeaf = True
-
-    def __init__(self, reactor: Any, token: str) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]
-        self.idle: Deferred[None] = Deferred()
-        self._timeout = reactor.callLater(IDLE_TIMEOUT_S, self.idle.callback, None)
-        self._authorization = f"Bearer {token}".encode()
-        self._metrics = b""
-        self._scrapes = 0
+    _metrics = b""
+    _scrapes = 0
 
     def render_GET(self, request: Any) -> bytes:
         """Serve a scrape."""
@@ -44,28 +36,35 @@ class MetricsRelay(Resource):
         self._scrapes += 1
         return self._metrics
 
-    def render_PUT(self, request: Any) -> bytes:
-        """Replace the metrics, and respond with the number of scrapes so far."""
-        if hmac.compare_digest(request.getHeader(b"authorization") or b"", self._authorization):
-            self._metrics = request.content.read()
-            self._timeout.reset(IDLE_TIMEOUT_S)
-            return b"%d" % self._scrapes
-        request.setResponseCode(http.FORBIDDEN)
-        return b""
+    def push(self, metrics: str) -> int:
+        """Replace the metrics, and return the number of scrapes so far."""
+        self._metrics = metrics.encode()
+        return self._scrapes
 
 
-class _BoundedRequest(Request):
-    def handleContentChunk(self: Any, data: bytes) -> None:
-        self.content.write(data[: BODY_BYTES_MAX - self.content.tell()])
+class _BodilessRequest(Request):
+    def handleContentChunk(self, data: bytes) -> None:
+        """Discard the body, which Twisted would store without a limit."""
 
 
-def main(reactor: Any, listen: str) -> "Deferred[None]":
+def main(reactor: Any, listen: str, channel: str) -> "Deferred[None]":
     """Serve on `listen` until the relay is idle."""
     address = parse_address(listen)
-    relay = MetricsRelay(reactor, os.environ["PAXOS_RELAY_TOKEN"])
-    site = Site(relay, requestFactory=_BoundedRequest, timeout=IDLE_TIMEOUT_S)  # type: ignore[no-untyped-call]
+    relay = MetricsRelay()  # type: ignore[no-untyped-call]
+    site = Site(relay, requestFactory=_BodilessRequest, timeout=HTTP_TIMEOUT_S)  # type: ignore[no-untyped-call]
     reactor.listenTCP(address.port, site, interface=address.host)
-    return relay.idle
+    idle: Deferred[None] = Deferred()
+
+    def receive_pushes() -> None:
+        try:
+            for connection in accept_controllers(channel, os.getuid()):
+                for request in read_requests(connection):
+                    send_reply(connection, {"scrapes": blockingCallFromThread(reactor, relay.push, request["metrics"])})
+        finally:
+            reactor.callFromThread(idle.callback, None)
+
+    Thread(target=receive_pushes, daemon=True).start()  # A thread of the reactor's pool would delay its shutdown.
+    return idle
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
     python -m paxos_twisted_lab.machines.remote_client CONFIG REQUESTS SEED
 
-It prints a JSON object with its history and the offset from this host's monotonic clock to its wall clock.
+It prints a JSON object with its history, its metrics and the offset from this host's monotonic to its wall clock.
 """
 
 import json
@@ -13,10 +13,12 @@ from typing import cast
 
 from twisted.internet.task import deferLater
 
+from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.history import write_history
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.config import config
+from paxos_twisted_client.cli.metrics import BenchMetrics
 from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.live_backend import LiveBackend
 from paxos_twisted_lab.load import Load
@@ -29,9 +31,12 @@ def main() -> None:
     """Send the requests sequentially and print the history."""
     path, requests, seed = sys.argv[1:]
     backend = LiveBackend(config.load(Path(path)), Path())
+    app = APPLICATIONS[backend.config.shared.application]
+    metrics = BenchMetrics(app.name, [], load_app_cli(app).is_rejected)
 
     async def script() -> Load:
         load = Load(cast(Backend, backend), clients=1, keys=KEY_COUNT, requests=int(requests), rng=Random(int(seed)))
+        load.observers.append(metrics.on_done)
         load.run()
         while not load.is_done:
             await deferLater(backend.clock, POLL_INTERVAL_S)
@@ -39,8 +44,14 @@ def main() -> None:
         return load
 
     load = backend.run(script)
-    lines = write_history(load.history, APPLICATIONS[backend.config.shared.application].make_model())
-    print(json.dumps({"ahead_ns": to_wall_time_ns(0), "reads": load.reads, "history": b"".join(lines).decode()}))
+    result = {
+        "ahead_ns": to_wall_time_ns(0),
+        "reads": load.reads,
+        "history": b"".join(write_history(load.history, app.make_model())).decode(),
+        "outcomes": metrics.requests,
+        "rtts_ns": list(load.clients[0].rtts_ns),
+    }
+    print(json.dumps(result))
 
 
 if __name__ == "__main__":

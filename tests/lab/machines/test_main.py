@@ -24,7 +24,7 @@ pytestmark = pytest.mark.simulation
 
 @pytest.fixture
 def state() -> runner.RunState:
-    return runner.RunState(Report("run", "Test", []), publisher.RelayClient("", ""))
+    return runner.RunState(Report("run", "Test", []), publisher.RelayClient(None))
 
 
 @pytest.fixture
@@ -70,6 +70,18 @@ def test_violation_is_kept_if_healing_fails(backend: Any, state: runner.RunState
     scenario = run_scenario(backend, state)
     assert (scenario.verdict, scenario.safety) == (Verdict.VIOLATION, Verdict.VIOLATION)
     assert "node 3 is not ready" in [check.text for check in scenario.checks]
+
+
+def test_latency_is_compared_only_between_clients_on_the_same_host() -> None:
+    def make_result(name: str, **latencies_ms: float) -> ScenarioResult:
+        rows = [{"client": host, "mean": ms, "median": ms, "p99": ms} for host, ms in latencies_ms.items()]
+        return ScenarioResult(name, name, clients=rows)
+
+    three = make_result("three-clients", node1=6, node2=5, node3=1, total=4)
+    on_controller = make_result("lossy-clients", c1=40, c2=40, total=40)
+    runner.add_comparisons([make_result("one-client", node1=2, total=2), three, on_controller])
+    assert "mean 6.00 vs. 2.00 ms" in three.comparison
+    assert not on_controller.comparison
 
 
 def test_skipped_scenario_is_published_at_once(

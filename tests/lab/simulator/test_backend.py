@@ -12,7 +12,7 @@ from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab.experiment import QUIESCENCE_TIMEOUT_S, Experiment, run_script
-from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, run_crash_test
+from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, SINGLE_CLIENT_LOAD, ScenarioSpec, run_crash_test
 from paxos_twisted_lab.experiments.demo import demo
 from paxos_twisted_lab.experiments.soak import soak
 from paxos_twisted_lab.report.model import ScenarioResult
@@ -72,9 +72,9 @@ def test_crash_test_outage_is_a_wait_of_a_client(tmp_path: Path, engine: str, na
     assert bool(report.breakdowns) or name != "all-killed"
 
 
-@pytest.mark.parametrize("name", ["one-client", "lossy-clients"])
-def test_crash_test_without_node_faults_keeps_the_leader(tmp_path: Path, name: str) -> None:
-    assert run_simulated(tmp_path, partial(run_crash_test, spec=SCENARIOS[name])).leader_changes == 0
+@pytest.mark.parametrize("spec", [ScenarioSpec("One client", load=SINGLE_CLIENT_LOAD), SCENARIOS["lossy-clients"]])
+def test_crash_test_without_node_faults_keeps_the_leader(tmp_path: Path, spec: ScenarioSpec) -> None:
+    assert run_simulated(tmp_path, partial(run_crash_test, spec=spec)).leader_changes == 0
 
 
 def test_diverging_replica_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -48,7 +48,13 @@ def test_deploy_succeeds_and_is_idempotent(run: Run, deployed_lab: str) -> None:
 def test_printed_configuration_works_on_the_controller(run: Run, deployed_lab: str) -> None:
     (config,) = re.findall(r"export PAXOS_CONFIG=(\S+)", deployed_lab)
     assert "leader" in run("paxosctl", "status", "--wait", "30s", PAXOS_CONFIG=config)
-    run("bankclient", "--bench", "-n", "20", PAXOS_CONFIG=config)
+    assert "Tunnel:" not in deployed_lab
+    started = time.time()
+    for _ in range(10):  # Scrapes can time out on a busy host.
+        run("bankclient", "--bench", "-n", "20", PAXOS_CONFIG=config)
+        if not empty_panels("bankclient_requests_total", started):
+            return
+    pytest.fail("the controller's benchmark is not on the dashboards")
 
 
 @pytest.mark.usefixtures("deployed_lab")

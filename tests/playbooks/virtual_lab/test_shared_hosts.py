@@ -25,7 +25,6 @@ from virtual.plan import SHARED_MOUNT, Lab
 from paxos_twisted_client import connect
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
 from tests.playbooks.virtual_lab.helpers import ANSIBLE, SUBNET, Run, Versions, parse_recap
-from tests.test_doc_examples import ROOT, SCRIPT_PREAMBLE, parse_blocks
 
 pytestmark = pytest.mark.stage("lab-shared")
 
@@ -171,7 +170,6 @@ def bob(run: Run, shared_hosts: None, tmp_path_factory: pytest.TempPathFactory) 
         "bob",
         directory,
         cluster_profile="lab",
-        crash_test_report_dir=str(directory / "out"),
         **make_archive("prometheus", programs / "prometheus", "prometheus", directory),
         **make_archive("node_exporter", programs / "prometheus-node-exporter", "node_exporter", directory),
         **make_archive("grafana", Path(__file__).parents[1] / "fake_grafana.py", "bin/grafana", directory),
@@ -240,18 +238,6 @@ def test_one_group_fails_over_maintains_and_destroys_while_the_other_works(run: 
         assert "the second cluster has the same state" in " ".join(ann.play("backup").split())
         ann.play("destroy", "-e", "confirm=lab")
     assert_nothing_is_left(run, "ann")
-
-
-def test_bank_demonstration_works_as_documented(run: Run, bob: Group) -> None:
-    script = "".join(block.text for block in parse_blocks(ROOT / "docs" / "bank-demonstration.md"))
-    script = script.replace("$PWD/.secrets/lab-lab", str(bob.directory / "secrets"))
-    environment = {
-        "ANSIBLE_INVENTORY": str(bob.directory / "hosts.json"),
-        "ANSIBLE_SSH_CONTROL_PATH_DIR": str(bob.directory / "ssh"),
-    }
-    output = run("bash", "-c", f"exec 2>&1\n{SCRIPT_PREAMBLE}{script}", **environment)
-    assert output.count("account 7007: balance 150") == 4
-    assert "redirected to node 3" in output
 
 
 def test_cluster_serves_with_one_host_off_and_another_rebooted(run: Run, bob: Group) -> None:

@@ -81,6 +81,9 @@ argument_specs:
       cluster_grafana_url:
         type: str
         description: URL of the Grafana server that the web UI links to.
+      cluster_tunnel_port:
+        type: int
+        description: First of up to 20 ports that the printed SSH tunnel uses on the controller. The default derives from the name and base port.
       cluster_security:
         type: str
         choices: [tls, plaintext]

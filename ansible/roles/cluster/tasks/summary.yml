@@ -1,10 +1,31 @@
 ---
+- name: Get the SSH commands for the benchmark and the tunnel
+  paxos_login:
+  delegate_to: "{{ item }}"
+  loop: "{{ [inventory_hostname, cluster_gateway] | unique }}"
+  register: cluster_logins
+  run_once: true
+
+- name: Check which ports the controller can reach
+  ansible.builtin.set_fact:
+    cluster_tunnel: "{{ cluster_inventory_nodes | plan_tunnel(cluster_urls, cluster_tunnel_port | int) }}"
+  vars:
+    cluster_urls: >-
+      {{ {'grafana': hostvars[cluster_gateway].grafana_url | default(''), 'prometheus': hostvars[cluster_gateway].prometheus_url | default('')}
+         if cluster_logins.results[-1].command else {} }}
+  run_once: true
+
 - name: Write the controller's client configuration
   paxos_files:
     files: >-
-      {{ [{'path': cluster_controller_config, 'content': cluster_config_content}]
+      {{ [{'path': cluster_controller_config, 'content': cluster_controller_content}]
          + ((cluster_trust + ['operator.crt', 'operator.key']) | link_files('../..', cluster_controller_config | dirname ~ '/certs')
             if cluster_security == 'tls' else []) }}
+  vars:
+    cluster_controller_content: |
+      {{ cluster_config_content | trim }}
+      bench_metrics_port: {{ cluster_inventory_hosts[groups['monitoring'] | first].controller_port }}
+      tunnel: {{ cluster_tunnel.nodes | to_json }}
   become: false
   delegate_to: localhost
   run_once: true

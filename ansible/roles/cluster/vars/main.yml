@@ -13,6 +13,11 @@ cluster_node_data: "{{ cluster_layout.state_dir }}/data"
 cluster_client_config: "{{ cluster_layout.client_dir }}/cluster.yml"
 cluster_client_certs: "{{ cluster_layout.client_dir }}/certs"
 cluster_controller_config: "{{ [playbook_dir, cluster_cert_dir | expanduser, 'client/cluster.yml'] | path_join }}"
+# The reachable hosts on which a tunnel can end. The monitoring host comes first, and those that a test disrupts come last.
+cluster_gateways: >-
+  {{ (groups['monitoring'] | default([]) + groups['all'] | reject('in', groups['paxosnodes']) + groups['paxosnodes']) | unique
+     | map('extract', hostvars) | selectattr('cluster_machine.facts', 'defined') | map(attribute='inventory_hostname') }}
+cluster_gateway: "{{ cluster_gateways | first }}"
 cluster_bin: "{{ cluster_layout.install_dir }}/current/bin"
 # The directory from which the node exporter reads additional metrics.
 cluster_textfile_dir: >-

@@ -9,9 +9,6 @@ argument_specs:
       crash_test_report_dir:
         type: path
         description: Report directory on the controller.
-      crash_test_port:
-        type: int
-        description: Port of the fault injection agent on each node.
       crash_test_power_off_command:
         type: list
         elements: str
@@ -25,4 +22,4 @@ argument_specs:
         description: Also fail if an outage exceeds its limit, which can happen on any busy host.
       crash_test_agents_dir:
         type: path
-        description: Only start the agents, and write their addresses to this private directory. Used by paxoscluster --inventory.
+        description: Only start the agents, and write their SSH commands to this private directory. Used by paxoscluster --inventory.

@@ -8,7 +8,7 @@
     tasks_from: preflight_owner
   become: true
 
-# Users share the report directory, so credentials and tokens go here instead.
+# Users share the report directory, so credentials go here instead.
 - name: Create a private work directory
   ansible.builtin.tempfile:
     state: directory
@@ -29,21 +29,24 @@
     # Each scenario prints a warning if it cannot reach the relay.
     - name: Start the client metrics relay
       become: true
-      when: inventory_hostname == crash_test_relay_host and cluster_machine.facts is defined
+      when: inventory_hostname == crash_test_relay_host
       block:
         - name: Write the relay's unit
           paxos_files:
             files:
               - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
-              - {path: "{{ cluster_layout.run_dir }}/relay.env", secret: "PAXOS_RELAY_TOKEN={{ crash_test_relay_token }}", mode: "0600"}
               - "{{ crash_test_service | unit_file(cluster_machine.facts) }}"
           vars:
             crash_test_service:
               name: paxos-relay
               description: Client metrics relay for Paxos-Twisted cluster {{ cluster_name }}
-              argv: ["{{ crash_test_python }}", -m, paxos_twisted_lab.machines.relay, "{{ crash_test_relay }}"]
-              settings: {EnvironmentFile: "{{ cluster_layout.run_dir }}/relay.env"}
-              system_settings: {DynamicUser: "yes"}
+              argv:
+                - "{{ crash_test_python }}"
+                - -m
+                - paxos_twisted_lab.machines.relay
+                - "{{ cluster_host.address | host_port(cluster_host.bench_port) }}"
+                - "{{ crash_test_services.relay.channel }}"
+              system_settings: {User: "{{ crash_test_login.uid }}", NoNewPrivileges: "yes", ProtectSystem: strict, ProtectHome: read-only}
           changed_when: false
 
         - name: Start the relay

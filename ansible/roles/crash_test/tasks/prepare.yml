@@ -1,12 +1,10 @@
 ---
 # Templates are evaluated lazily, so values that depend on the time or on chance must become facts.
-- name: Choose the report directory and the tokens
+- name: Choose the report directory and the sockets' names
   ansible.builtin.set_fact:
     crash_test_report_path: "{{ [lookup('ansible.builtin.env', 'PWD'), crash_test_report_dir | expanduser] | path_join }}"
-    crash_test_token: "{{ lookup('ansible.builtin.password', '/dev/null', length=33, chars=['ascii_letters', 'digits']) }}"
-    crash_test_relay_token: "{{ lookup('ansible.builtin.password', '/dev/null', length=32, chars=['ascii_letters', 'digits']) }}"
+    crash_test_run_id: "{{ (2 ** 62) | random }}"
   run_once: true
-  no_log: true
 
 - name: Prepare the nodes
   when: inventory_hostname in groups['paxosnodes']
@@ -22,6 +20,11 @@
         msg: No node is deployed on {{ inventory_hostname }}. Run deploy.yml first.
       when: not cluster_machine.facts.unit.exists
 
+    - name: Require a running node
+      ansible.builtin.fail:
+        msg: The test needs every node, but the one on {{ inventory_hostname }} is not running. Run deploy.yml to start it.
+      when: cluster_machine.facts.unit.active in ['inactive', 'failed']
+
     - name: Require a release whose agent this playbook can control
       ansible.builtin.command:
         argv:
@@ -29,16 +32,10 @@
           - -c
           - |-
             try:
-                from paxos_twisted_lab.machines.agent import HostConfig
+                import paxos_twisted_lab.machines.channel
             except ImportError:
                 raise SystemExit("The installed release is too old for this test. Run upgrade.yml first.")
       changed_when: false
-      when: not cluster_layout.suffix # only a cluster that 0.3.0 deployed
-
-    - name: Require a free port for the agent
-      ansible.builtin.fail:
-        msg: "{{ inventory_hostname }}: port {{ crash_test_port }} is in use. Choose another with crash_test_port."
-      when: cluster_machine.facts | port_problems([crash_test_port]) | length > 0
 
     # Without nftables, the nodes drop messages themselves.
     - name: Install nftables
@@ -47,6 +44,26 @@
         install_recommends: false
         update_cache: true
       when: cluster_machine.facts.can_install_packages and 'nft' not in cluster_machine.facts.commands
+
+- name: Find out how to reach the services
+  when: inventory_hostname in groups['paxosnodes'] + [crash_test_relay_host, cluster_gateway]
+  block:
+    - name: Get the host's SSH command
+      paxos_login:
+      register: crash_test_login
+
+    - name: Record how to reach the services
+      ansible.builtin.set_fact:
+        crash_test_services:
+          agent: {login: "{{ crash_test_argv }}", python: "{{ crash_test_python }}", channel: "paxos-agent-{{ crash_test_run_id }}"}
+          relay: {login: "{{ crash_test_argv }}", python: "{{ crash_test_python }}", channel: "paxos-relay-{{ crash_test_run_id }}"}
+      vars:
+        crash_test_argv: "{{ crash_test_login.argv or undef('The test requires ansible_connection to be ssh or local.') }}"
+
+- name: Check which ports the controller can reach
+  ansible.builtin.set_fact:
+    crash_test_tunnel: "{{ cluster_inventory_nodes | plan_tunnel({'grafana': crash_test_grafana_url}, cluster_tunnel_port | int) }}"
+  run_once: true
 
 - name: Prepare the controller
   become: false

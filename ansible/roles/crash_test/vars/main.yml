@@ -1,24 +1,19 @@
 ---
 crash_test_python: "{{ cluster_bin }}/python"
 crash_test_ids: "{{ cluster_inventory_nodes | map(attribute='id') | map('string') }}"
-crash_test_agents: "{{ cluster_inventory_nodes | map(attribute='agent') }}"
-# Prefer the monitoring host, which no scenario disrupts.
+crash_test_agents: "{{ cluster_inventory_nodes | map(attribute='host') | map('extract', hostvars, ['crash_test_services', 'agent']) }}"
 crash_test_relay_host: >-
-  {{ (groups['monitoring'] | select('in', groups['clients'] | default([])) + groups['clients'] | default([])) | first | default('')
-     if groups['monitoring'] | default([]) else '' }}
-crash_test_relay: >-
-  {{ cluster_inventory_hosts[crash_test_relay_host].address | host_port(cluster_inventory_hosts[crash_test_relay_host].bench_port)
-     if crash_test_relay_host else '' }}
+  {{ cluster_gateways | select('in', groups['clients'] | default([])) | first | default('') if groups['monitoring'] | default([]) else '' }}
+crash_test_gateway: "{{ hostvars[cluster_gateway].crash_test_login }}"
 # The schema is `AgentConfig` in lab/paxos_twisted_lab/machines/backend.py.
 crash_test_machines:
-  token: "{{ crash_test_token }}"
   agents: "{{ dict(crash_test_ids | zip(crash_test_agents)) }}"
   hosts: "{{ dict(crash_test_ids | zip(cluster_inventory_nodes | map(attribute='host'))) }}"
   power_cut: "{{ crash_test_power_off_command }}"
   power_on: "{{ crash_test_power_on_command }}"
-  relay: "{{ crash_test_relay }}"
-  relay_token: "{{ crash_test_relay_token }}"
-  grafana_url: "{{ cluster_grafana_url | default(crash_test_grafana_url) }}"
+  relay: "{{ hostvars[crash_test_relay_host].crash_test_services.relay if crash_test_relay_host else none }}"
+  gateway: "{{ crash_test_gateway.argv if crash_test_gateway.command and not crash_test_tunnel.reaches_all_nodes else [] }}"
+  grafana_url: "{{ cluster_grafana_url | default(crash_test_tunnel.urls.grafana) }}"
 crash_test_monitor: "{{ cluster_inventory_hosts[groups['monitoring'] | first] }}"
 crash_test_monitor_ports: "{{ hostvars[groups['monitoring'] | first].cluster_machine.facts.listeners | default([]) | map(attribute='port') }}"
 crash_test_grafana_url: >-
@@ -26,8 +21,8 @@ crash_test_grafana_url: >-
      if crash_test_monitor.grafana_port | int in crash_test_monitor_ports else '' }}
 # The schema is `HostConfig` in lab/paxos_twisted_lab/machines/agent.py.
 crash_test_host_config:
-  address: "{{ cluster_host.address | host_port(crash_test_port) }}"
-  token: "{{ crash_test_token }}"
+  channel: "{{ crash_test_services.agent.channel }}"
+  login_uid: "{{ crash_test_login.uid }}"
   cluster: "{{ cluster_name | string }}"
   node_id: "{{ paxosnode_id | int }}"
   control: "{{ cluster_layout.control }}"

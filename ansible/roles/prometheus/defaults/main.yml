@@ -3,6 +3,7 @@ prometheus_install_method: "{{ 'package' if cluster_machine.facts.use_packages.p
 prometheus_archive: https://github.com/prometheus/prometheus/releases/download/v3.5.0/prometheus-3.5.0.linux-{{ cluster_go_architecture }}.tar.gz
 prometheus_checksum: "{{ 'sha256:' ~ prometheus_archive | dirname ~ '/sha256sums.txt' if prometheus_archive is match('https://') else '' }}"
 prometheus_binary: ""
+prometheus_controller_port: "{{ cluster_host.controller_port }}"
 prometheus_listen_address: "0.0.0.0"
 prometheus_port: "{{ cluster_host.prometheus_port }}"
 prometheus_retention: 15d

@@ -16,6 +16,9 @@ argument_specs:
       prometheus_binary:
         type: str
         description: With the standalone method, the path of a program on the host to run instead of the archive's.
+      prometheus_controller_port:
+        type: int
+        description: Port on which Prometheus scrapes the controller's benchmarks, directly or through the SSH tunnel.
       prometheus_listen_address:
         type: str
         choices: ["0.0.0.0", "127.0.0.1"]

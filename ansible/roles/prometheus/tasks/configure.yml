@@ -2,6 +2,12 @@
 - name: Install the client certificate
   ansible.builtin.import_tasks: certificate.yml
 
+- name: Check whether Prometheus can reach benchmarks on the controller
+  paxos_login:
+    callback_port: "{{ prometheus_controller_port }}"
+  register: prometheus_login
+  check_mode: false
+
 - name: Write the rules, targets and configuration
   paxos_files:
     files: "{{ lookup('ansible.builtin.template', 'files.yml.j2') | from_yaml }}"
