@@ -39,7 +39,7 @@ from paxos_twisted_lab.faults import (
 from paxos_twisted_lab.host_load import HostSample, describe_placement, sample_host
 from paxos_twisted_lab.live_backend import LiveBackend
 from paxos_twisted_lab.local.ports import allocate_ports
-from paxos_twisted_lab.machines import channel
+from paxos_twisted_lab.machines.channel import READY, Session
 
 READY_TIMEOUT_S: Final = 90.0
 """Maximum time for a host to boot and for its node to become ready."""
@@ -64,9 +64,9 @@ class Service(msgspec.Struct, forbid_unknown_fields=True):
     python: str
     channel: str
 
-    def connect(self, timeout_s: float) -> channel.Session:
+    def connect(self, timeout_s: float) -> Session:
         """Open a session with the given timeout for replies, or raise `OSError`."""
-        return channel.Session(self.login, [self.python, "-I", "-m", channel.__name__, self.channel], timeout_s)
+        return Session(self.login, [self.python, "-I", "-m", Session.__module__, self.channel], timeout_s)
 
 
 class AgentConfig(msgspec.Struct, forbid_unknown_fields=True):
@@ -296,9 +296,9 @@ def open_tunnel(gateway: Sequence[str], config: Config) -> Iterator[Config]:
     tunnel = {address: Address("127.0.0.1", port) for address, port in zip(addresses, ports, strict=True)}
     program, *options = gateway
     options = ["-oExitOnForwardFailure=yes", *(f"-L{local}:{remote}" for remote, local in tunnel.items()), *options]
-    wait = ["sh", "-c", f"echo {channel.READY}; exec cat >/dev/null"]  # Unlike -N, it ends if this process dies.
+    wait = ["sh", "-c", f"echo {READY}; exec cat >/dev/null"]  # Unlike -N, it ends if this process dies.
     try:
-        session = channel.Session([program, *options], wait, AGENT_TIMEOUT_S)
+        session = Session([program, *options], wait, AGENT_TIMEOUT_S)
     except OSError as error:
         raise ClusterError(f"cannot open a tunnel through {gateway[-1]}: {error}") from error
     try:

@@ -56,8 +56,9 @@ class Session:
         self._send_lock = threading.Lock()
         self._closed = threading.Event()
         with theirs:  # The new session keeps Ctrl-C from ending SSH before the test has healed its faults.
+            fd = theirs.fileno()
             self._process = subprocess.Popen(
-                [*login, shlex.join(command)], stdin=theirs, stdout=theirs, stderr=self._errors, start_new_session=True
+                [*login, shlex.join(command)], stdin=fd, stdout=fd, stderr=self._errors, start_new_session=True
             )
         self._socket.settimeout(LOGIN_TIMEOUT_S)
         while not self._read_line().rstrip().endswith(READY.encode()):

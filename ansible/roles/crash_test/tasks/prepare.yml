@@ -3,7 +3,7 @@
 - name: Choose the report directory and the sockets' names
   ansible.builtin.set_fact:
     crash_test_report_path: "{{ [lookup('ansible.builtin.env', 'PWD'), crash_test_report_dir | expanduser] | path_join }}"
-    crash_test_run_id: "{{ (2 ** 62) | random }}"
+    crash_test_run_id: "{{ (2**62) | random }}"
   run_once: true
 
 - name: Prepare the nodes
