@@ -25,6 +25,9 @@ It covers phase 1 on a busy host. Without it, two nodes that lose the leader sim
 RETRY_MS = 20
 """Initial backoff after a failed campaign. It doubles on each failure, with jitter, up to a ceiling."""
 
+RECLAIM_LAG_SLOTS_MAX = 16
+"""Maximum lag with which a returning node reclaims leadership. With `alpha` 1, each slot costs clients a round trip."""
+
 
 class Impairment(Enum):
     """A condition that may make a leader step down."""
@@ -82,8 +85,11 @@ class ElectionPolicy(ABC):
         """Clear the leader. The `connected` nodes may succeed it."""
         self.leader, self.link_lost = NO_NODE, False
 
-    def on_eligibility(self, node: NodeId, is_eligible: bool) -> NodeId | None:
-        """Record whether `node` is able to lead. If that changes who should lead, return that node or `NO_NODE`."""
+    def on_eligibility(self, node: NodeId, is_eligible: bool, lag_slots: int = 0) -> NodeId | None:
+        """Record whether `node` is able to lead, and how far it lags behind this node.
+
+        If that changes who should lead, return that node or `NO_NODE`.
+        """
         return None
 
     def on_designated(self, leader: NodeId, now_ms: int, timeout_ms: int) -> bool:
@@ -96,8 +102,11 @@ class ElectionPolicy(ABC):
     def start(self, members: Collection[NodeId]) -> bool:
         """Begin the first election at time 0, and return whether to start phase 1 at once."""
 
-    def should_prepare(self, now_ms: int) -> bool:
-        """Return whether a follower should start phase 1 without a pre-vote."""
+    def should_prepare(self, now_ms: int, lag_slots: int | None, timeout_ms: int) -> bool:
+        """Return whether a follower should start phase 1 without a pre-vote.
+
+        `lag_slots` is how far this node is behind its peers, or None if it has no recent reports from a quorum.
+        """
         return False
 
     def poll_campaign(self, now_ms: int, adu: Slot) -> PreVote | None:
@@ -121,7 +130,11 @@ class ElectionPolicy(ABC):
     def should_promise(self, candidate: NodeId, now_ms: int, timeout_ms: int) -> bool:
         """Return whether to pass a Prepare to the acceptor. `timeout_ms` is that of the failure detector."""
 
-    def on_promised(self, now_ms: int) -> None:  # noqa: B027 - optional
+    def is_passed_over(self, candidate: NodeId) -> bool:
+        """Return whether another node leads in place of `candidate`, which therefore has time to catch up."""
+        return False
+
+    def on_promised(self, candidate: NodeId, now_ms: int) -> None:  # noqa: B027 - optional
         """Record a promise to another node."""
 
     def on_pre_vote(self, pre_vote: PreVote, now_ms: int, timeout_ms: int, *, can_promise: bool) -> bool:
@@ -147,11 +160,16 @@ def make_policy(node: NodeId, members: Collection[NodeId], settings: Settings, r
 
 
 class MonarchicalElection(ElectionPolicy):
-    """The course lab's policy: the eligible node with the highest ID runs phase 1 until it leads [Lab: trust event]."""
+    """The course lab's policy: the eligible node with the highest ID runs phase 1 until it leads [Lab: trust event].
+
+    A returning node first catches up as a follower, and its peers trust it again only then [rule 46]. The successor of
+    a failed leader does not wait.
+    """
 
     def __init__(self, node: NodeId, members: Collection[NodeId], campaign_ms: int, rng: Random) -> None:
         super().__init__(node, campaign_ms, rng)
         self.detector = MonarchicalDetector(members)
+        self._behind_since_ms: int | None = None
 
     @property
     def advertised_leader(self) -> NodeId:
@@ -159,30 +177,48 @@ class MonarchicalElection(ElectionPolicy):
 
         Clients take a known leader as evidence of a working cluster, but some node is trusted even without a quorum.
         """
+        if self.detector.leader == self.node and self.leader != NO_NODE:
+            return self.leader  # It serves the clients until this node takes over.
         return NO_NODE if self.leader_rnd == NO_ROUND else self.detector.leader
 
     def should_give_up(self, node: NodeId) -> bool:
         return False  # Only the detector replaces a leader.
 
-    def on_eligibility(self, node: NodeId, is_eligible: bool) -> NodeId | None:
+    def on_eligibility(self, node: NodeId, is_eligible: bool, lag_slots: int = 0) -> NodeId | None:
         previous = self.detector.leader
-        if is_eligible:
-            self.detector.restore(node)
-        else:
+        if not is_eligible:
             self.detector.suspect(node)
+        elif lag_slots <= RECLAIM_LAG_SLOTS_MAX or node < previous or node == self.leader:
+            self.detector.restore(node)
         return None if self.detector.leader == previous else self.detector.leader
 
     def start(self, members: Collection[NodeId]) -> bool:
         return self.detector.leader == self.node
 
-    def should_prepare(self, now_ms: int) -> bool:
-        return self.detector.leader == self.node and now_ms >= self.electable_from_ms
+    def should_prepare(self, now_ms: int, lag_slots: int | None, timeout_ms: int) -> bool:
+        if self.detector.leader != self.node or now_ms < self.electable_from_ms or lag_slots is None:
+            self._behind_since_ms = None
+            return False
+        if self._behind_since_ms is None:
+            self._behind_since_ms = now_ms
+        # Without a leader, the wait is bounded: the peers may have forgotten the decisions that they reported.
+        if lag_slots > RECLAIM_LAG_SLOTS_MAX and now_ms - max(self._behind_since_ms, self.last_contact_ms) < timeout_ms:
+            return False
+        self._behind_since_ms = None
+        return True
 
     def on_phase1_failed(self, now_ms: int, backoff_ms_max: int, *, is_preempted: bool) -> None:
         self.electable_from_ms = now_ms + (self._rng.randrange(self.campaign_ms) if is_preempted else 0)
 
     def should_promise(self, candidate: NodeId, now_ms: int, timeout_ms: int) -> bool:
         return True
+
+    def is_passed_over(self, candidate: NodeId) -> bool:
+        return self.leader != NO_NODE and self.leader == self.detector.leader < candidate
+
+    def on_promised(self, candidate: NodeId, now_ms: int) -> None:
+        if candidate > self.node:  # Do not preempt it just before the detector restores it.
+            self.electable_from_ms = max(self.electable_from_ms, now_ms + self.campaign_ms)
 
     def should_step_down(self, impairment: Impairment) -> bool:
         return impairment is Impairment.DISK_FULL  # In the other cases, no peer would take over.
@@ -342,7 +378,7 @@ class StickyElection(ElectionPolicy):
         denial, self._last_denied = self._last_denied, None
         return denial[0] if denial is not None and now_ms - denial[1] <= YIELD_MS else None
 
-    def on_promised(self, now_ms: int) -> None:
+    def on_promised(self, candidate: NodeId, now_ms: int) -> None:
         """Abandon any campaign, and give the candidate that this node has made a promise to time to finish phase 1.
 
         Unlike `yield_to_candidate`, this may recur: a node that has won a pre-vote can receive replies.

@@ -42,7 +42,7 @@ from paxos_twisted.consensus.events import (
     SteppedDown,
     Suspected,
 )
-from paxos_twisted.consensus.multipaxos.election import Impairment, make_policy
+from paxos_twisted.consensus.multipaxos.election import RECLAIM_LAG_SLOTS_MAX, Impairment, make_policy
 from paxos_twisted.consensus.multipaxos.learner import Learner
 from paxos_twisted.consensus.multipaxos.messages import (
     IMMEDIATE_TYPES,
@@ -151,6 +151,10 @@ class MultiPaxos(LogReplica):
         self._started_empty = restored.acceptor.rnd == NO_ROUND and restored.adu == NO_SLOT
         self._announced_adus: dict[NodeId, Slot] = {}  # The last `adu` that this leader has sent to each peer.
         self._last_reported_gap = NO_SLOT
+        self._reports_needed_from_ms: int | None = 0  # See `_measure_lag`.
+        self._answered_heartbeats_ms: dict[
+            NodeId, int
+        ] = {}  # When the last heartbeat that each peer answered was sent.
 
     # Input and output
 
@@ -173,6 +177,7 @@ class MultiPaxos(LogReplica):
             case HeartbeatReply():
                 self.catch_up.record_peer_progress(message.sender, message.adu, message.first)
                 self.peer_lag_ms[message.sender] = message.lag_ms
+                self._answered_heartbeats_ms[message.sender] = message.stamp
                 self.on_peer_alive(message.sender)
                 self._update_trust(message.sender)
             case Prepare():
@@ -269,14 +274,17 @@ class MultiPaxos(LogReplica):
         if self.disk is DiskState.FULL:
             return
         is_supported = self.election.should_promise(prepare.sender, self.now_ms, self.failure_detector.delay_ms)
-        is_ignored = not is_supported or self._is_far_behind(prepare.slot)
+        # The margin allows for the slots that were decided while the Prepare was in flight.
+        is_lagging = self.adu - prepare.slot > 2 * RECLAIM_LAG_SLOTS_MAX * self.proposer.alpha
+        is_premature = is_lagging and self.election.is_passed_over(prepare.sender)
+        is_ignored = not is_supported or is_premature or self._is_far_behind(prepare.slot)
         promise = None if is_ignored else acceptor.handle_prepare(prepare)
         if promise is None:
             if is_ignored or prepare.crnd <= acceptor.rnd:
                 self.outbox.send((prepare.sender,), Reject(self.node, acceptor.rnd, self.adu))
             return
         self._yield_to_round(prepare.crnd)
-        self.election.on_promised(self.now_ms)
+        self.election.on_promised(prepare.sender, self.now_ms)
         self.outbox.persist(PromiseRecord(prepare.crnd))
         self.outbox.send((prepare.sender,), promise)
 
@@ -322,6 +330,8 @@ class MultiPaxos(LogReplica):
         self.outbox.output.events.append(Phase1Ended(self.proposer.crnd, outcome, NO_SLOT, 0))
         self._phase1_failures += 1
         self._become_follower()
+        if outcome == "timeout":  # Nothing suggests that another node has led in the meantime.
+            self._reports_needed_from_ms = None
         self._return_commands("not-leader")
         self.election.on_phase1_failed(self.now_ms, self.settings.delay_ms, is_preempted=outcome == "preempted")
 
@@ -585,6 +595,9 @@ class MultiPaxos(LogReplica):
                 self.election.postpone(self.now_ms + self.settings.phase1_ms)
 
     def _become_follower(self) -> None:
+        self._reports_needed_from_ms = self.now_ms
+        if self.settings.policy == "monarchical":
+            self.schedule_heartbeat()
         self.role = FOLLOWER
         self.proposer.reset_phase1()
 
@@ -597,8 +610,21 @@ class MultiPaxos(LogReplica):
 
     def _start_first_election(self) -> None:
         """Start the first election when the first tick arrives."""
-        if self.election.start(self.members):
+        if self.election.start(self.members) and self._measure_lag() == 0:
             self._start_phase1()
+
+    def _measure_lag(self) -> int | None:
+        """Return the number of decided slots that this follower lacks, or None until a quorum has told it.
+
+        Only replies to heartbeats that it sent as a follower count, because a returning node first receives old
+        messages. A node that has seen no round assumes that the log is new.
+        """
+        peers, from_ms = self.catch_up_sources(), self._reports_needed_from_ms
+        if from_ms is not None and self.round != NO_ROUND:
+            reports = sum(self._answered_heartbeats_ms.get(peer, -1) >= from_ms for peer in peers)
+            if reports + 1 < self.quorum_size:
+                return None
+        return max([0, *(self.catch_up.peer_adus.get(peer, NO_SLOT) - self.adu for peer in peers)])
 
     def _tick_role(self) -> None:
         """Run the timers of the current role."""
@@ -608,7 +634,7 @@ class MultiPaxos(LogReplica):
         elif self.role == CANDIDATE:
             if now_ms >= self._phase1_deadline_ms:
                 self._fail_phase1("timeout")
-        elif self.election.should_prepare(now_ms):
+        elif self.election.should_prepare(now_ms, self._measure_lag(), self.failure_detector.delay_ms):
             self._start_phase1()
         else:
             leader = self.election.leader
@@ -705,12 +731,15 @@ class MultiPaxos(LogReplica):
         """Tell the policy whether `node` can lead: it is unsuspected and takes part in elections."""
         lag_ms = self.disk_lag_ms if node == self.node else self.peer_lag_ms.get(node, 0)
         is_eligible = node not in self.failure_detector.suspected and lag_ms != FULL_DISK_LAG_MS
-        if (trusted := self.election.on_eligibility(node, is_eligible)) is not None:
+        lag_slots = self.adu - self.catch_up.peer_adus.get(node, self.adu)
+        trusted = self.election.on_eligibility(node, is_eligible, lag_slots)
+        is_returning = trusted == node == self.node  # It may have to catch up, so `_tick_role` starts phase 1.
+        if trusted is not None and not is_returning:
             self._on_trust(trusted)
 
     def _on_trust(self, leader: NodeId) -> None:
         """Handle the policy's choice of a new leader, before it has won a round [Lab: trust event]."""
-        if self.election.leader != NO_NODE:
+        if self.election.leader not in (NO_NODE, leader):
             self._lose_leader("suspect" if leader < self.election.leader else "restore")
         if leader == self.node:
             if self.role == FOLLOWER and self.has_started:
@@ -754,6 +783,7 @@ class MultiPaxos(LogReplica):
         if request.leader_rnd >= self.acceptor.rnd:
             self._yield_to_round(request.leader_rnd)
             self._follow(request.sender, request.leader_rnd)
+            self._update_trust(request.sender)
             self._on_decided(request.leader_rnd, request.adu)
         else:
             # This node promised a higher round that never elected a leader. It can neither vote for this leader nor win

@@ -167,6 +167,7 @@ def test_already_decided_bound_slots_are_not_reproposed() -> None:
         LEADER, [FOLLOWER, OTHER_PEER, LEADER], Settings(policy="monarchical", alpha=1), random.Random(1)
     )
     engine.on_message(FOLLOWER, Accept(FOLLOWER, 1, 1, b"\x01\x02", 2))
+    engine.on_message(FOLLOWER, HeartbeatReply(FOLLOWER, stamp=0, adu=-1, first=0, lag_ms=0))
     engine.on_tick(0)
     drain(engine)
     rnd = engine.proposer.crnd
@@ -494,3 +495,33 @@ def test_leader_with_a_full_disk_does_not_tally_the_proposal_that_it_cannot_stor
     engine.on_persisted(write_no)
     drain(engine)
     assert (engine.adu, len(engine.proposer.in_flight), len(engine.learner.tallies)) == (0, 1, 0)
+
+
+@pytest.mark.parametrize("has_leader", [True, False])
+def test_lagging_monarch_waits_indefinitely_only_while_another_node_leads(has_leader: bool) -> None:
+    engine = make_engine(LEADER, "monarchical")
+    for now_ms in range(0, engine.settings.delay_ms + 100, 20):
+        if has_leader or not now_ms:
+            engine.on_message(OTHER_PEER, Accept(OTHER_PEER, 101, 1002, b"\x01"))
+        engine.on_message(FOLLOWER, HeartbeatReply(FOLLOWER, stamp=now_ms, adu=100, first=0, lag_ms=0))
+        engine.on_tick(now_ms)
+        assert engine.role == ("follower" if has_leader or now_ms < engine.settings.delay_ms else "candidate")
+
+
+def test_lagging_monarchical_successor_does_not_wait() -> None:
+    engine = make_engine(OTHER_PEER, "monarchical")
+    engine.on_tick(0)
+    engine.on_message(FOLLOWER, HeartbeatReply(FOLLOWER, stamp=0, adu=100, first=0, lag_ms=0))
+    engine.on_link(LEADER, LinkState.REFUSED)
+    assert engine.role == "candidate"
+
+
+@pytest.mark.parametrize(("adu", "leader", "answer"), [(0, OTHER_PEER, Reject), (95, LEADER, Promise)])
+def test_returning_monarch_is_supported_once_it_has_caught_up(adu: int, leader: NodeId, answer: type) -> None:
+    engine = MultiPaxos(FOLLOWER, [1, 2, 3], Settings(policy="monarchical", alpha=1), random.Random(1))
+    engine.on_link(LEADER, LinkState.REFUSED)
+    engine.on_message(OTHER_PEER, Accept(OTHER_PEER, 0, 1002, bytes(100), 100, adu=99))
+    drain(engine)
+    engine.on_message(LEADER, HeartbeatReply(LEADER, stamp=0, adu=adu, first=0, lag_ms=0))
+    engine.on_message(LEADER, Prepare(LEADER, adu + 1, 2003))
+    assert (engine.leader, list(map(type, drain(engine)))) == (leader, [answer])

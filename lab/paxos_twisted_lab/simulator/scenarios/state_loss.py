@@ -1,6 +1,7 @@
 """Scenarios that check that a node with lost durable state cannot vote, whichever peers are up (75 to 80)."""
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.multipaxos.messages import HeartbeatReply
 from paxos_twisted.consensus.state_transfer import ProgressReport
 from paxos_twisted.replica.peer_progress import PROGRESS_INTERVAL_MS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
@@ -247,6 +248,9 @@ def rollback_outgrown(harness: Harness) -> None:
     cluster.disk(node).restore(copy, keep_file_id=True)
     cluster.isolate(node)
     cluster.restart(node)
+    # A restarted node campaigns only once a peer has reported its progress, so make up a report.
+    peer = min(cluster.ids)
+    cluster.engine(node).on_message(peer, HeartbeatReply(peer, stamp=0, adu=-1, first=0, lag_ms=0))
     cluster.run_until(lambda: len(cluster.disk(node).read_log()) > record_count, 20_000, "its campaigns fill the log")
     cluster.kill(node)
     cluster.rejoin(node)
