@@ -23,6 +23,8 @@ class ForwardedRun(msgspec.Struct, array_like=True, tag=220, frozen=True, gc=Fal
     body: Run
     count: Annotated[int, Meta(ge=1, lt=2**32)]
     cost: Annotated[int, Meta(ge=1)]
+    is_filtered: bool = False
+    """Whether the sender had applied none of the commands, so that it can answer a retry from the original slot."""
 
     def __len__(self) -> int:
         """Return the size of the commands in bytes."""

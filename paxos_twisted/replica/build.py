@@ -20,6 +20,7 @@ from paxos_twisted.replica.reads import ReadCoordinator
 from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
 from paxos_twisted.replica.replay_check import ChecksumRecorder, ReplayVerifier
 from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.retries import RetryFilter
 from paxos_twisted.replica.snapshots import (
     SnapshotManager,
     SnapshotReceiver,
@@ -115,6 +116,13 @@ def build_replica(
         read_status=status_reader.read,
         last_request_id=int(io.make_nonce(), 16) << 20 if is_ordered else 0,
     )
+    retries = RetryFilter(
+        engine,
+        state,
+        io,
+        reads,
+        lambda: join_guard.is_participating and not (verifier.is_pending or verifier.needs_start),
+    )
     proposal_queue = ProposalQueue(config, engine, state, io, snapshots.writer.on_proposed)
     # Without a leader, the replicas share the budget.
     flow_control = FlowControl(limits, limits.inflight_cost // (1 if is_ordered else len(config.addresses)))
@@ -142,13 +150,14 @@ def build_replica(
         progress=progress,
         status_reader=status_reader,
         reads=reads,
+        retries=retries,
         proposal_queue=proposal_queue,
         flow_control=flow_control,
         request_handler=make_handler(io.clients.reply),
         expediter=DecisionExpediter(node, engine, join_guard),
         forwarder=Forwarder(config, engine, join_guard, io, observers.forwarded_requests or Counter()),
         forward_receiver=ForwardReceiver(
-            config, state, join_guard, enqueue=io.enqueue_forwarded, make_handler=make_handler
+            config, state, join_guard, retries=retries, enqueue=io.enqueue_forwarded, make_handler=make_handler
         ),
         reconfiguration_proposer=reconfiguration_proposer,
     )

@@ -8,6 +8,7 @@ The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twi
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, get_args
 
 import msgspec
@@ -53,6 +54,7 @@ from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
 from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
 from paxos_twisted.replica.replay_check import ChecksumRecorder, ReplayVerifier
 from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.retries import RetryFilter
 from paxos_twisted.replica.snapshots import SnapshotManager
 from paxos_twisted.replica.status import REPLAYING_REASON, ReplicaStatus, StatusReader
 from paxos_twisted.replica.write_barrier import WriteBarrier
@@ -85,6 +87,7 @@ class ReplicaComponents(msgspec.Struct, frozen=True, kw_only=True):
     progress: PeerProgress
     status_reader: StatusReader
     reads: ReadCoordinator
+    retries: RetryFilter
     proposal_queue: ProposalQueue
     flow_control: FlowControl
     request_handler: RequestHandler
@@ -131,6 +134,7 @@ class Driver:
         self.tail = components.tail
         self.snapshots = components.snapshots
         self.reads = components.reads
+        self._retries = components.retries
         self.proposal_queue = components.proposal_queue
         self.expediter = components.expediter
         self.forwarder = components.forwarder
@@ -183,8 +187,12 @@ class Driver:
 
     def on_requests(self, body: Run, commands: Sequence[Command[Any]], cost: int = 0) -> None:
         """Handle commands that arrived together. `cost` is their total cost, or 0 for one unit each."""
-        if self.accepts_commands:
-            self._request_handler.on_requests(body, commands, cost)
+        if self._retries.held_cost or self._must_hold_commands:
+            self._retries.hold(partial(self.on_requests, body, commands, cost), cost or len(commands), len(body))
+        elif self.accepts_commands:
+            body, commands = self._retries.filter(body, commands)
+            if commands:
+                self._request_handler.on_requests(body, commands, cost)
         else:
             self._request_handler.redirect(commands, self.status)
 
@@ -192,11 +200,16 @@ class Driver:
         """Send commands of one user to the leader instead of redirecting their clients."""
         if self.state.application.format < PROMPT_FORWARDING_FORMAT:
             self.expediter.request()
-        self.forwarder.submit(body, commands, cost)
+        body, commands = self._retries.filter(body, commands)
+        if commands:
+            self.forwarder.submit(body, commands, cost, is_filtered=self._retries.is_active)
         self.host.flush_soon()
 
     def on_forwarded(self, run: ForwardedRun, is_draining: bool = False) -> None:
         """Handle a follower's run that has passed admission control."""
+        if self._retries.held_cost or self._must_hold_commands:
+            self._retries.hold(partial(self.on_forwarded, run, is_draining), run.cost, len(run))
+            return
         self._forward_receiver.on_admitted(run, is_serving=self.accepts_commands and not is_draining)
         if run.sender in self._peers:  # The run may have been queued before its sender was removed.
             self.expediter.on_forwarded(run.sender, self.proposal_queue.pending_count)
@@ -439,17 +452,27 @@ class Driver:
         """Request a snapshot regardless of the configured interval."""
         self.snapshots.request_snapshot()
 
+    @property
+    def _must_hold_commands(self) -> bool:
+        return self._retries.is_recovering and self.accepts_commands and self.writes.disk_state is DiskState.GOOD
+
+    def _release_held_commands(self) -> None:
+        """Propose or redirect the held commands if their wait is over. When an epoch ends, the host redirects them."""
+        if self._retries.held_cost and not self._must_hold_commands and self.state.reconfiguration is None:
+            self._retries.release()
+
     def _sample_load(self) -> LoadSample:
         proposals = self.proposal_queue
         count = proposals.pending_count + self.apply_queue.command_count
         return LoadSample(
             count,
-            count and proposals.estimate_bytes(count),
+            (count and proposals.estimate_bytes(count)) + self._retries.held_bytes,
             self.reads.pending_cost,
             self.writes.queued_bytes,
             self.snapshots.writer.excess_bytes,
             self.engine.accepts_proposals,
             self.forwarder.pending_cost,
+            self._retries.held_cost,
         )
 
     def _on_progress(self, report: ProgressReport) -> None:
@@ -481,6 +504,7 @@ class Driver:
 
     def flush(self) -> None:
         """Process the effects of this turn's inputs, applying commands up to the per-turn budget."""
+        self._release_held_commands()
         if not self.join_guard.is_participating or self.join_guard.awaits_first_peer:
             self._verifier.start_without_engine()  # Members may still fetch this node's state [rule 38].
             self.writes.submit((), 0)
@@ -513,6 +537,7 @@ class Driver:
             self._report_failures()
             if self._subscriptions is not None:
                 self.call_guarded("subscription", self._subscriptions.push)
+        self._release_held_commands()
         if self.apply_queue.command_count or self.reads.has_ready_reads:
             self.host.flush_soon()
 

@@ -32,6 +32,8 @@ class LoadSample(msgspec.Struct, frozen=True, gc=False):
     accepts_proposals: bool = True
     forwarded_cost: int = 0
     """The total cost of the commands that this node has forwarded to the leader and not applied yet."""
+    held_cost: int = 0
+    """The total cost of the commands that wait for this node to recover the log as a new leader."""
 
 
 class FlowControl:
@@ -73,7 +75,7 @@ class FlowControl:
         applied, costs = self._admitted_count - load.pending_count, self._costs
         while costs and costs[0][0] <= applied:
             self._inflight_cost -= costs.popleft()[1]
-        return self._inflight_cost + load.read_cost
+        return self._inflight_cost + load.read_cost + load.held_cost
 
     def compute_budget(self, load: LoadSample) -> int:
         """Return the remaining cost budget for new requests.

@@ -32,6 +32,7 @@ from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.interfaces import Network, ReplicaIO
 from paxos_twisted.replica.join_guard import JoinGuard
 from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.retries import RetryFilter
 from paxos_twisted.replica.status import RETRY_AFTER_MS
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import extract_user_id
@@ -58,6 +59,7 @@ class _PendingRun:
     user_id: int
     deadline_ms: int
     cost: int = 0
+    is_filtered: bool = True
     requests: dict[RequestId, None] = field(default_factory=dict)
     """The unanswered requests whose latest attempt is in this run, as an ordered set."""
 
@@ -93,8 +95,8 @@ class Forwarder:
         self._unsent_bodies: list[Run] = []
         self._unsent_count = 0
 
-    def submit(self, body: Run, commands: Sequence[Command[Any]], cost: int) -> None:
-        """Forward commands of one user. Call `flush` at the end of the turn."""
+    def submit(self, body: Run, commands: Sequence[Command[Any]], cost: int, *, is_filtered: bool) -> None:
+        """Forward commands of one user, as in `ForwardedRun`. Call `flush` at the end of the turn."""
         self._check_leader()
         if problem := self._describe_problem():
             text = f"node {self._node} cannot forward requests: {problem}"
@@ -107,6 +109,7 @@ class Forwarder:
         if run is None or run.user_id != user_id or run.cost + cost > CHEAP_REQUEST_COST_MAX:
             run = self._start_run(user_id)
         run.cost += cost
+        run.is_filtered &= is_filtered
         self.pending_cost += cost
         self._unsent_bodies.append(body)
         self._unsent_count += len(commands)
@@ -185,7 +188,9 @@ class Forwarder:
     def _send_run(self) -> None:
         if (run := self._unsent) is not None:
             body = b"".join(self._unsent_bodies)
-            message = ForwardedRun(self._node, run.run_id, run.user_id, body, self._unsent_count, run.cost)
+            message = ForwardedRun(
+                self._node, run.run_id, run.user_id, body, self._unsent_count, run.cost, run.is_filtered
+            )
             self._join_guard.send((self._leader,), message)
         self._unsent, self._unsent_bodies, self._unsent_count = None, [], 0
 
@@ -213,6 +218,7 @@ class ForwardReceiver:
         config: The replica's settings.
         state: Decodes commands.
         network: Transport to peers.
+        retries: Removes the commands that are already in the log.
         enqueue: Hands a run to admission control, which later calls `on_admitted`.
         make_handler: Builds a request handler that sends its replies to the given function.
     """
@@ -223,6 +229,7 @@ class ForwardReceiver:
         state: ReplicatedState,
         network: Network,
         *,
+        retries: RetryFilter,
         enqueue: Callable[[ForwardedRun], None],
         make_handler: Callable[[Callable[[int, Reply], None]], RequestHandler],
     ) -> None:
@@ -230,6 +237,7 @@ class ForwardReceiver:
         self._queued_cost_max = QUEUED_BUDGETS_MAX * (config.limits.inflight_cost + CHEAP_RESERVE_COST)
         self._state = state
         self._network = network
+        self._retries = retries
         self._enqueue = enqueue
         self._rejections: list[Reply] = []
         self._handler = make_handler(lambda _, reply: self._rejections.append(reply))
@@ -270,7 +278,11 @@ class ForwardReceiver:
         if RemovedBatch in map(type, commands):
             self._reject(run, "unsupported", REMOVED_BATCH_MESSAGE)
             return
-        self._handler.on_requests(run.body, commands, run.cost)
+        body, remaining = (
+            self._retries.filter(run.body, commands, should_reply=False) if run.is_filtered else (run.body, commands)
+        )
+        if remaining:
+            self._handler.on_requests(body, remaining, run.cost)
         for reply in self._rejections:
             assert isinstance(reply, RequestRejected | NoLeader)
             reason = reply.reason if isinstance(reply, RequestRejected) else UNAVAILABLE

@@ -1,5 +1,6 @@
 """The replicated state machine, which applies decided commands, and its snapshots."""
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Annotated, Any, Final, cast
 from zlib import crc32
@@ -71,6 +72,9 @@ class RemovedBatchError(UnsupportedCommandError):
             "snapshot all`, and upgrade again. To restore an archive, use the `paxosctl` of 0.3.0"
         )
 
+
+RECENT_READS_MAX: Final = 4096
+"""Number of logged reads that a replica remembers in order to recognize their retries."""
 
 _OTHER_VERSION_HINT: Final = "use the version that wrote the data to export it (see CHANGELOG.md)"
 
@@ -170,6 +174,7 @@ class ReplicatedState:
         """Predicate for whether a client awaits its reply on this node. Other clients' logged reads are skipped."""
         self.on_hash_checkpoint: Callable[[str, Slot], None] = lambda nonce, slot: None
         """Observer of each `HashCheckpoint`. The slot is `NO_SLOT` if replicas number commands differently."""
+        self._recent_reads: OrderedDict[bytes, None] = OrderedDict()  # Encoded (client, seq). Not replicated.
         self._undo_log: list[UndoEntry] = []  # Rows modified by the current operation.
         self._attach_application()
         self.failures: list[ApplicationFailed] = []
@@ -291,6 +296,26 @@ class ReplicatedState:
             self.failures.append(ApplicationFailed.from_exception("read", error, op))
             return FAILED
 
+    def find_applied(self, commands: Sequence[Command[Any]]) -> dict[int, Any]:
+        """Return the outcome of each command that needs no further slot, by its index. No replicated state changes.
+
+        A read maps to None, because its result is not cached. It is reported only once: the follower that forwards it
+        may not remember it, and then needs a new slot to answer it.
+        """
+        try:
+            outcomes = self.sessions.peek(commands)
+            for index, outcome in outcomes.items():
+                outcomes[index] = self._permissions.annotate_rejection(commands[index], outcome)
+        except Exception:  # The application has raised. That is reported when the command is proposed or applied.
+            return {}
+        if recent_reads := self._recent_reads:
+            read_types = self.application.read_types
+            for index, command in enumerate(commands):
+                if type(command.op) in read_types and (key := _encode((command.client, command.seq))) in recent_reads:
+                    del recent_reads[key]
+                    outcomes.setdefault(index, None)
+        return outcomes
+
     def _apply_command(self, position: Slot, command: Command[Any], execute: Callable[[Any, int], Any]) -> Any:
         """Apply a client's command at a slot or generation, unless it is a duplicate or a read that nobody awaits."""
         op, undo_log = command.op, self._undo_log
@@ -303,8 +328,12 @@ class ReplicatedState:
             self.duplicates += 1
             return self._permissions.annotate_rejection(command, result)
         self.commands_applied += 1
-        if not should_cache and not self.is_awaited(command.client):
-            return None
+        if not should_cache:
+            self._recent_reads[_encode((command.client, command.seq))] = None
+            if len(self._recent_reads) > RECENT_READS_MAX:
+                self._recent_reads.popitem(last=False)
+            if not self.is_awaited(command.client):
+                return None
         try:
             if is_keyed and not self.application.is_read(op):
                 result = self._execute_once(cast("KeyedCommand[Any]", command))

@@ -1,6 +1,6 @@
 """Client sessions, which make retries idempotent by caching results [Raft dissertation, 6.3].
 
-A command can be decided twice, for example when it is retried at a new leader while the old Accept survives. Duplicates
+A command can be decided twice, for example when it is retried while its first copy is still undecided. Duplicates
 are therefore detected at apply time, using replicated state.
 
 A session is created implicitly by its first command. It expires after `ttl_slots` idle slots, and can be evicted
@@ -35,7 +35,7 @@ used again, which takes about a tenth of the memory.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import IntEnum
 from itertools import islice
@@ -227,6 +227,30 @@ class SessionManager:
                 return Rejection("stale")
             min_seq = max(min_seq, command.ack)
         return Rejection("window") if seq >= min_seq + self.limits.session_window else None
+
+    def peek(self, commands: Sequence[Command[Any]]) -> dict[int, Any]:
+        """Return the outcome of each command that was already applied or acknowledged, by its index.
+
+        Unlike `find`, this unpacks no session. Packing affects eviction, so it must be the same on all replicas.
+        """
+        outcomes: dict[int, Any] = {}
+        unpacked: dict[int, dict[int, Any]] = {}
+        shards, shard_count = self.table.shards, self.limits.shards
+        for index, command in enumerate(commands):
+            client, seq = command.client, command.seq
+            session = shards[client % shard_count].get(client)
+            if session is None:
+                continue
+            results = session.results
+            if type(session) is PackedSession:
+                results = unpacked[client] = unpacked.get(client) or self._results_decoder.decode(results)
+            if seq in results:
+                checksum, result = results[seq]
+                if command.ack <= seq and checksum == self.compute_op_checksum(command):
+                    outcomes[index] = CACHED_REJECTIONS[result] if type(result) is int else result
+            elif session.min_seq > seq >= command.ack:
+                outcomes[index] = Rejection("stale")
+        return outcomes
 
     def store(self, slot: Slot, command: Command[Any] | RemovedBatch, result: Any) -> None:
         """Cache the result of a command that was applied at `slot` after `find` returned None."""

@@ -1,6 +1,7 @@
 """Golden encodings of peer messages, which guard wire compatibility between versions.
 
-Changing one requires a new `PROTOCOL_VERSION`. Primary-backup messages are covered in that engine's tests.
+Changing one requires a new `PROTOCOL_VERSION`, except for appending a field with a default, which older nodes ignore.
+Primary-backup messages are covered in that engine's tests.
 """
 
 from typing import Any, get_args
@@ -84,7 +85,7 @@ GOLDEN = [
     (state_transfer.ProgressReport(NODE_1, 16, 99, "ab", "c", True, 5), "98 cc cb 01 10 63 a2 61 62 a1 63 c3 05"),
     (state_transfer.SnapshotUnavailable(NODE_1, 99), "93 cc cc 01 63"),
     (state_transfer.Throttle(NODE_1), "92 cc ce 01"),
-    (forwarding.ForwardedRun(NODE_1, 9, 5, b"a", 2, 3), "97 cc dc 01 09 05 c4 01 61 02 03"),
+    (forwarding.ForwardedRun(NODE_1, 9, 5, b"a", 2, 3), "98 cc dc 01 09 05 c4 01 61 02 03 c2"),
     (forwarding.ForwardRejected(NODE_1, 9, "a", "b", 7, 2), "97 cc dd 01 09 a1 61 a1 62 07 02"),
     (forwarding.ExpediteDecisions(NODE_1), "92 cc de 01"),
 ]

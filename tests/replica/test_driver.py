@@ -414,7 +414,7 @@ def test_retry_at_new_leader_returns_original_result(policy: str) -> None:
     cluster.drivers[successor].on_requests(*make_run(1))
     cluster.settle()
     assert cluster.hosts[successor].replies[-1] == host.replies[-1]
-    assert cluster.drivers[successor].state.duplicates == 1
+    assert cluster.drivers[successor].state.duplicates == 0
 
 
 def test_full_disk_moves_leadership_and_node_recovers() -> None:

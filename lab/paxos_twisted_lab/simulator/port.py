@@ -8,7 +8,7 @@ from typing import Any
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.protocol.client import ReadRequest, Reply, make_reply
-from paxos_twisted.protocol.command import Command, MemberInfo
+from paxos_twisted.protocol.command import Command, MemberInfo, Rejection
 from paxos_twisted.server.clients.interfaces import ReplyChannel
 from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
 from paxos_twisted.server.listener import Listener
@@ -113,8 +113,16 @@ class InstrumentedRequests(PendingRequests):
     def send_results(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
         for command, result in zip(commands, results, strict=True):
             if command is not None and self.is_connected(command.client):
+                self._record_if_retried_read(command, result)
                 self._on_reply(make_reply(command, result))
         super().send_results(commands, results)
+
+    def _record_if_retried_read(self, command: Command[Any], result: Any) -> None:
+        """Check a read against the current state if it is in the log, but was served again without a slot."""
+        if type(command.op) in self._state.application.read_types and type(result) is not Rejection:
+            effect = self._state.invariants.model.find_effect(command.client, command.seq, result)
+            if effect is not None and effect[1] != result:
+                self._on_read(ReadRequest(command.client, command.seq, command.op), 0, 0, result)
 
     def send_read_results(self, batch: ClientReadBatch, results: Sequence[Any]) -> None:
         for read, time, result in zip(batch.reads, batch.arrival_times, results, strict=True):

@@ -68,6 +68,7 @@ SMALL_CONSTANTS: Final = {
     "RESULTS_PER_BARRIER": 20,
     "ROW_GROUP_BYTES_MAX": 40,
     "URGENT_BARRIER_SESSIONS": 2,
+    "RECENT_READS_MAX": 2,
 }
 """Small values for the limits that are module constants instead of fields of `Limits`. See `override_constants`."""
 

@@ -24,6 +24,7 @@ from paxos_twisted.protocol.command import NOOP, Command, split_run, wrap_in_arr
 from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.request_handler import RequestHandler
+from paxos_twisted.replica.retries import RetryFilter
 from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -345,6 +346,7 @@ def _new_commands_too_low(patch: Any) -> None:
             self._next_slot = self.adu + 1
         return accepts
 
+    patch(RetryFilter, "is_recovering", False)  # The driver would otherwise hide the bug from client commands.
     patch(Proposer, "handle_promise", mutated)
 
 
@@ -364,6 +366,7 @@ def _bound_bytes_uncounted(patch: Any) -> None:
         take_commands(self, commands)
         accepts += commands
 
+    patch(RetryFilter, "is_recovering", False)  # The driver would otherwise hide the bug from client commands.
     patch(Proposer, "_take_commands", mutated)
 
 
@@ -469,6 +472,17 @@ def _apply_over_gaps(patch: Any) -> None:
 )
 def _no_session_table(patch: Any) -> None:
     """Execute retried requests again instead of deduplicating them."""
+    patch(SessionManager, "peek", lambda self, commands: {})
+    _duplicate_slot_executed(patch)
+
+
+@mutant(
+    "duplicate-slot-executed",
+    "A request that is decided in two slots is executed only in the first.",
+    caught_by={"exactly-once"},
+)
+def _duplicate_slot_executed(patch: Any) -> None:
+    """Rely on the leader to detect retries, and execute every decided command."""
     find = SessionManager.find
 
     def mutated(self: SessionManager, command: Any) -> None:

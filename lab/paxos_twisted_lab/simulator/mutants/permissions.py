@@ -87,6 +87,7 @@ def _denial_not_cached(patch: Any) -> None:
         return None if result is FORBIDDEN else result
 
     patch(SessionManager, "find", mutated)
+    patch(SessionManager, "peek", lambda self, commands: {})
 
 
 @mutant(

@@ -143,7 +143,7 @@ def decided_again(harness: Harness) -> None:
 
 @scenario(23, "same-command-two-slots", "exactly-once")
 def same_command_two_slots(harness: Harness) -> None:
-    """Make clients retry at a new leader that has also recovered their original proposals."""
+    """Make clients retry at a leader that cannot decide their proposals, so that its successor recovers both."""
     cluster = harness.start_cluster(3)
     clients = cluster.add_clients(3, LOAD)
     duplicate_count = 0
@@ -153,9 +153,9 @@ def same_command_two_slots(harness: Harness) -> None:
         cluster.network.filter = lambda src, dst, message: None if isinstance(message, Learn) else 0
         proposed = len(get_multipaxos_invariants(cluster).proposed)
         cluster.run_until(
-            lambda proposed=proposed: len(get_multipaxos_invariants(cluster).proposed) >= proposed + len(clients),  # type: ignore[misc]
-            2000,
-            "the leader has undecided proposals",
+            lambda proposed=proposed: len(get_multipaxos_invariants(cluster).proposed) > proposed + len(clients),  # type: ignore[misc]
+            10_000,
+            "the leader has proposed a retry",
         )
         cluster.run(10)
         cluster.kill(old_leader)

@@ -20,8 +20,8 @@ tasks:
   - instruction: Deliver messages until the client receives its reply.
     goal: {free_delivery: true, replies: 1}
     explanation: >-
-      The new leader recovered the deposit in phase 1 and also received the retry, so the command is proposed twice, in
-      slots 0 and 1.
+      The new leader recovered the deposit in phase 1 and also received the retry. It applied slot 0 first, and so
+      recognized the retry instead of proposing it for a second slot.
   - instruction: Send another request, and deliver messages until it completes.
     goal: {actions: [request running], free_delivery: true, replies: 1}
     explanation: >-
