@@ -80,19 +80,29 @@ def find_conflicts(merged: MergedLog) -> set[int]:
     return {entry.slot for entry in merged if checksums.setdefault(entry.slot, entry.checksum) != entry.checksum}
 
 
+def find_duplicates(merged: MergedLog) -> dict[LogEntry, int]:
+    """Map each entry that repeats the client and sequence number of an earlier listed slot to that slot."""
+    first_slots: dict[tuple[str, int], int] = {}
+    return {
+        entry: first
+        for entry in merged
+        if entry.client and (first := first_slots.setdefault((entry.client, entry.seq), entry.slot)) != entry.slot
+    }
+
+
 def _render_log(merged: MergedLog) -> Table:
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
     table.add_column("slot", justify="right", no_wrap=True)
     table.add_column("nodes", no_wrap=True)
     table.add_column("client/seq", style="dim", no_wrap=True)
     table.add_column("command", overflow="fold")
-    conflicts = find_conflicts(merged)
+    conflicts, duplicates = find_conflicts(merged), find_duplicates(merged)
     for entry, nodes in merged.items():
         table.add_row(
             str(entry.slot),
             " ".join(map(str, nodes)),
             entry.client and f"{entry.client[:8]}/{entry.seq}",
-            entry.command,
+            f"(duplicate of slot {duplicates[entry]}) {entry.command}" if entry in duplicates else entry.command,
             style="bold red" if entry.slot in conflicts else "",
         )
     return table

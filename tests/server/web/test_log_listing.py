@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError
+from paxos_twisted.admin.admin_client import AdminClient, LogEntry, LogPage, NodeUnreachableError
 from paxos_twisted.cli.main import cli
 from paxos_twisted.config.render import make_config
 from paxos_twisted.consensus.registry import ENGINES
@@ -97,3 +97,13 @@ def test_different_commands_are_a_violation(tmp_path: Path, monkeypatch: pytest.
     result = harness.run("--from", "0", "-n", "4")
     assert (result.exit_code, result.stderr) == (3, "the nodes do NOT agree on slot 2\n")
     assert [line.split()[0] for line in result.stdout.splitlines()[3:-1]] == ["0", "1", "2", "2", "3"]
+
+
+def test_repeated_requests_are_marked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = Harness("multipaxos", tmp_path, monkeypatch)
+    requests = [("a", 1), ("", 0), ("b", 1), ("a", 1), ("", 0), ("a", 2), ("a", 1)]
+    page = LogPage("log", [LogEntry(slot, "op", slot, *request) for slot, request in enumerate(requests)])
+    monkeypatch.setattr(AdminClient, "read_log", lambda *_: page)
+    marked = [line for line in harness.run().stdout.splitlines() if "duplicate" in line]
+    assert [line.split()[0] for line in marked] == ["3", "6"]
+    assert all("(duplicate of slot 0)" in line for line in marked)
