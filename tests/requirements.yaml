@@ -714,6 +714,7 @@
   kind: M
   says: "Benchmark test 2: same, leader crashed meanwhile; afterwards prove no command was chosen twice"
   tests:
+    - tests/lab/experiments/test_lab_profile.py::test_no_command_takes_two_slots_after_a_leader_crash
     - tests/integration/test_course_scenarios.py::test_2_leader_crash_during_500_transactions
   lab:
     - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass

@@ -52,6 +52,8 @@ def check_exactly_once(before: Statuses, after: Statuses, counts: CommandCounts)
     observed = " and ".join(f"{count:,}" for count in sorted(set(applied.values())))
     range_suffix = f" to {counts.completed + counts.indeterminate:,}" if counts.indeterminate else ""
     text = f"{counts.completed:,}{range_suffix} commands, {observed} on {len(applied)} nodes"
+    if duplicates := count_duplicates(before, after):
+        text += f"; duplicate slots: {duplicates:,}"
     statuses = [status for status in after.values() if isinstance(status, NodeStatus)]
     proposes_commands = any(APPLICATIONS[status.application].state_machine().has_deadlines for status in statuses)
     maximum = math.inf if proposes_commands else counts.completed + counts.indeterminate
@@ -84,13 +86,34 @@ def _count_useful_slots(status: NodeStatus) -> int:
 
 def count_applied(before: Statuses, after: Statuses) -> dict[int, int]:
     """Return the number of commands that each node applied, omitting nodes that loaded a newer snapshot."""
+    return {new.node: new.commands.applied - old.commands.applied for old, new in _pair_comparable(before, after)}
+
+
+def count_duplicates(before: Statuses, after: Statuses) -> int:
+    """Return the number of slots whose commands the session table discarded."""
+    pairs = _pair_comparable(before, after)
+    return max((new.commands.duplicates - old.commands.duplicates for old, new in pairs), default=0)
+
+
+def check_chosen_once(before: Statuses, after: Statuses, completed: int, read_retries: int) -> CheckResult:
+    """Check that no retry took a second slot. One that did is safe, so it counts toward the timing verdict."""
+    name = "no command was chosen twice"
+    if not (applied := count_applied(before, after)):
+        return CheckResult(name, Verdict.SKIPPED, "every node loaded a snapshot, so the counts are not comparable")
+    # The session table does not record reads, so a duplicate read appears as an extra command.
+    count = count_duplicates(before, after) + min(max(*applied.values(), completed) - completed, read_retries)
+    verdict = Verdict.OVER_LIMIT if count else Verdict.OK
+    return CheckResult(name, verdict, f"duplicate slots: {count:,}", is_timing=count > 0)
+
+
+def _pair_comparable(before: Statuses, after: Statuses) -> list[tuple[NodeStatus, NodeStatus]]:
     pairs = [(before.get(node), current) for node, current in after.items()]
-    return {
-        current.node: current.commands.applied - previous.commands.applied
+    return [
+        (previous, current)
         for previous, current in pairs
         if isinstance(previous, NodeStatus) and isinstance(current, NodeStatus)
         if current.commands.from_snapshot == previous.commands.from_snapshot
-    }
+    ]
 
 
 def check_limits(
@@ -99,15 +122,20 @@ def check_limits(
     worst_ms: float | None,
     changes: int | None,
     derivation: str = "",
+    *,
+    healing_ms: float | None = None,
 ) -> list[CheckResult]:
     """Check outage durations and the number of leader changes against the limits that are not None.
 
-    `derivation` explains the value of `worst_ms`.
+    `derivation` explains the value of `worst_ms`, which is also the default for `healing_ms`.
     """
     leader_changes = sum(impact.leader_changed for impact in scenario.faults)
+    heal_gaps_ms = [impact.heal_gap_ms for impact in scenario.faults if impact.heal_gap_ms]
+    healing_ms = (healing_ms or worst_ms) if heal_gaps_ms else None
     observed = (
         ("median outage", scenario.median_ms, median_ms, " ms", ""),
         ("longest outage", scenario.worst_ms, worst_ms, " ms", derivation and f" ({derivation})"),
+        ("outage at healing", max(heal_gaps_ms, default=0), healing_ms, " ms", ""),
         ("leader changes", leader_changes, changes, "", ""),
     )
     return [

@@ -278,11 +278,13 @@ class Experiment:
         with self.reporter.track_step(f"Recovering node {nodes} ..."):
             await self.backend.heal(impact.injected)
             await self._wait_until_served(reply_counts)
-            if impact.is_served:
-                impact.heal_gap_ms = self.load.longest_wait_ms(start_ns, self.backend.now_ns())
-            else:
+            if not impact.is_served:
                 await self._measure_outage(impact, self.backend.now_ns())
+            await self._wait_for_monarch()
             current = await self._wait_for_leader()
+            if impact.is_served:
+                await self._wait_until_served(self.load.count_replies())
+                impact.heal_gap_ms = self.load.longest_wait_ms(start_ns, self.backend.now_ns())
         impact.leader_changed = self._has_leader_changed(impact.previous_leader, current)
         self.observations.add_events(await self.backend.fetch_events())
         self.reporter.on_step(f"Node {nodes} recovered", f"ready after {self._seconds_since(start_ns):.1f} s")
@@ -426,14 +428,18 @@ class Experiment:
         worst_ms: float | None = None,
         changes: int | None = None,
         derivation: str = "",
+        healing_ms: float | None = None,
     ) -> None:
         """Check outage durations and leader changes against limits. Do nothing for a leaderless engine.
 
-        `derivation` explains the value of `worst_ms` in the report.
+        `derivation` explains the value of `worst_ms` in the report. That limit also applies at healing, unless
+        `healing_ms` is given.
         """
         if not self.is_leaderless:
             self.scenario.limit_ms = worst_ms
-            self.add_checks(check_limits(self.scenario, median_ms, worst_ms, changes, derivation))
+            self.add_checks(
+                check_limits(self.scenario, median_ms, worst_ms, changes, derivation, healing_ms=healing_ms)
+            )
 
     def expect_leader_changes(self, statuses: Statuses, minimum: int, maximum: int) -> None:
         """Check the number of leader changes that the nodes saw from the start until `statuses` were fetched."""
@@ -548,6 +554,19 @@ class Experiment:
             has_agreed_leader, RECOVERY_TIMEOUT_S, "the nodes do not agree on a leader", STATUS_POLL_INTERVAL_S
         )
         return leaders[0]
+
+    async def _wait_for_monarch(self) -> None:
+        """Under the monarchical policy, give the highest healthy ID time to catch up and reclaim leadership."""
+        config = self.backend.config
+        if config.shared.engine != "multipaxos" or config.settings.policy != "monarchical":
+            return
+        monarch = max(set(config.members) - self._faulted_nodes(), default=None)
+
+        async def is_leading() -> bool:
+            return (await self._wait_for_leader())[0] == monarch
+
+        with contextlib.suppress(ClusterError):
+            await self._poll_until(is_leading, RECOVERY_TIMEOUT_S, "", STATUS_POLL_INTERVAL_S)
 
     async def _wait_until_served(self, reply_counts: Sequence[int]) -> None:
         load = self.load

@@ -327,13 +327,16 @@ class _Client:
 
         request = self._session.submit(op, on_done)
         self.gap.start_waiting(request.started_ns)
-        self.timeline.on_invoke((request.client, request.seq), request.started_ns)
+        if done is None:  # Verification reads are not part of the load.
+            self.timeline.on_invoke((request.client, request.seq), request.started_ns)
         self._load.history.invoke(self._process, request.client, request.seq, op, request.started_ns)
 
     def _on_done(self, request: Request, *, is_audit: bool) -> None:
         load = self._load
         self.in_flight -= 1
-        waited_ns = self._record(request)
+        self._record(request)
+        if not is_audit:
+            self._record_timing(request)
         if request.outcome == OK:
             self.gap.on_reply(request.finished_ns)
             if not self.in_flight:
@@ -342,9 +345,6 @@ class _Client:
             load.reads += request.command is None
             if type(request.op) in load.read_types:
                 load.read_retries += max(0, request.attempts - 1)
-            if not is_audit:
-                self.rtts_ns.append(request.finished_ns - request.started_ns)
-                self.max_gap_ns = max(self.max_gap_ns, waited_ns)
         else:
             self.gap.on_failure(request.finished_ns)
             if request.outcome == FAILED:
@@ -364,19 +364,24 @@ class _Client:
         else:
             self.fill_pipeline()
 
-    def _record(self, request: Request) -> int:
-        """Record a completion, and return how long the client had been waiting for any reply, in nanoseconds."""
+    def _record(self, request: Request) -> None:
+        """Record a completion in the history."""
         history, now_ns = self._load.history, request.finished_ns
         key = (self._process, request.client, request.seq)
-        is_ok = request.outcome == OK
-        if is_ok:
+        if request.outcome == OK:
             history.ok(*key, request.result, now_ns)
         elif request.outcome == FAILED:
             history.fail(*key, request.reason, now_ns)
         else:
             history.unknown(*key, request.reason, now_ns)
+
+    def _record_timing(self, request: Request) -> None:
+        key, now_ns, is_ok = (request.client, request.seq), request.finished_ns, request.outcome == OK
         steps = self.pool.steps_since(request.started_ns)
-        return self.timeline.on_complete(key[1:], now_ns, is_ok=is_ok, sent_ns=request.sent_ns, steps=steps)
+        waited_ns = self.timeline.on_complete(key, now_ns, is_ok=is_ok, sent_ns=request.sent_ns, steps=steps)
+        if is_ok:
+            self.rtts_ns.append(now_ns - request.started_ns)
+            self.max_gap_ns = max(self.max_gap_ns, waited_ns)
 
     def _schedule_next(self) -> None:
         load = self._load

@@ -96,8 +96,8 @@ async def restore_other_state(experiment: Any, patch: pytest.MonkeyPatch) -> Non
 async def exceed_limits(experiment: Any, patch: pytest.MonkeyPatch) -> None:
     load = await experiment.start(clients=1)
     await experiment.wait_until(lambda: load.completed > 0)
-    await experiment.inject("kill-leader")
-    experiment.expect(median_ms=1, worst_ms=1, changes=0)
+    await experiment.heal(await experiment.inject("kill-leader"))
+    experiment.expect(median_ms=1, worst_ms=0, changes=0)
 
 
 async def fail_admin_command(experiment: Any, patch: pytest.MonkeyPatch) -> None:
@@ -149,6 +149,7 @@ async def run_examples_without_pauses(experiment: Any, patch: pytest.MonkeyPatch
 
 
 IDLE, LOG = make_statuses(), {0: "a", 1: "b"}
+RETRIED = {node: replace(status, commands=replace(status.commands, duplicates=1)) for node, status in IDLE.items()}
 LOGS_AGREE, ONE_WINNER = "the logs of all replicas agree", "no acknowledged bid is lost, and there is one winner"
 
 CASES: list[tuple[list[str], str, Script]] = [
@@ -163,8 +164,13 @@ CASES: list[tuple[list[str], str, Script]] = [
     (["the experiment ran to completion"], "violation", stall),
     (["the simulator's invariants hold"], "violation", stop_node),
     (["the restored cluster matches the backup"], "violation", restore_other_state),
-    (["median outage", "longest outage", "leader changes"], "over limit", exceed_limits),
+    (["median outage", "longest outage", "outage at healing", "leader changes"], "over limit", exceed_limits),
     (["admin commands succeed despite concurrent faults"], "violation", fail_admin_command),
+    (
+        ["no command was chosen twice"],
+        "over limit",
+        add_results(lambda: [checkers.check_chosen_once(IDLE, RETRIED, 0, 0)]),
+    ),
     (["each request used one slot"], "violation", add_results(lambda: [checkers.check_one_slot_each(IDLE, IDLE, 1)])),
     (["leader changes"], "over limit", add_results(lambda: [checkers.check_leader_changes(2, 1, 1)])),
     (["leader changes"], "unknown", add_results(lambda: [checkers.check_leader_changes(0, 1, 1)])),

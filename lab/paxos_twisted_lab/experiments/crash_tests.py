@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted_lab.backend import RemoteClientRunner, UnsupportedFaultError
-from paxos_twisted_lab.checkers import check_all_completed, check_one_slot_each
+from paxos_twisted_lab.checkers import check_all_completed, check_chosen_once, check_one_slot_each
 from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.load import RELIABLE_LINK, ClientLink
 from paxos_twisted_lab.outage_limits import OutageLimit, crash_limit, silence_limit
@@ -134,9 +134,14 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
         statuses = await experiment.wait_quiescent()
         experiment.add_checks([check_one_slot_each(experiment.initial_statuses, statuses, load.completed - load.reads)])
     statuses = await experiment.verify(resume=False)
+    if spec.fault == "kill-leader" and config.shared.engine == "multipaxos":
+        logged = load.completed - load.reads
+        experiment.add_checks([check_chosen_once(experiment.initial_statuses, statuses, logged, load.read_retries)])
     if spec.outage_limit is not None:
         limit = spec.outage_limit(config.settings, len(config.members))
         experiment.expect(worst_ms=limit.total_ms, derivation=limit.derivation)
+    else:
+        experiment.expect(healing_ms=silence_limit(config.settings, len(config.members)).total_ms)
     if spec.leader_changes is not None:
         min_changes, max_changes = spec.leader_changes
         # With monarchical election, the node with the highest ID reclaims leadership when it returns.

@@ -8,12 +8,16 @@ from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted.checker.failover.breakdown import PHASES
 from paxos_twisted.observability.metric_types import Collector, MetricGroup, NodeLabels, gauge
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
-from paxos_twisted_lab.report.model import OVER_LIMIT_SATURATED, ScenarioResult
+from paxos_twisted_lab.report.model import OVER_LIMIT_TEXTS, SATURATED_SUFFIX, ScenarioResult
 
 RUNNING, FAULT_ACTIVE = 1, 2
 """Values of `paxos_scenario_state`."""
 
-VERDICT_CODES: Final = {str(verdict): code for code, verdict in enumerate((*Verdict, OVER_LIMIT_SATURATED))}
+_OVER_LIMIT_VARIANTS: Final = [text + suffix for text in OVER_LIMIT_TEXTS.values() for suffix in ("", SATURATED_SUFFIX)]
+
+VERDICT_CODES: Final = {
+    text: code for code, text in enumerate(dict.fromkeys([*map(str, Verdict), *_OVER_LIMIT_VARIANTS]))
+}
 """The value of the verdict metrics for each verdict, as the report words it."""
 
 Key = tuple[str, ...]

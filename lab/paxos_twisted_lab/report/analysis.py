@@ -54,7 +54,14 @@ def analyze(observations: Observations, scenario: ScenarioResult) -> None:
     """Populate the scenario's breakdowns and plot data."""
     injected_faults, plot_data = [impact.injected for impact in observations.impacts], PlotData()
     scenario.plot_data, scenario.breakdowns, scenario.client_breakdowns = plot_data, [], []
-    reasons = [_add_breakdown(scenario, impact, observations) for impact in observations.impacts]
+    reasons, fault_times_ns = [], []
+    for impact in observations.impacts:
+        reasons.append(_add_breakdown(scenario, impact, observations))
+        # The injection is confirmed only after it has taken effect, so prefer the breakdown's estimate.
+        if not reasons[-1] and (fault_ms := scenario.breakdowns[-1].fault_ms) is not None:
+            fault_times_ns.append(round(plot_data.outage_starts_s[-1] * NS_PER_S + fault_ms * NS_PER_MS))
+        else:
+            fault_times_ns.append(impact.injected.done_ns)
     scenario.no_breakdown_reason = reasons[-1] if reasons and not scenario.breakdowns else ""
     scenario.gap_ms = scenario.worst_ms if any(impact.served_ns is not None for impact in scenario.faults) else None
     longest = scenario.longest_breakdown
@@ -64,24 +71,23 @@ def analyze(observations: Observations, scenario: ScenarioResult) -> None:
         origin_ns = round(plot_data.outage_starts_s[0] * NS_PER_S + scenario.breakdowns[0].fault_ms * NS_PER_MS)
     plot_data.outage_starts_s = [begin_s - origin_ns / NS_PER_S for begin_s in plot_data.outage_starts_s]
     plot_data.replies = collect_replies(observations.timelines, origin_ns)
+    stop_s = max((reply.time_s for reply in plot_data.replies), default=0.0)
     plot_data.annotations = []
-    for injected in injected_faults:
+    for injected, fault_ns in zip(injected_faults, fault_times_ns, strict=True):
         nodes = f"node {', '.join(map(str, injected.fault.nodes))}"
-        plot_data.annotations.append(
-            Annotation((injected.done_ns - origin_ns) / NS_PER_S, f"{injected.fault.kind} {nodes}")
-        )
-        if injected.healed_ns is not None:
+        plot_data.annotations.append(Annotation((fault_ns - origin_ns) / NS_PER_S, f"{injected.fault.kind} {nodes}"))
+        # Extending the plot beyond the end of the load would suggest an outage.
+        if injected.healed_ns is not None and (injected.healed_ns - origin_ns) / NS_PER_S <= stop_s:
             plot_data.annotations.append(
                 Annotation((injected.healed_ns - origin_ns) / NS_PER_S, "healed", ends_fault=True)
             )
-    stop_s = max((reply.time_s for reply in plot_data.replies), default=0.0)
     start_s = min((reply.time_s for reply in plot_data.replies), default=0.0)
     if observations.is_leaderless:
         plot_data.lanes = build_leaderless_lanes(observations.nodes, start_s, stop_s)
     else:
         plot_data.lanes = build_lanes(observations.events, observations.nodes, start_s, stop_s, origin_ns)
-    for injected in injected_faults:
-        _overlay_fault(plot_data, injected, observations.events, origin_ns)
+    for injected, fault_ns in zip(injected_faults, fault_times_ns, strict=True):
+        _overlay_fault(plot_data, injected, fault_ns, observations.events, origin_ns)
 
 
 def _add_breakdown(scenario: ScenarioResult, impact: FaultImpact, observations: Observations) -> str:
@@ -178,7 +184,9 @@ def _find_first_request_ns(timelines: Sequence[ClientTimeline]) -> int:
 _LANE_STATE_BY_FAULT = {"kill": DOWN, "stop": DOWN, "power-loss": DOWN, "pause": PAUSED}
 
 
-def _overlay_fault(plot_data: PlotData, injected: InjectedFault, events: Sequence[Event], origin_ns: int) -> None:
+def _overlay_fault(
+    plot_data: PlotData, injected: InjectedFault, fault_ns: int, events: Sequence[Event], origin_ns: int
+) -> None:
     """Mark the periods in which nodes were down or paused, which their own events cannot show."""
     state = _LANE_STATE_BY_FAULT.get(injected.fault.kind)
     if state is None:
@@ -190,7 +198,7 @@ def _overlay_fault(plot_data: PlotData, injected: InjectedFault, events: Sequenc
             if event.node == node and event.time_ns > injected.done_ns and (state == PAUSED or event.event == "started")
         ]
         healed_ns = float("inf") if injected.healed_ns is None else injected.healed_ns
-        lane, start_s = plot_data.lanes.get(str(node), []), (injected.done_ns - origin_ns) / NS_PER_S
+        lane, start_s = plot_data.lanes.get(str(node), []), (fault_ns - origin_ns) / NS_PER_S
         plot_data.lanes[str(node)] = overlay_span(
             lane, start_s, (min(recovery_times_ns, default=healed_ns) - origin_ns) / NS_PER_S, state
         )

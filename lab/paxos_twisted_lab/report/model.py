@@ -27,7 +27,16 @@ VERDICT_MESSAGES = {
     OVER_LIMIT: "No requests were lost or duplicated, but a timing limit was exceeded.",
 }
 
-OVER_LIMIT_SATURATED = f"{OVER_LIMIT}, host saturated"
+OVER_LIMIT_TEXTS = {
+    "longest outage": str(OVER_LIMIT),
+    "outage at healing": f"healing {OVER_LIMIT}",
+    "leader changes": f"leader changes {OVER_LIMIT}",
+    "no command was chosen twice": f"slots {OVER_LIMIT}",
+    "each request used one slot": f"slots {OVER_LIMIT}",
+}
+"""The timing verdict by the first of these checks that fails. Summary tables show only the longest outage's limit."""
+
+SATURATED_SUFFIX = ", host saturated"
 
 MAX_GAP_NOTE = "The max gap is the longest wait for a reply at any time, not only during a fault."
 
@@ -66,7 +75,7 @@ class FaultImpact:
     served_ns: int | None = None
     """The time by which every client had been served again, or None if that has not happened."""
     heal_gap_ms: float = 0.0
-    """The longest wait for a reply during healing, or 0 if `is_served` is False."""
+    """The longest wait for a reply from healing until leadership has settled, or 0 if `is_served` is False."""
     leader_changed: bool = False
 
 
@@ -172,9 +181,12 @@ class ScenarioResult:
 
     @property
     def timing_text(self) -> str:
-        """The timing verdict in words, which mention a saturated host if a limit was exceeded."""
-        is_overloaded = self.timing is OVER_LIMIT and any(host.is_saturated for host in self.hosts)
-        return OVER_LIMIT_SATURATED if is_overloaded else str(self.timing or "")
+        """The timing verdict in words, which name the limit that was exceeded and mention a saturated host."""
+        if self.timing is not OVER_LIMIT:
+            return str(self.timing or "")
+        failed = {check.name for check in self.checks if check.verdict is OVER_LIMIT}
+        text = next((text for name, text in OVER_LIMIT_TEXTS.items() if name in failed), str(OVER_LIMIT))
+        return text + SATURATED_SUFFIX * any(host.is_saturated for host in self.hosts)
 
     @property
     def load_text(self) -> str:

@@ -84,7 +84,7 @@ class FailoverBreakdown:
     new_leader: int
     rnd: int | None
     attempts: int
-    """Number of campaigns across all nodes."""
+    """Number of campaigns across all nodes. Without pre-votes, each phase 1 is a campaign."""
     segments: list[Segment]
     uncertainty_ms: float
     """Maximum error of segment boundaries that were measured on different hosts."""
@@ -301,6 +301,7 @@ def _find_election(context: OutageContext, start_ns: int, old_leader: int | None
         and _is_leader_loss(event)
     ]
     first_detection = detections[0] if detections else Event(phase1_ns, winner, "campaign")
+    steps = [event.event for event in events if event.time_ns <= phase1_ns]
     return _Election(
         winner=winner,
         rnd=rnd,
@@ -313,7 +314,7 @@ def _find_election(context: OutageContext, start_ns: int, old_leader: int | None
         phase1_ns=phase1_ns,
         promised_ns=promised_ns,
         filled_ns=filled[0] if filled else context.outage.end_ns,
-        attempts=sum(event.event == "campaign" for event in events if event.time_ns <= phase1_ns),
+        attempts=steps.count("campaign") or steps.count("phase1"),
         started_ns=started_ns,
     )
 
