@@ -25,7 +25,8 @@
     - name: Install the wheels and smoke-test the commands
       ansible.builtin.command:
         argv: >-
-          {{ ['sh', '-s', cluster_python.executable | default(cluster_machine.facts.python_executable), cluster_home, 'paxosnode', 'paxosctl', cluster_client[0]] }}
+          {{ ['sh', '-s', cluster_python.executable | default(cluster_machine.facts.python_executable), cluster_home,
+              'paxosnode', 'paxosctl', cluster_client[0]] }}
         stdin: "{{ lookup('ansible.builtin.file', 'install.sh') }}"
       changed_when: true
   rescue:

@@ -27,7 +27,7 @@
       timeout: "{{ paxosnode_ready_timeout }}"
     cluster_poll_problem: >-
       {{ cluster_response.msg if cluster_response.status | default(0) != 200
-         else '' if cluster_response.content | regex_search(paxosnode_end) != paxosnode_before.content | default('') | regex_search(paxosnode_end)
+         else '' if cluster_response.content | regex_search(cluster_poll_pattern) != paxosnode_before.content | default('') | regex_search(cluster_poll_pattern)
          else 'the node still uses its old certificate' }}
-    paxosnode_end: "(?m)^paxos_certificate_expiry_timestamp_seconds.*"
+    cluster_poll_pattern: "(?m)^paxos_certificate_expiry_timestamp_seconds.*"
   when: cluster_security == 'tls' and not ansible_check_mode

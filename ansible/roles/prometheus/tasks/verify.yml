@@ -22,13 +22,6 @@
              else 'Prometheus has not discovered the nodes'
              if prometheus_targets | selectattr('labels.job', 'equalto', 'paxosnode') | length != groups['paxosnodes'] | length
              else prometheus_failing_targets | map(attribute='lastError') | map('default', 'a target has not been scraped yet', true) | unique | join('; ') }}
-        prometheus_targets: "{{ cluster_response.json.data.activeTargets }}"
-        # Benchmarks, extra jobs and the hosts that are left out may be down without failing the deployment.
-        prometheus_failing_targets: >-
-          {{ prometheus_targets | selectattr('labels.job', 'in', ['paxosnode', 'machine']) | rejectattr('health', 'equalto', 'up')
-             | rejectattr('labels.node', 'in', prometheus_skipped_labels) }}
-        prometheus_skipped_labels: >-
-          {{ cluster_plan.skipped | list + cluster_plan.skipped | map('extract', cluster_inventory_hosts, 'id') | map('string') }}
 
     - name: Wait until the rules are loaded and healthy
       ansible.builtin.uri:

@@ -49,3 +49,11 @@ prometheus_targets_service:
   is_permanent: true
 # The other cluster that the packaged service serves, or "".
 prometheus_owner: "{{ [cluster_machine.facts.package_owners.prometheus] | reject('equalto', cluster_name | string) | join }}"
+# verify.yml reads these from the response of the targets API.
+prometheus_targets: "{{ cluster_response.json.data.activeTargets }}"
+# Benchmarks, extra jobs and the hosts that are left out may be down without failing the deployment.
+prometheus_failing_targets: >-
+  {{ prometheus_targets | selectattr('labels.job', 'in', ['paxosnode', 'machine']) | rejectattr('health', 'equalto', 'up')
+     | rejectattr('labels.node', 'in', prometheus_skipped_labels) }}
+prometheus_skipped_labels: >-
+  {{ cluster_plan.skipped | list + cluster_plan.skipped | map('extract', cluster_inventory_hosts, 'id') | map('string') }}
