@@ -207,9 +207,7 @@ def plan_deployment(hostvars: Any, groups: Mapping[str, list[str]], may_be_parti
     results, nodes = {host: hostvars[host].get("cluster_machine") for host in groups["all"]}, groups["paxosnodes"]
     skipped = {host: "is not selected by --limit" for host, result in results.items() if not result}
     for host, result in results.items():
-        if result and result.get("timedout"):
-            skipped[host] = "does not respond; check that you can log in, and that no file system hangs"
-        elif result and result.get("unreachable"):
+        if result and (result.get("unreachable") or result.get("timedout")):
             skipped[host] = f"cannot be reached: {_summarize_error(str(result.get('msg', '')))}"
     missing = [f"{host} {reason}" for host, reason in skipped.items() if host in nodes or results[host]]
     if not missing:
@@ -732,6 +730,7 @@ def _summarize_error(text: str) -> str:
         ),
         ("Connection refused", "the SSH connection was refused; check the address and that sshd is running"),
         ("timed out", "no response; check the address and that the host is up"),
+        ("Timed out after", "no response; check that the host is up, and that none of its file systems hangs"),
         ("No route to host", "no response; check the address and that the host is up"),
         ("UNKNOWN port 65535", "the jump host cannot connect to it; check the address and that the host is up"),
         ("Could not resolve hostname", "its name does not resolve; set ansible_host to its IP address"),

@@ -423,7 +423,9 @@ class AdminClient:
             raise NodeUnreachableError(f"{address}: timed out after {self.timeout_s:g} s") from error
         except ConnectionRefusedError as error:
             if local := self._tunnel.get(address):
-                raise NodeUnreachableError(f"{address}: the tunnel at {local} is not open") from error
+                raise NodeUnreachableError(
+                    f"{address}: the tunnel at {local} is not open; deploy.yml prints its command"
+                ) from error
             raise NodeNotListeningError(f"{address}: connection refused") from error
         except ssl.SSLError as error:
             if address in self._tunnel and isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):

@@ -338,7 +338,7 @@ def make_plan(states: str, may_be_partial: bool = True) -> dict[str, Any]:
         "empty": {"cluster_machine": make_facts()},
         "off": {"cluster_machine": {"unreachable": True, "msg": "ssh: Connection timed out"}},
         "denied": {"cluster_machine": {"unreachable": True, "msg": "ssh: Permission denied (publickey)."}},
-        "hung": {"cluster_machine": {"failed": True, "timedout": {"period": 25}}},
+        "hung": {"cluster_machine": {"msg": "Timed out after 20 second(s).", "timedout": {"period": 20}}},
         "excluded": {},
     }
     hostvars = {host: variables[state] for host, state in zip(HOSTS, states.split(), strict=True)}
@@ -368,7 +368,7 @@ def test_partial_deployment_includes_only_existing_nodes(states: str, is_partial
     [
         ("empty empty off empty", "node3 cannot be reached: no response"),
         ("empty empty empty off", "add --limit node1,node2,node3"),
-        ("empty empty hung empty", "node3 does not respond"),
+        ("empty empty hung empty", "none of its file systems hangs"),
         ("empty excluded excluded excluded", "node2 is not selected by --limit"),
         ("denied denied denied empty", "node1 cannot be reached: SSH authentication failed"),
         ("excluded excluded excluded off", "monitor cannot be reached"),

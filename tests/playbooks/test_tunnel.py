@@ -6,7 +6,7 @@ from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
 
 tunnel = load_module(ANSIBLE / "filter_plugins" / "tunnel.py")
 
-NODES = [{"address": "a:1", "http": "a:2"}, {"address": "[fd00::2]:1", "http": "[fd00::2]:2"}]
+NODES = [{"id": 1, "address": "a:1", "http": "a:2"}, {"id": 2, "address": "[fd00::2]:1", "http": "[fd00::2]:2"}]
 FORWARDS = ["102:a:1", "103:a:2", "104:[fd00::2]:1", "105:[fd00::2]:2"]
 
 
@@ -24,3 +24,8 @@ def test_plan(monkeypatch: pytest.MonkeyPatch, reachable: str, grafana: str, exp
     plan = tunnel.plan_tunnel(NODES, {"grafana": f"http://{grafana}", "prometheus": ""}, 100)
     assert plan["services"] + plan["nodes"] == expected
     assert plan["urls"]["grafana"] == ("http://127.0.0.1:100" if plan["services"] else f"http://{grafana}")
+
+
+def test_running_node_behind_a_firewall_needs_the_tunnel(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tunnel, "_probe", lambda address: address if address.startswith("a:") else "")
+    assert tunnel.plan_tunnel(NODES, {}, 100, running_ids=[1, 2])["nodes"] == FORWARDS

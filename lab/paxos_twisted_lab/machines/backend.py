@@ -170,8 +170,7 @@ class RemoteBackend(LiveBackend):
             return "a power loss would also affect another cluster on these hosts"
         if fault.kind == POWER_LOSS and not self.agent_config.power_cut:
             return "crash_test_power_off_command is not set (in the virtual lab, it requires root or passwordless sudo)"
-        logins = [agent.login for agent in self.agent_config.agents.values()]
-        if fault.kind == POWER_LOSS and self.agent_config.gateway in logins:
+        if fault.kind == POWER_LOSS and self._is_gateway_a_node:
             return "a power loss could break the SSH tunnel, which ends on a node's host"
         if fault.kind == DISK_FULL and not all(host["has_small_disk"] for host in hosts):
             return "filling a disk requires a small, dedicated data file system on every node"
@@ -253,8 +252,13 @@ class RemoteBackend(LiveBackend):
         }
 
     @property
+    def _is_gateway_a_node(self) -> bool:
+        return any(agent.login == self.agent_config.gateway for agent in self.agent_config.agents.values())
+
+    @property
     def _can_filter(self) -> bool:
-        return all(agent.host_info["can_filter"] for agent in self._agents.values())
+        """Whether to use packet filters. One on the tunnel's host would cut the clients off from every node."""
+        return not self._is_gateway_a_node and all(agent.host_info["can_filter"] for agent in self._agents.values())
 
     def _require_ready_nodes(self) -> None:
         apis = [api.with_timeout(PRECHECK_TIMEOUT_S) for api in self.apis.values()]

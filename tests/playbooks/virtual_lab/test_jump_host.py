@@ -138,7 +138,7 @@ def test_failover_test_needs_no_open_tunnel(carol: Group) -> None:
 
 @pytest.mark.usefixtures("summary")
 @pytest.mark.parametrize(
-    ("command", "reason"), [("kill --signal=STOP", "node2 is not ready"), ("stop", "the one on node2 is not running")]
+    ("command", "reason"), [("kill --signal=STOP", "node 2 is not ready"), ("stop", "the one on node2 is not running")]
 )
 def test_failover_test_names_a_node_that_is_down(run: Run, carol: Group, command: str, reason: str) -> None:
     daemonctl = "~carol/.local/state/paxos-twisted/lab/node2/daemonctl"
@@ -154,3 +154,12 @@ def test_cluster_is_removed(run: Run, carol: Group) -> None:
     with firewall():
         carol.play("destroy", "-e", "confirm=lab")
     assert_nothing_is_left(run, "carol")
+
+
+def test_partition_with_root_spares_the_tunnel(run: Run, carol: Group, tmp_path: Path) -> None:
+    """The tunnel ends on the leader's host, where a packet filter would also drop the forwarded connections."""
+    jump = f"-F {carol.directory}/ssh_config -o ProxyJump=jump"
+    group = Group.create(run, "lab", tmp_path, NODES[::-1], ansible_ssh_common_args=jump, cluster_profile="lab")
+    with firewall():
+        group.play("deploy", "--skip-tags", "monitoring")
+        assert group.run_failover_test("leader-partitioned")["leader-partitioned"]["safety"] == "ok"

@@ -11,7 +11,7 @@
     node_account: "{{ hostvars[inventory_hostname].paxosnode_user | default('') }}"
     user_root: "{{ cluster_user_root }}"
   register: cluster_machine
-  timeout: 25 # a host may accept the connection, and then hang on its file server
+  timeout: 20 # a host may accept the connection, and then hang on its file server
   ignore_unreachable: true
   ignore_errors: true # failed_when does not cover a sudo failure
 

@@ -8,8 +8,9 @@
 
 - name: Check which ports the controller can reach
   ansible.builtin.set_fact:
-    cluster_tunnel: "{{ cluster_inventory_nodes | plan_tunnel(cluster_urls, cluster_tunnel_port | int) }}"
+    cluster_tunnel: "{{ cluster_inventory_nodes | plan_tunnel(cluster_urls, cluster_tunnel_port | int, cluster_running_ids) }}"
   vars:
+    cluster_running_ids: "{{ (cluster_compared.stdout | from_json).nodes.values() | selectattr('node', 'defined') | map(attribute='node') }}"
     cluster_urls: >-
       {{ {'grafana': hostvars[cluster_gateway].grafana_url | default(''), 'prometheus': hostvars[cluster_gateway].prometheus_url | default('')}
          if cluster_logins.results[-1].command else {} }}

@@ -25,6 +25,20 @@
         msg: The test needs every node, but the one on {{ inventory_hostname }} is not running. Run deploy.yml to start it.
       when: cluster_machine.facts.unit.active in ['inactive', 'failed']
 
+    # Each scenario checks this too, but only after the agents have started.
+    - name: Query the nodes' readiness
+      ansible.builtin.command:
+        argv: ["{{ cluster_bin }}/paxosctl", --config, "{{ cluster_node_config }}", --output=json, status, --wait=5s]
+      register: crash_test_status
+      changed_when: false
+      failed_when: crash_test_status.rc not in [0, 4]
+      when: inventory_hostname == groups['paxosnodes'] | first
+
+    - name: Require ready nodes
+      ansible.builtin.fail:
+        msg: The test needs every node, but {{ crash_test_status.stdout | readiness_problems | join('; ') }}. Run status.yml for details.
+      when: crash_test_status is not skipped and crash_test_status.stdout | readiness_problems | length > 0
+
     - name: Require a release whose agent this playbook can control
       ansible.builtin.command:
         argv:

@@ -7,6 +7,7 @@
     callback_port: "{{ prometheus_controller_port }}"
   register: prometheus_login
   check_mode: false
+  tags: [verify]
 
 - name: Write the rules, targets and configuration
   paxos_files:
