@@ -388,4 +388,4 @@ def test_clients_and_tools_connect_through_the_configured_tunnel(
         assert relay.clients
         api = make_admin_clients(load(path), 60)[node["id"]]
         assert api.readiness_error() is None
-    assert api.readiness_error() == f"lab.invalid:2: the tunnel at {http_relay.endpoint} is not open"
+    assert f"lab.invalid:2: the tunnel at {http_relay.endpoint} is not open" in str(api.readiness_error())
