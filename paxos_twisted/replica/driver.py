@@ -188,7 +188,9 @@ class Driver:
     def on_requests(self, body: Run, commands: Sequence[Command[Any]], cost: int = 0) -> None:
         """Handle commands that arrived together. `cost` is their total cost, or 0 for one unit each."""
         if self._retries.held_cost or self._must_hold_commands:
-            self._retries.hold(partial(self.on_requests, body, commands, cost), cost or len(commands), len(body))
+            body, commands = self._retries.drop_repeats(body, commands)
+            if commands:
+                self._retries.hold(partial(self.on_requests, body, commands, cost), cost or len(commands), len(body))
         elif self.accepts_commands:
             body, commands = self._retries.filter(body, commands)
             if commands:

@@ -6,8 +6,10 @@ which of them are in the log. A retry is dropped only if its first copy has been
 Exactly-once execution does not depend on this module. The state machine discards the duplicates that get past it.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Any
+
+import msgspec
 
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT
 from paxos_twisted.consensus.engine import Engine
@@ -48,6 +50,7 @@ class RetryFilter:
         self._reads = reads
         self._is_state_usable = is_state_usable
         self._held: list[Callable[[], None]] = []
+        self._held_ids: set[bytes] = set()  # Encoded (client, seq), so that clients cannot choose colliding hashes.
         self._round, self._recovered_to = NO_ROUND, NO_SLOT
 
     @property
@@ -67,6 +70,18 @@ class RetryFilter:
             self._round, self._recovered_to = claim.rnd, claim.slot
         return self._state.applied < self._recovered_to
 
+    def drop_repeats(self, body: Run, commands: Sequence[Command[Any]]) -> tuple[Run, Sequence[Command[Any]]]:
+        """Record local clients' commands that are about to be held, and return those that are not held already.
+
+        The reply to the first copy goes to the session's latest connection, so it also answers the repeats.
+        """
+        repeats = set()
+        for index, command in enumerate(commands):
+            if (request_id := msgspec.msgpack.encode((command.client, command.seq))) in self._held_ids:
+                repeats.add(index)
+            self._held_ids.add(request_id)
+        return _remove_commands(body, commands, repeats) if repeats else (body, commands)
+
     def hold(self, resubmit: Callable[[], None], cost: int, size: int) -> None:
         """Defer a request of `size` bytes until `release`."""
         self._held.append(resubmit)
@@ -76,6 +91,7 @@ class RetryFilter:
     def release(self) -> None:
         """Resubmit the held requests in arrival order."""
         held, self._held = self._held, []
+        self._held_ids.clear()
         self.held_cost = self.held_bytes = 0
         for resubmit in held:
             resubmit()
@@ -95,8 +111,14 @@ class RetryFilter:
             else:
                 self._clients.send_results((command,), (result,))
         self._flush_soon()
-        encoded, kept = split_run(body, len(commands)), [i for i in range(len(commands)) if i not in applied]
-        return b"".join([encoded[i] for i in kept]), [commands[i] for i in kept]
+        return _remove_commands(body, commands, applied)
+
+
+def _remove_commands(
+    body: Run, commands: Sequence[Command[Any]], indexes: Container[int]
+) -> tuple[Run, Sequence[Command[Any]]]:
+    encoded, kept = split_run(body, len(commands)), [i for i in range(len(commands)) if i not in indexes]
+    return b"".join([encoded[i] for i in kept]), [commands[i] for i in kept]
 
 
 class _RetriedRead:

@@ -88,3 +88,14 @@ def test_lookup_leaves_a_session_packed() -> None:
     sessions._sweep_shard(10**5, index)
     assert sessions.peek([command]) == {0: "result"}
     assert type(sessions.table.shards[index][CLIENT]) is PackedSession
+
+
+@pytest.mark.parametrize("progress", ["lost", "accepted"])
+@pytest.mark.parametrize("command", [make_command(1)[1], READ])
+def test_retry_that_is_repeated_during_recovery_takes_one_slot(command: Command[BankOp], progress: str) -> None:
+    cluster = crash_leader(command, progress)
+    for commands in [command], [command], [command, make_command(2)[1]]:
+        cluster.drivers[2].on_requests(b"".join(map(msgspec.msgpack.encode, commands)), commands)
+    cluster.run(100)
+    assert {(type(reply), reply.seq) for reply in cluster.hosts[2].replies} == {(OpReply, 1), (OpReply, 2)}
+    assert cluster.drivers[2].state.applied == 1
