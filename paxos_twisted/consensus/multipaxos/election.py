@@ -26,7 +26,7 @@ RETRY_MS = 20
 """Initial backoff after a failed campaign. It doubles on each failure, with jitter, up to a ceiling."""
 
 RECLAIM_LAG_SLOTS_MAX = 16
-"""Maximum lag with which a returning node reclaims leadership. With `alpha` 1, each slot costs clients a round trip."""
+"""Maximum lag with which a returning node reclaims leadership. Phase 1 recovers the remaining slots."""
 
 
 class Impairment(Enum):
@@ -85,11 +85,8 @@ class ElectionPolicy(ABC):
         """Clear the leader. The `connected` nodes may succeed it."""
         self.leader, self.link_lost = NO_NODE, False
 
-    def on_eligibility(self, node: NodeId, is_eligible: bool, lag_slots: int = 0) -> NodeId | None:
-        """Record whether `node` is able to lead, and how far it lags behind this node.
-
-        If that changes who should lead, return that node or `NO_NODE`.
-        """
+    def on_eligibility(self, node: NodeId, is_eligible: bool) -> NodeId | None:
+        """Record whether `node` is able to lead. If that changes who should lead, return that node or `NO_NODE`."""
         return None
 
     def on_designated(self, leader: NodeId, now_ms: int, timeout_ms: int) -> bool:
@@ -130,10 +127,6 @@ class ElectionPolicy(ABC):
     def should_promise(self, candidate: NodeId, now_ms: int, timeout_ms: int) -> bool:
         """Return whether to pass a Prepare to the acceptor. `timeout_ms` is that of the failure detector."""
 
-    def is_passed_over(self, candidate: NodeId) -> bool:
-        """Return whether another node leads in place of `candidate`, which therefore has time to catch up."""
-        return False
-
     def on_promised(self, candidate: NodeId, now_ms: int) -> None:  # noqa: B027 - optional
         """Record a promise to another node."""
 
@@ -162,8 +155,8 @@ def make_policy(node: NodeId, members: Collection[NodeId], settings: Settings, r
 class MonarchicalElection(ElectionPolicy):
     """The course lab's policy: the eligible node with the highest ID runs phase 1 until it leads [Lab: trust event].
 
-    A returning node first catches up as a follower, and its peers trust it again only then [rule 46]. The successor of
-    a failed leader does not wait.
+    A returning node first catches up as a follower, and the current leader serves until its Prepare arrives [rule 46].
+    The successor of a failed leader does not wait.
     """
 
     def __init__(self, node: NodeId, members: Collection[NodeId], campaign_ms: int, rng: Random) -> None:
@@ -177,19 +170,19 @@ class MonarchicalElection(ElectionPolicy):
 
         Clients take a known leader as evidence of a working cluster, but some node is trusted even without a quorum.
         """
-        if self.detector.leader == self.node and self.leader != NO_NODE:
-            return self.leader  # It serves the clients until this node takes over.
+        if self.leader not in (NO_NODE, self.node) and self.leader < self.detector.leader:
+            return self.leader  # It serves the clients until the trusted node takes over.
         return NO_NODE if self.leader_rnd == NO_ROUND else self.detector.leader
 
     def should_give_up(self, node: NodeId) -> bool:
         return False  # Only the detector replaces a leader.
 
-    def on_eligibility(self, node: NodeId, is_eligible: bool, lag_slots: int = 0) -> NodeId | None:
+    def on_eligibility(self, node: NodeId, is_eligible: bool) -> NodeId | None:
         previous = self.detector.leader
-        if not is_eligible:
-            self.detector.suspect(node)
-        elif lag_slots <= RECLAIM_LAG_SLOTS_MAX or node < previous or node == self.leader:
+        if is_eligible:
             self.detector.restore(node)
+        else:
+            self.detector.suspect(node)
         return None if self.detector.leader == previous else self.detector.leader
 
     def start(self, members: Collection[NodeId]) -> bool:
@@ -212,9 +205,6 @@ class MonarchicalElection(ElectionPolicy):
 
     def should_promise(self, candidate: NodeId, now_ms: int, timeout_ms: int) -> bool:
         return True
-
-    def is_passed_over(self, candidate: NodeId) -> bool:
-        return self.leader != NO_NODE and self.leader == self.detector.leader < candidate
 
     def on_promised(self, candidate: NodeId, now_ms: int) -> None:
         if candidate > self.node:  # Do not preempt it just before the detector restores it.

@@ -191,8 +191,8 @@ class Proposer:
     def take_accepts(self) -> list[Accept]:
         """Return the Accepts to send now, in slot order: values bound by phase 1, then client commands.
 
-        With pipelining, bound slots are sent even beyond the window. The previous leader's window may have been larger,
-        and no later slot can be applied before them.
+        Bound slots are merged and sent at once, even beyond the window, because no later slot can be applied before
+        them [rule 19].
         """
         if not self.phase1_done or not (self._queue.count or self._bound_accepts):
             return []
@@ -203,18 +203,10 @@ class Proposer:
             accept = self._bound_accepts.popleft()
             if accept.slot + accept.count > self.adu + 1:
                 self._bound_accepts.appendleft(accept.split(self.adu + 1)[1])
-        if self._bound_accepts and self.alpha > 1:
+        if self._bound_accepts:
             accepts.extend(merge_accepts(self._bound_accepts, self._limits.run_bytes))
             self._bound_accepts.clear()
-        while self._bound_accepts and self._bound_accepts[0].slot <= self.adu + self.alpha:
-            accept = self._bound_accepts.popleft()
-            free_slots = self.adu + self.alpha + 1 - accept.slot
-            if accept.count > free_slots:
-                accept, rest = accept.split(accept.slot + free_slots)
-                self._bound_accepts.appendleft(rest)
-            accepts.append(accept)
-        if not self._bound_accepts:
-            self._take_commands(accepts)
+        self._take_commands(accepts)
         for accept in accepts:
             self.in_flight.put(accept)
             self._in_flight_bytes += len(accept.values)

@@ -42,7 +42,7 @@ from paxos_twisted.consensus.events import (
     SteppedDown,
     Suspected,
 )
-from paxos_twisted.consensus.multipaxos.election import RECLAIM_LAG_SLOTS_MAX, Impairment, make_policy
+from paxos_twisted.consensus.multipaxos.election import Impairment, make_policy
 from paxos_twisted.consensus.multipaxos.learner import Learner
 from paxos_twisted.consensus.multipaxos.messages import (
     IMMEDIATE_TYPES,
@@ -152,9 +152,7 @@ class MultiPaxos(LogReplica):
         self._announced_adus: dict[NodeId, Slot] = {}  # The last `adu` that this leader has sent to each peer.
         self._last_reported_gap = NO_SLOT
         self._reports_needed_from_ms: int | None = 0  # See `_measure_lag`.
-        self._answered_heartbeats_ms: dict[
-            NodeId, int
-        ] = {}  # When the last heartbeat that each peer answered was sent.
+        self._answered_heartbeats_ms: dict[NodeId, int] = {}  # The send time of each peer's last answered heartbeat.
 
     # Input and output
 
@@ -274,16 +272,15 @@ class MultiPaxos(LogReplica):
         if self.disk is DiskState.FULL:
             return
         is_supported = self.election.should_promise(prepare.sender, self.now_ms, self.failure_detector.delay_ms)
-        # The margin allows for the slots that were decided while the Prepare was in flight.
-        is_lagging = self.adu - prepare.slot > 2 * RECLAIM_LAG_SLOTS_MAX * self.proposer.alpha
-        is_premature = is_lagging and self.election.is_passed_over(prepare.sender)
-        is_ignored = not is_supported or is_premature or self._is_far_behind(prepare.slot)
+        is_ignored = not is_supported or self._is_far_behind(prepare.slot)
         promise = None if is_ignored else acceptor.handle_prepare(prepare)
         if promise is None:
             if is_ignored or prepare.crnd <= acceptor.rnd:
                 self.outbox.send((prepare.sender,), Reject(self.node, acceptor.rnd, self.adu))
             return
         self._yield_to_round(prepare.crnd)
+        if self.settings.policy == "monarchical" and NO_NODE < self.election.leader < prepare.sender:
+            self._lose_leader("restore")
         self.election.on_promised(prepare.sender, self.now_ms)
         self.outbox.persist(PromiseRecord(prepare.crnd))
         self.outbox.send((prepare.sender,), promise)
@@ -731,20 +728,24 @@ class MultiPaxos(LogReplica):
         """Tell the policy whether `node` can lead: it is unsuspected and takes part in elections."""
         lag_ms = self.disk_lag_ms if node == self.node else self.peer_lag_ms.get(node, 0)
         is_eligible = node not in self.failure_detector.suspected and lag_ms != FULL_DISK_LAG_MS
-        lag_slots = self.adu - self.catch_up.peer_adus.get(node, self.adu)
-        trusted = self.election.on_eligibility(node, is_eligible, lag_slots)
-        is_returning = trusted == node == self.node  # It may have to catch up, so `_tick_role` starts phase 1.
-        if trusted is not None and not is_returning:
+        if (trusted := self.election.on_eligibility(node, is_eligible)) is not None:
             self._on_trust(trusted)
 
     def _on_trust(self, leader: NodeId) -> None:
-        """Handle the policy's choice of a new leader, before it has won a round [Lab: trust event]."""
-        if self.election.leader not in (NO_NODE, leader):
-            self._lose_leader("suspect" if leader < self.election.leader else "restore")
+        """Handle the policy's choice of a new leader, before it has won a round [Lab: trust event].
+
+        A working leader stays until it is preempted. If there is one, or a restarted node cannot tell yet, `_tick_role`
+        starts phase 1 after catch-up [rule 46].
+        """
+        election = self.election
+        if leader < election.leader:
+            self._lose_leader("suspect")
         if leader == self.node:
-            if self.role == FOLLOWER and self.has_started:
+            may_have_missed_leader = election.leader_rnd == NO_ROUND and self.round != NO_ROUND
+            is_vacant = election.leader in (NO_NODE, self.node) and not may_have_missed_leader
+            if is_vacant and self.role == FOLLOWER and self.has_started:
                 self._start_phase1()
-        elif self.role != FOLLOWER:
+        elif self.role == CANDIDATE or (self.role == LEADER and leader < self.node):
             self._step_down("round")
 
     def set_initial_leader(self, leader: NodeId) -> None:

@@ -9,7 +9,7 @@ from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, LinkState, StoredState
 from paxos_twisted.consensus.events import RecordRepaired, SlotSkipped
-from paxos_twisted.consensus.multipaxos import Accept, Learn, MultiPaxos, Prepare, Promise, Settings, Vote
+from paxos_twisted.consensus.multipaxos import Accept, Learn, MultiPaxos, Prepare, Promise, Proposer, Settings, Vote
 from paxos_twisted.consensus.multipaxos.election import YIELD_MS
 from paxos_twisted.consensus.multipaxos.messages import (
     CatchUpReply,
@@ -158,25 +158,6 @@ def test_bound_slots_are_merged_into_one_run() -> None:
     (accept,) = [message for message in drain(engine) if isinstance(message, Accept)]
     assert (accept.slot, accept.count) == (0, 100)
     assert accept.values == bytes(range(50)) + b"\xc0" + bytes(range(51, 100))
-
-
-def test_already_decided_bound_slots_are_not_reproposed() -> None:
-    # With alpha 1, slots 1 and 2 are still queued when the previous leader's notice advances adu past them. If they
-    # were proposed, they would stay in flight forever and delay other retransmissions.
-    engine = MultiPaxos(
-        LEADER, [FOLLOWER, OTHER_PEER, LEADER], Settings(policy="monarchical", alpha=1), random.Random(1)
-    )
-    engine.on_message(FOLLOWER, Accept(FOLLOWER, 1, 1, b"\x01\x02", 2))
-    engine.on_message(FOLLOWER, HeartbeatReply(FOLLOWER, stamp=0, adu=-1, first=0, lag_ms=0))
-    engine.on_tick(0)
-    drain(engine)
-    rnd = engine.proposer.crnd
-    engine.on_message(FOLLOWER, Promise(LEADER, FOLLOWER, rnd, (Vote(0, 1, b"\x00\x01\x02\x03", 4),)))
-    assert [message.slot for message in drain(engine) if isinstance(message, Accept)] == [0]
-    engine.on_message(FOLLOWER, Decided(FOLLOWER, 1, 2))
-    engine.on_message(FOLLOWER, Learn(FOLLOWER, 0, rnd))
-    assert [message.slot for message in drain(engine) if isinstance(message, Accept)] == [3]
-    assert [accept.slot for accept in engine.proposer.in_flight] == [3]
 
 
 def test_next_run_is_learned_even_if_longer_than_buffer() -> None:
@@ -516,12 +497,45 @@ def test_lagging_monarchical_successor_does_not_wait() -> None:
     assert engine.role == "candidate"
 
 
-@pytest.mark.parametrize(("adu", "leader", "answer"), [(0, OTHER_PEER, Reject), (95, LEADER, Promise)])
-def test_returning_monarch_is_supported_once_it_has_caught_up(adu: int, leader: NodeId, answer: type) -> None:
+def test_lagging_monarch_gets_a_promise() -> None:
+    """It has already raised its round, so a rejection would depose the leader without electing another."""
     engine = MultiPaxos(FOLLOWER, [1, 2, 3], Settings(policy="monarchical", alpha=1), random.Random(1))
     engine.on_link(LEADER, LinkState.REFUSED)
     engine.on_message(OTHER_PEER, Accept(OTHER_PEER, 0, 1002, bytes(100), 100, adu=99))
     drain(engine)
-    engine.on_message(LEADER, HeartbeatReply(LEADER, stamp=0, adu=adu, first=0, lag_ms=0))
-    engine.on_message(LEADER, Prepare(LEADER, adu + 1, 2003))
-    assert (engine.leader, list(map(type, drain(engine)))) == (leader, [answer])
+    engine.on_message(LEADER, Prepare(LEADER, 1, 2003))
+    assert list(map(type, drain(engine))) == [Promise]
+
+
+def test_alpha_1_reproposes_recovered_slots_in_one_accept() -> None:
+    proposer = Proposer(LEADER, 1, alpha=1)
+    proposer.propose(Batch(b"\x02", 1))
+    proposer.handle_promise(Promise(LEADER, LEADER, proposer.crnd, tuple(Vote(slot, 1, b"\x01") for slot in range(40))))
+    assert [(accept.slot, accept.count) for accept in proposer.take_accepts()] == [(0, 40)]
+
+
+def test_successor_leads_until_the_monarch_prepares() -> None:
+    successor, follower = engines = [make_engine(node, "monarchical") for node in (OTHER_PEER, FOLLOWER)]
+    for engine in engines:
+        engine.on_tick(0)
+        engine.on_link(LEADER, LinkState.REFUSED)
+        drain(engine)
+    successor.on_message(FOLLOWER, Promise(OTHER_PEER, FOLLOWER, successor.round, ()))
+    follower.on_message(OTHER_PEER, successor.make_heartbeat())
+    for engine in engines:
+        engine.on_message(LEADER, HeartbeatReply(LEADER, stamp=0, adu=-1, first=0, lag_ms=0))
+        assert engine.leader == OTHER_PEER
+        engine.on_message(LEADER, Prepare(LEADER, 0, 2003))
+        assert (engine.role, engine.leader) == ("follower", LEADER)
+
+
+@pytest.mark.parametrize("contact", [Accept(3, 1001, 1003, b"\x01"), Prepare(3, 0, 1003)], ids=["known", "unknown"])
+def test_returning_node_that_suspects_a_higher_one_does_not_depose_the_leader(contact: Accept | Prepare) -> None:
+    engine = MultiPaxos(4, [1, 2, 3, 4, 5], Settings(policy="monarchical"), random.Random(1))
+    engine.on_tick(0)
+    engine.on_message(3, contact)
+    for peer in 1, 2, 3:
+        engine.on_message(peer, HeartbeatReply(peer, stamp=0, adu=1000, first=0, lag_ms=0))
+    engine.on_link(5, LinkState.REFUSED)
+    engine.on_tick(20)
+    assert engine.role == "follower"

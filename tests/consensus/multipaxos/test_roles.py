@@ -534,11 +534,9 @@ def test_promise_of_an_acceptor_that_has_compacted_missing_slots_does_not_count(
     assert proposer.handle_promise(Promise(node_id(2), node_id(3), 2, (), first=0)) == []
 
 
-def test_bound_run_is_proposed_one_undecided_slot_at_a_time_without_pipelining() -> None:
+def test_already_decided_bound_slots_are_not_reproposed() -> None:
     proposer = Proposer(node_id(2), 3)
     proposer.handle_promise(make_promise(2, 2))
     proposer.handle_promise(Promise(node_id(2), node_id(1), 2, (Vote(0, 1, V1 + V2 + V3, 3),)))
     proposer.advance(0)
-    assert proposer.take_accepts() == make_accepts(2, (1, V2))
-    proposer.advance(1)
-    assert proposer.take_accepts() == make_accepts(2, (2, V3))
+    assert proposer.take_accepts() == [Accept(node_id(2), 1, 2, V2 + V3, 2)]
