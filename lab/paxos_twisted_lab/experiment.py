@@ -556,17 +556,17 @@ class Experiment:
         return leaders[0]
 
     async def _wait_for_monarch(self) -> None:
-        """Under the monarchical policy, give the highest healthy ID time to catch up and reclaim leadership."""
+        """Under the monarchical policy, wait until the highest healthy ID, or a higher one, leads."""
         config = self.backend.config
         if config.shared.engine != "multipaxos" or config.settings.policy != "monarchical":
             return
-        monarch = max(set(config.members) - self._faulted_nodes(), default=None)
+        monarch = max(set(config.members) - self._faulted_nodes(), default=0)
 
         async def is_leading() -> bool:
-            return (await self._wait_for_leader())[0] == monarch
+            return (await self._wait_for_leader())[0] >= monarch  # Some faults, such as a delay, depose no leader.
 
-        with contextlib.suppress(ClusterError):
-            await self._poll_until(is_leading, RECOVERY_TIMEOUT_S, "", STATUS_POLL_INTERVAL_S)
+        problem = f"node {monarch} has not reclaimed leadership"
+        await self._poll_until(is_leading, RECOVERY_TIMEOUT_S, problem, STATUS_POLL_INTERVAL_S)
 
     async def _wait_until_served(self, reply_counts: Sequence[int]) -> None:
         load = self.load

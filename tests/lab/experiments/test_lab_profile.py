@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from paxos_twisted.server.peers.faults import parse_rule
+from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.checkers import check_leader_changes
 from paxos_twisted_lab.experiment import Experiment, run_script
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, run_crash_test
@@ -56,9 +58,48 @@ def test_returning_leader_catches_up_before_it_reclaims_leadership(tmp_path: Pat
     run_simulated(tmp_path, script, profile="lab")
 
 
+@pytest.mark.parametrize("delay_ms", [50, 150])
+def test_distant_monarch_takes_over_once_within_a_few_round_trips(tmp_path: Path, delay_ms: int) -> None:
+    async def script(experiment: Experiment) -> None:
+        backend = experiment.backend
+        assert isinstance(backend, SimulatedBackend)
+        load = await experiment.start(clients=1, keys=5)
+        impact = await experiment.inject("kill-leader", until_served=True)
+        backend.cluster.add_rule(parse_rule(f"3<->* delay={delay_ms}ms"))
+        healed_ns = backend.now_ns()
+        await backend.heal(impact.injected)
+        await experiment.sleep(4)
+        events = await backend.fetch_events()
+        assert [event.node for event in events if event.event == "promised" and event.time_ns > healed_ns] == [3]
+        assert load.longest_wait_ms(healed_ns, backend.now_ns()) < 12 * delay_ms
+        await experiment.verify(resume=False)
+
+    run_simulated(tmp_path, script, profile="lab")
+
+
+def test_healing_fails_if_the_monarch_never_leads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(experiment: Experiment) -> None:
+        await experiment.start(clients=1, keys=5)
+        impact = await experiment.inject("kill-leader", until_served=True)
+        monkeypatch.setattr("paxos_twisted.consensus.multipaxos.election.RECLAIM_LAG_SLOTS_MAX", -(10**6))
+        monkeypatch.setattr("paxos_twisted_lab.experiment.RECOVERY_TIMEOUT_S", 2)
+        with pytest.raises(ClusterError, match="node 3 has not reclaimed leadership"):
+            await experiment.heal(impact)
+        await experiment.verify(resume=False)
+
+    run_simulated(tmp_path, script, profile="lab")
+
+
 def test_stall_at_healing_fails_the_timing_verdict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.consensus.multipaxos.election.RECLAIM_LAG_SLOTS_MAX", 10**6)
-    monkeypatch.setattr("paxos_twisted.consensus.multipaxos.replica.RECLAIM_LAG_SLOTS_MAX", 10**6)
+    heal = SimulatedBackend.heal
+
+    async def heal_after_stall(self: SimulatedBackend, injected: InjectedFault) -> None:
+        self.cluster.pause(1)
+        await experiment.sleep(3)
+        self.cluster.resume(1)
+        await heal(self, injected)
+
+    monkeypatch.setattr(SimulatedBackend, "heal", heal_after_stall)
     backend = SimulatedBackend(1, tmp_path, profile="lab")
     experiment = Experiment(backend, "experiment", "An experiment", 1)
     script = partial(run_crash_test, spec=SCENARIOS["leader-killed"]._replace(after_replies=20))
