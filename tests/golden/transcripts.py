@@ -13,6 +13,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import groupby
 from select import select
 from time import monotonic, sleep
 from typing import Any
@@ -350,7 +351,10 @@ def decode_response(path: str, response_body: bytes) -> Any:
     if path == "/status":
         return msgspec.json.decode(response_body)
     if path == "/admin/archive":
-        return decode(response_body[4:])
+        segment = decode(response_body[4:])
+        # Whether the client's retry takes a second slot depends on the version, but is not part of the format.
+        segment[4] = [next(copies) for _, copies in groupby(segment[4], key=lambda entry: entry[1]["body"])]
+        return segment
     return [decode(record) for record in FrameReader(1 << 24).feed(response_body)]
 
 
