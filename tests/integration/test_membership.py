@@ -173,7 +173,7 @@ def test_cluster_resizes_from_three_to_five_to_seven_to_three(tmp_path: Path) ->
         )
         assert 'paxos_peer_up{peer="7"}' in cluster.apis[NODE_1].metrics()
         cluster.stop(NODE_1, NODE_3)
-        with pytest.raises(ClusterError, match=r"running and have the data \(only 2\)"):
+        with pytest.raises(ClusterError, match=r"reachable from here and have the data \(only 2\)"):
             change_members("remove", *new_nodes)
         assert change_members("remove", 1, 2, 3, 4) == 3
         assert check_output("bankclient", "--config", path, "balance", 17) == "account 17: balance 300\n"
