@@ -126,6 +126,7 @@ INJECTED_BUGS = [
         if "paxos_twisted.server" in sys.orig_argv:
             from paxos_twisted.statemachine.sessions import SessionManager
             SessionManager.find = lambda self, command: None
+            SessionManager.peek = lambda self, commands: {}
         """,
         ("--fault", "kill-leader", "--rounds", 60),  # Enough rounds for a client to retry an applied command.
         id="no deduplication",
