@@ -298,9 +298,9 @@ class Application(ABC):
             op: An instance of `op_type`.
 
         Returns:
-            True by default.
+            By default, True unless the type of `op` is in `read_types`.
         """
-        return True
+        return type(op) not in self.read_types
 
     def would_grow_state(self, op: Any) -> bool:
         """Return whether `op` would grow the current state.

@@ -345,6 +345,7 @@ class ReplicatedState:
         except Exception as error:
             cached = self._handle_failure(command, error).value
             result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
+            self._recent_reads.pop(_encode((command.client, command.seq)), None)
         if should_cache:
             self.checksum += checksum_effects(command.client + command.seq, cached, undo_log)
             if claimed is None:

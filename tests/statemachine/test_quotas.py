@@ -19,6 +19,7 @@ from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyV
 from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES, STATE_QUOTA_OVERSHOOT_MIB
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Barrier, Command, UserChange, wrap_in_array
+from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     compute_snapshot_digest,
@@ -72,6 +73,30 @@ def test_full_store_allows_reads_updates_and_deletes(is_ordered: bool) -> None:
     replica.trigger_quota_check()
     assert not replica.state.is_full
     assert replica.execute(Put("new", b"")) != "quota"
+
+
+def test_full_application_without_quota_hooks_serves_logged_reads() -> None:
+    class Store(KeyValueStore):
+        may_grow_state = Application.may_grow_state
+        would_grow_state = Application.would_grow_state
+
+    replica = Replica(Store(), 1)
+    replica.execute(Put("a", b"1" * 200))
+    replica.trigger_quota_check()
+    assert replica.execute(Put("b", b"1")) == "quota"
+    assert replica.execute(Get("a")) == Value(b"1" * 200)
+
+
+def test_retry_of_rejected_read_needs_another_slot() -> None:
+    class Store(KeyValueStore):
+        def would_grow_state(self, op: Any) -> bool:
+            return True
+
+    replica = Replica(Store(), 1)
+    replica.execute(Put("a", b"1" * 200))
+    replica.trigger_quota_check()
+    assert replica.execute(Get("a")) == "quota"
+    assert replica.state.find_applied([Command(ClientId(1), -1, replica.seq, replica.seq, Get("a"))]) == {}
 
 
 def test_quota_overshoot_is_bounded() -> None:
