@@ -83,6 +83,10 @@ class Backend(Protocol):
         """Return the metrics of those `nodes` that respond, in the Prometheus text format."""
         ...
 
+    async def save_recordings(self) -> None:
+        """Keep the nodes' current recordings, so that `export_recording` can show a node that has since crashed."""
+        ...
+
     async def export_recording(self) -> str:
         """Return an HTML page that replays recent activity, or "" if no recording is available."""
         ...

@@ -228,7 +228,11 @@ class Experiment:
             spec = faults.get_fault_spec(self.backend.config.shared.engine, name)
         except KeyError:
             raise UnsupportedFaultError(f"unknown fault {name!r}; choose from {', '.join(faults.FAULTS)}") from None
-        leader, rnd = await self._wait_for_leader()
+        with self.load.reserve_requests():
+            leader, rnd = await self._wait_for_leader()
+            # A crash would discard the node's event log and recording.
+            self.observations.add_events(await self.backend.fetch_events())
+            await self.backend.save_recordings()
         targets = self._choose_targets(spec.target, leader)
         options = dict(spec.options)
         if spec.target == faults.MAJORITY:
@@ -236,7 +240,6 @@ class Experiment:
         fault = Fault(spec.kind, targets, options)
         if reason := self.backend.unsupported_reason(fault):
             raise UnsupportedFaultError(reason)
-        self.observations.add_events(await self.backend.fetch_events())  # A crash would discard the node's event log.
         injected = await self.backend.inject(fault)
         if resume:
             self.load.run()

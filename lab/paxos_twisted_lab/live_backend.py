@@ -97,7 +97,6 @@ class LiveBackend:
         return {node: text for node, text in responses.items() if isinstance(text, str)}
 
     async def save_recordings(self) -> None:
-        """Save the nodes' flight recordings before a fault, because a crash discards them."""
         self._saved_recordings = await deferToThread(self._fetch_recordings)
         await deferLater(self.clock, SETTLE_DELAY_S)
 

@@ -6,7 +6,8 @@ resume, and return the history recorded since the previous pause.
 
 import tempfile
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -163,6 +164,19 @@ class Load:
         self.is_paused = True
         return DeferredList([client.when_idle() for client in self.clients]).addCallback(lambda _: None)
 
+    @contextmanager
+    def reserve_requests(self) -> Iterator[None]:
+        """Keep half of each client's remaining requests until the block ends, so that a finite load outlasts it."""
+        for client in self.clients:
+            client.limit = self.requests and (client.issued + self.requests) // 2
+        try:
+            yield
+        finally:
+            for client in self.clients:
+                is_held, client.limit = client.issued == client.limit, self.requests
+                if is_held and not self.is_paused:
+                    client.fill_pipeline()
+
     async def audit(self) -> list[AnyOperation]:
         """Read the whole state while the clients are paused, and return the recorded read operations.
 
@@ -273,6 +287,8 @@ class _Client:
         """Round-trip times of successful requests, excluding audit reads."""
         self.max_gap_ns = 0
         self.issued = 0
+        self.limit = load.requests
+        """The value of `issued` at which the client stops, or None."""
         self.in_flight = 0
         self.in_doubt = False
         self._load = load
@@ -312,7 +328,7 @@ class _Client:
 
     def _send_next(self) -> None:
         load = self._load
-        if self.issued != load.requests:
+        if self.issued != self.limit:
             self.issued += 1
             self._submit(load.generator.generate(load.rng.random, load.profile, self._process))
 

@@ -79,7 +79,6 @@ class LocalBackend(LiveBackend):
         return "" if fault.kind in supported else f"the processes backend does not support the fault {fault.kind!r}"
 
     async def inject(self, fault: Fault) -> InjectedFault:
-        await self.save_recordings()
         start_ns = self.now_ns()
         if fault.kind in SIGNALS:
             for index, node in enumerate(fault.nodes):

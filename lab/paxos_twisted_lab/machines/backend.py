@@ -178,7 +178,6 @@ class RemoteBackend(LiveBackend):
         return "" if fault.kind in supported else f"the remote backend does not support the fault {fault.kind!r}"
 
     async def inject(self, fault: Fault) -> InjectedFault:
-        await self.save_recordings()
         start_ns = self.now_ns()
         self._unhealed += 1
         if fault.kind == LEADER_TRANSFER or self._is_message_fault(fault):

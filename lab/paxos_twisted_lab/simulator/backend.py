@@ -134,6 +134,9 @@ class SimulatedBackend:
         del nodes
         return {}
 
+    async def save_recordings(self) -> None:
+        pass
+
     async def export_recording(self) -> str:
         return ""
 

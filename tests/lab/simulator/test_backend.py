@@ -39,6 +39,33 @@ def test_demo_passes(tmp_path: Path) -> None:
     assert report.leader_changes == 1
 
 
+@pytest.mark.parametrize(
+    "script",
+    [partial(demo, clients=1, requests=500, kill_at=250), partial(run_crash_test, spec=SCENARIOS["leader-killed-lab"])],
+    ids=["demo", "failover test"],
+)
+def test_fault_hits_finite_load_despite_slow_controller(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: Callable[[Experiment], Awaitable[Any]]
+) -> None:
+    completed_at_fault = []
+
+    async def run_slowly(experiment: Experiment) -> None:
+        fetch_events = experiment.backend.fetch_events
+
+        async def fetch_events_slowly() -> Any:
+            await experiment.sleep(5)
+            return await fetch_events()
+
+        monkeypatch.setattr(experiment.backend, "fetch_events", fetch_events_slowly)
+        monkeypatch.setattr(
+            experiment.reporter, "on_injected", lambda _: completed_at_fault.append(experiment.load.completed)
+        )
+        await script(experiment)
+
+    run_simulated(tmp_path, run_slowly)
+    assert 250 <= completed_at_fault[0] < 400
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("engine", "application"),
