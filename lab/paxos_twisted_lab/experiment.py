@@ -240,7 +240,8 @@ class Experiment:
         fault = Fault(spec.kind, targets, options)
         if reason := self.backend.unsupported_reason(fault):
             raise UnsupportedFaultError(reason)
-        injected = await self.backend.inject(fault)
+        with self.load.reserve_requests():  # A separate block, so that requests are in flight when the fault begins.
+            injected = await self.backend.inject(fault)
         if resume:
             self.load.run()
         reply_counts = self.load.count_replies()

@@ -44,19 +44,20 @@ def test_demo_passes(tmp_path: Path) -> None:
     [partial(demo, clients=1, requests=500, kill_at=250), partial(run_crash_test, spec=SCENARIOS["leader-killed-lab"])],
     ids=["demo", "failover test"],
 )
+@pytest.mark.parametrize("slow_step", ["save_recordings", "inject"])
 def test_fault_hits_finite_load_despite_slow_controller(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: Callable[[Experiment], Awaitable[Any]]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: Callable[[Experiment], Awaitable[Any]], slow_step: str
 ) -> None:
     completed_at_fault = []
 
     async def run_slowly(experiment: Experiment) -> None:
-        fetch_events = experiment.backend.fetch_events
+        method = getattr(experiment.backend, slow_step)
 
-        async def fetch_events_slowly() -> Any:
+        async def call_slowly(*args: Any) -> Any:
             await experiment.sleep(5)
-            return await fetch_events()
+            return await method(*args)
 
-        monkeypatch.setattr(experiment.backend, "fetch_events", fetch_events_slowly)
+        monkeypatch.setattr(experiment.backend, slow_step, call_slowly)
         monkeypatch.setattr(
             experiment.reporter, "on_injected", lambda _: completed_at_fault.append(experiment.load.completed)
         )
