@@ -234,7 +234,7 @@ This lets a client pipeline large reads (256 values of 64 KiB) without being dis
 """
 
 CLIENT_MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Maximum memory for all inbound connections: partial frames, queued requests, unsent replies and events.
+"""Maximum memory for all authenticated clients: partial frames, queued requests, unsent replies and events.
 
 Above it, connections are evicted, starting with idle ones that use the most memory. See
 `paxos_twisted.server.connection_limits`.
@@ -259,7 +259,10 @@ HANDSHAKE_BYTES_MAX: Final = 4096
 """Maximum size of a connection's first frame, which bounds memory use before authentication."""
 
 HANDSHAKES_MAX: Final = 512
-"""Maximum number of connections that are still in the handshake. A new one evicts the oldest."""
+"""Maximum number of connections that are still in the handshake. The address with the most loses its oldest."""
+
+UNAUTHENTICATED_POOL_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Maximum memory for the buffers of unauthenticated and closing connections."""
 
 LINGER_S: Final = 1.0
 """Time that the remote end has to read a final error message before the connection is aborted."""

@@ -19,6 +19,7 @@ import re
 import stat
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
@@ -48,6 +49,9 @@ USER_NAME_PATTERN: Final = re.compile(rf"(?!{CA_NAME}$|{NODE}-)[a-z0-9][a-z0-9._
 
 NO_CHECK_TIME: Final = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME. Expiry is checked by `Identity.verify`, which gives nodes a grace period."""
+
+NO_RX_CERTIFICATE_COMPRESSION: Final = 1 << 34
+"""An option of OpenSSL 3.2. A compressed certificate chain would evade the limit on the size of a handshake."""
 
 VERIFY_FLAGS: Final = NO_CHECK_TIME | 0x80000  # X509_V_FLAG_PARTIAL_CHAIN
 """OpenSSL's verification flags. Partial chains allow an intermediate CA to be the trust anchor."""
@@ -502,8 +506,7 @@ def load_credentials(file: Path) -> Credentials:
         _check_unchanged(file, file_stats)
         anonymous = ANONYMOUS._replace(cluster=anchors[0].trust_domain)
         return Credentials(file, anonymous, math.inf, client_context, anchors, revoked, token)
-    server_context, etcd_context = _make_server_context(ca_pem), _make_server_context(ca_pem)
-    etcd_context.minimum_version = ssl.TLSVersion.TLSv1_2  # Early 3.5 releases of etcd's Go client lack TLS 1.3.
+    server_context, etcd_context = _make_server_context(ca_pem), make_etcd_context(ca_pem)
     etcd_context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
     try:
         for context in client_context, server_context, etcd_context:
@@ -541,7 +544,8 @@ def _make_context(protocol: int, ca_pem: bytes) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= VERIFY_FLAGS
     context.set_ecdh_curve("prime256v1")  # OpenSSL 3.0's default makes handshakes two to three times slower.
-    context.load_verify_locations(cadata=ca_pem.decode("ascii"))
+    if ca_pem:
+        context.load_verify_locations(cadata=ca_pem.decode("ascii"))
     return context
 
 
@@ -550,6 +554,16 @@ def _make_server_context(ca_pem: bytes) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_OPTIONAL  # A client may present a token instead.
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
     context.num_tickets = 0  # A resumed session could outlive a change of certificates.
+    if ssl.OPENSSL_VERSION_INFO >= (3, 2):
+        with suppress(OverflowError):  # Python 3.11 on 32-bit hosts.
+            context.options |= NO_RX_CERTIFICATE_COMPRESSION
+    return context
+
+
+def make_etcd_context(ca_pem: bytes = b"") -> ssl.SSLContext:
+    """Create a server context with the etcd port's protocol settings, but without a certificate."""
+    context = _make_server_context(ca_pem)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2  # Early 3.5 releases of etcd's Go client lack TLS 1.3.
     return context
 
 

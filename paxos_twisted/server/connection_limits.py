@@ -6,18 +6,19 @@ New connections are always accepted. At a limit, the node evicts an existing con
     unauthenticated    the oldest (this pool also holds closing connections)
     clients            the least recently active
     operators          none; additional operators count as clients
-    total memory       the least recently active of those that use more than half an equal share
+    memory             the least recently active of those that use more than half an equal share
 
-With several users, the evicted connection belongs to the user with the highest usage. Operators authenticate with the
-operator's certificate or token. Authenticated peers are exempt, since each has one inbound connection.
+The evicted connection belongs to the owner with the highest usage. The owner is the user or, before authentication, the
+port and the source address. Unauthenticated connections have a memory budget of their own, so they never displace
+clients. Operators authenticate with the operator's certificate or token. Authenticated peers are exempt, since each has
+one inbound connection.
 
 Memory is not tracked per frame. The limiter counts total traffic and measures usage after every sixteenth of the
 budget, which bounds how much the buffers can grow between checks.
 """
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable, MutableMapping
-from operator import attrgetter
+from collections.abc import Callable, Hashable, Iterable, MutableMapping
 from typing import Final, Protocol
 
 from twisted.logger import Logger
@@ -28,6 +29,7 @@ from paxos_twisted.common.limits import (
     DESCRIPTORS_RESERVED,
     HANDSHAKES_MAX,
     OPERATOR_CONNECTIONS_MAX,
+    UNAUTHENTICATED_POOL_BYTES_MAX,
 )
 from paxos_twisted.statemachine.users import select_evictions
 
@@ -75,14 +77,14 @@ class RejectionLog:
             _log.warn("closing connection: {text}", text=detail)
 
 
-class ConnectionLru(OrderedDict[Connection, None]):
-    """A pool of connections, ordered from least to most recently active."""
+class ConnectionLru(OrderedDict[Connection, Hashable]):
+    """A pool of connections and their owners, ordered from least to most recently active."""
 
     def __init__(self, name: str, capacity: int) -> None:
         super().__init__()
         self.name = name
         self.capacity = capacity
-        self.counts_by_user: Counter[int] = Counter()
+        self.counts_by_owner: Counter[Hashable] = Counter()
 
 
 class ConnectionLimiter:
@@ -105,42 +107,52 @@ class ConnectionLimiter:
         """Callback that yields (connection, bytes) for queued requests, sessions and subscriptions."""
         self._rejections = rejections
 
-    def admit(self, connection: Connection, pool: ConnectionLru, user_id: int = 0) -> None:
-        """Move a connection into `pool`, evicting another connection if the pool is full."""
-        self.release(connection)
-        if len(pool) >= pool.capacity:
-            ((heaviest_user, _),) = pool.counts_by_user.most_common(1)
-            victim = next(candidate for candidate in pool if candidate.user_id == heaviest_user)
-            detail = f"evicted idle connection {victim.address}: {pool.name} pool is full (limit {pool.capacity})"
-            self._evict(victim, "full", detail)
-        pool[connection] = None
-        pool.counts_by_user[user_id] += 1
-        connection.pool, connection.user_id = pool, user_id
+    def admit_unauthenticated(self, connection: Connection) -> None:
+        """Move a new or closing connection into its pool."""
+        host = connection.address.rpartition(":")[0]
+        self._admit(connection, self.unauthenticated, (type(connection), host))  # Each port has its own class.
 
     def admit_client(self, connection: Connection, user_id: int, *, is_verified: bool) -> None:
         """Move a client's connection into its pool. Without TLS, nothing is verified and there are no operators."""
         use_operator_pool = is_verified and not user_id and len(self.operators) < self.operators.capacity
-        self.admit(connection, self.operators if use_operator_pool else self.clients, user_id)
+        connection.user_id = user_id
+        self._admit(connection, self.operators if use_operator_pool else self.clients, user_id)
+
+    def _admit(self, connection: Connection, pool: ConnectionLru, owner: Hashable) -> None:
+        self.release(connection)
+        counts = pool.counts_by_owner
+        if len(pool) >= pool.capacity:
+            highest_count = max(counts.values())
+            victim = next(candidate for candidate in pool if counts[pool[candidate]] == highest_count)
+            detail = f"evicted idle connection {victim.address}: {pool.name} pool is full (limit {pool.capacity})"
+            self._evict(victim, "full", detail)
+        pool[connection] = owner
+        counts[owner] += 1
+        connection.pool = pool
 
     def release(self, connection: Connection) -> None:
         """Remove a connection from its pool, if it is in one."""
-        if connection.pool is not None:
-            del connection.pool[connection]
-            connection.pool.counts_by_user[connection.user_id] -= 1
+        if (pool := connection.pool) is not None:
+            owner = pool.pop(connection)
+            pool.counts_by_owner[owner] -= 1
+            if not pool.counts_by_owner[owner]:
+                del pool.counts_by_owner[owner]
             connection.pool = None
 
     def enforce_memory_limit(self) -> None:
-        """Evict connections until their total memory usage is within the budget."""
+        """Evict connections until their memory usage is within the budgets."""
         self.bytes_since_check = 0
-        usage = {
-            candidate: candidate.buffered_bytes
-            for pool in (self.unauthenticated, self.clients, self.operators)
-            for candidate in pool
-        }
-        for connection, size in self.external_memory_usage():
+        self._evict_excess({**self.unauthenticated}, (), UNAUTHENTICATED_POOL_BYTES_MAX)
+        self._evict_excess({**self.clients, **self.operators}, self.external_memory_usage(), CLIENT_MEMORY_BYTES_MAX)
+
+    def _evict_excess(
+        self, owners: dict[Connection, Hashable], external_usage: Iterable[tuple[Connection, int]], bytes_max: int
+    ) -> None:
+        usage = {connection: connection.buffered_bytes for connection in owners}
+        for connection, size in external_usage:
             if connection in usage:
                 usage[connection] += size
-        for victim in select_evictions(usage, attrgetter("user_id"), CLIENT_MEMORY_BYTES_MAX):
+        for victim in select_evictions(usage, owners.get, bytes_max):
             self._evict(
                 victim, "memory", f"evicted {victim.address} ({usage[victim]} bytes): client memory limit reached"
             )

@@ -106,6 +106,11 @@ class FrameConnection(protocol.Protocol):
 
     # Called by the handler
 
+    def set_authenticated(self) -> None:
+        """Lift the TLS layer's limits for unauthenticated clients, if there is such a layer."""
+        if (set_authenticated := getattr(self.transport, "set_authenticated", None)) is not None:
+            set_authenticated()
+
     def send(self, payload: bytes) -> None:
         """Queue a frame for the end of this turn. This never raises, and does nothing on a closing connection."""
         if not self.is_open:
@@ -135,7 +140,7 @@ class FrameConnection(protocol.Protocol):
             self.send(payload)
         self.is_open = False
         if self.pool is not None:
-            self._limiter.admit(self, self._limiter.unauthenticated)
+            self._limiter.admit_unauthenticated(self)
         transport = self._tcp_transport
         transport.unregisterProducer()
         if self._pending:

@@ -70,8 +70,7 @@ class _HandshakeHandler:
         self._has_hello = False
 
     def on_connection_made(self) -> None:
-        limiter = self._connections.limiter
-        limiter.admit(self.connection, limiter.unauthenticated)
+        self._connections.limiter.admit_unauthenticated(self.connection)
         self._timer = self._connections.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_timeout)
 
     def on_frames(self, frames: Iterator[bytes]) -> None:
@@ -88,6 +87,7 @@ class _HandshakeHandler:
             return
         handler = self._router.route(self.connection, hello)
         if handler is not None:
+            self.connection.set_authenticated()
             self.connection.handler = handler
             handler.on_frames(frames)
 

@@ -16,7 +16,9 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.server.assemble import NodeComponents, NodeNetwork
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.server.listener import Listener, make_plaintext_rejection
-from paxos_twisted.transport.tls import TlsScheduler, TlsServerFactory
+from paxos_twisted.transport.cpu_budget import CpuBudget
+from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
+from paxos_twisted.transport.tls import PortLimits, TlsServerFactory
 
 log = Logger()
 
@@ -74,9 +76,8 @@ class ListenerService(Service):
         self.address = address
         self.port: IListeningPort | None = None
         """The listening port, while it is open."""
-        self.handshakes = TlsScheduler(network.connections.clock, self._is_exempt_from_rate_limit)
-        """The TLS handshake scheduler, which the HTTP port shares."""
         self.connections = network.connections
+        self._rate_limiter = HandshakeRateLimiter(network.connections.clock, self._is_exempt_from_rate_limit)
         self._node = node
         self._network = network
         self._lifecycle = lifecycle
@@ -111,11 +112,15 @@ class ListenerService(Service):
         assert self._listener is not None
         factory: Factory[Protocol] = self._listener
         if (identity := self._network.identity) is not None:
-            factory = TlsServerFactory(factory, identity, self.handshakes, make_plaintext_rejection(self._node))
+            factory = TlsServerFactory(factory, identity, self.make_port_limits(), make_plaintext_rejection(self._node))
         return self._network.sockets.listen(address, factory)
 
+    def make_port_limits(self) -> PortLimits:
+        """Create the limits for one of the node's TLS ports."""
+        return PortLimits(CpuBudget(self.connections.clock), self._rate_limiter)
+
     def _is_exempt_from_rate_limit(self, principal: Principal | None) -> bool:
-        return self._listener is None or self._listener.router.clients.authenticator.is_operator(principal)
+        return self._listener is not None and self._listener.router.clients.authenticator.is_operator(principal)
 
 
 def _owns_node_id(driver: Driver) -> bool:

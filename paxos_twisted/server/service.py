@@ -129,7 +129,9 @@ def make_node(
         from paxos_twisted.server.etcd.api import EtcdApi  # noqa: PLC0415  # These need the etcd extra.
         from paxos_twisted.server.etcd.port import EtcdService  # noqa: PLC0415
 
-        front_ends.append(EtcdService(etcd_address, EtcdApi, network, listener.handshakes, lifecycle, monitor.registry))
+        front_ends.append(
+            EtcdService(etcd_address, EtcdApi, network, listener.make_port_limits(), lifecycle, monitor.registry)
+        )
     replica = ReplicaService(
         factory, reactor, lifecycle, storage, (monitor, listener, peers, *front_ends), tune_gc=tune_gc
     )
@@ -149,7 +151,7 @@ def make_node(
         site = make_node_site(config, node.id, connections, status, admin_api, monitor)
         abort_requests = site.abort_requests
         if identity is not None:
-            site = OptionalTlsServerFactory(site, identity, listener.handshakes)
+            site = OptionalTlsServerFactory(site, identity, listener.make_port_limits())
         auxiliaries.append(WebService(network.sockets, http_address, site, abort_requests, lifecycle.fail))
     auxiliaries.append(LagProbe(reactor, monitor.metrics.reactor_lag.observe))
     notifier = SystemdNotifier(environ or {})

@@ -13,7 +13,7 @@ any suffix, as in "account *". `ALL_PERMISSIONS` matches everything.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from hashlib import sha256
 from typing import Final, Literal, TypeVar
 
@@ -117,7 +117,9 @@ def make_session_id(user_id: int, random_bits: int) -> ClientId:
     return ClientId(CLIENT_ID_MAX + 1 | user_id << RANDOM_BITS | random_part if user_id else random_bits)
 
 
-def select_evictions(usage: Mapping[Holder, int], get_user: Callable[[Holder], int], capacity: int) -> Iterator[Holder]:
+def select_evictions(
+    usage: Mapping[Holder, int], get_user: Callable[[Holder], Hashable], capacity: int
+) -> Iterator[Holder]:
     """Yield the sessions or connections to evict until the rest fit in `capacity`.
 
     Each victim belongs to the user with the largest total. It is that user's first entry in `usage` that is at least
@@ -126,8 +128,8 @@ def select_evictions(usage: Mapping[Holder, int], get_user: Callable[[Holder], i
     total = sum(usage.values())
     if total <= capacity:
         return
-    sizes: Counter[int] = Counter()
-    holders: dict[int, dict[Holder, int]] = {}
+    sizes: Counter[Hashable] = Counter()
+    holders: dict[Hashable, dict[Holder, int]] = {}
     for holder, size in usage.items():
         sizes[get_user(holder)] += size
         holders.setdefault(get_user(holder), {})[holder] = size

@@ -1,7 +1,8 @@
-"""Per-address rate limit for TLS handshakes, each of which costs as much CPU as a hundred commands.
+"""Per-address rate limit for the TLS handshakes of users, each of which costs as much CPU as a hundred commands.
 
 Each address has a leaky bucket that fills when one of its connections closes early. Charging on close lets any number
 of long-lived clients connect at once, and lets the node exempt peers and the operator once they have authenticated.
+Connections that never authenticate are limited by `paxos_twisted.transport.cpu_budget` instead.
 """
 
 from collections.abc import Callable
@@ -20,9 +21,6 @@ LONG_LIVED_S: Final = 60.0
 
 HANDSHAKE_COST_S: Final = 0.05
 """Drain time that a short-lived connection adds to its bucket, which allows 20 per second."""
-
-PROBE_COST_S: Final = 0.01
-"""Drain time for a connection without a handshake, such as a port scan or a plaintext HTTP request."""
 
 THRESHOLD_S: Final = 10.0
 """Bucket level above which an address is throttled: a burst of 200 handshakes."""
@@ -52,8 +50,8 @@ class HandshakeRateLimiter:
     """
 
     def __init__(self, clock: IReactorTime, is_exempt: Callable[[Principal | None], bool]) -> None:
-        self._is_exempt = is_exempt
-        self._clock = clock
+        self.is_exempt = is_exempt
+        self.clock = clock
         self._buckets: dict[str, _Bucket] = {}
 
     def try_accept(self, host: str) -> bool:
@@ -61,7 +59,7 @@ class HandshakeRateLimiter:
 
         A throttled host is allowed one connection per `ACCEPT_INTERVAL_S`, and a True result consumes that allowance.
         """
-        bucket, now = self._buckets.get(host), self._clock.seconds()
+        bucket, now = self._buckets.get(host), self.clock.seconds()
         if bucket is None or bucket.empty_at - now <= THRESHOLD_S:
             return True
         if now < bucket.next_accept_at:
@@ -71,13 +69,12 @@ class HandshakeRateLimiter:
         bucket.next_accept_at = now + ACCEPT_INTERVAL_S
         return True
 
-    def record_close(self, host: str, opened_at: float, principal: Principal | None, is_probe: bool) -> None:
+    def record_close(self, host: str, opened_at: float, principal: Principal | None) -> None:
         """Charge `host` for a closed connection, unless it was long-lived or its principal is exempt."""
-        now = self._clock.seconds()
-        if now - opened_at >= LONG_LIVED_S or self._is_exempt(principal):
+        now = self.clock.seconds()
+        if now - opened_at >= LONG_LIVED_S or self.is_exempt(principal):
             return
         bucket = self._buckets[host] = self._buckets.pop(host, _Bucket())
-        cost_s = PROBE_COST_S if is_probe else HANDSHAKE_COST_S
-        bucket.empty_at = min(max(bucket.empty_at, now) + cost_s, now + CAPACITY_S)
+        bucket.empty_at = min(max(bucket.empty_at, now) + HANDSHAKE_COST_S, now + CAPACITY_S)
         if len(self._buckets) > ADDRESSES_MAX:
             del self._buckets[next(iter(self._buckets))]

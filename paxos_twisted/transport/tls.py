@@ -1,21 +1,18 @@
 """Mutually authenticated TLS for Twisted, on the standard library's `ssl`.
 
 OpenSSL performs the handshake and the encryption, and checks the CA's signature. This module adds the check of the
-peer's name, expiry and revocation (see `paxos_twisted.security.identity`), and limits the rate of handshakes.
+peer's name, expiry and revocation (see `paxos_twisted.security.identity`), and limits unauthenticated clients.
 """
 # mypy: disallow-untyped-calls=False
 # twisted.protocols and Failure are mostly unannotated.
 
 import ssl
-from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
-from twisted.internet.error import ConnectionAborted
-from twisted.internet.interfaces import IAddress, IReactorTime
+from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
@@ -23,7 +20,15 @@ from twisted.python.failure import Failure
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
-from paxos_twisted.security.identity import ANONYMOUS, Certificate, Identity, TlsError, describe_tls_error
+from paxos_twisted.security.identity import (
+    ANONYMOUS,
+    Certificate,
+    Identity,
+    TlsError,
+    describe_tls_error,
+    make_etcd_context,
+)
+from paxos_twisted.transport.cpu_budget import Account, CpuBudget, Step
 from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
 
 HANDSHAKE_RECORD_TYPE: Final = b"\x16"
@@ -36,13 +41,13 @@ Its buffers never shrink, and the memory budget does not cover them.
 """
 
 UNAUTHENTICATED_OVERHEAD_BYTES_MAX: Final = 20 * 1024
-"""Limit on the input other than application data from an unauthenticated client, including an incomplete record.
+"""Limit on the input other than application data from an unauthenticated client, including an incomplete record."""
 
-Without it, every read could consist of thousands of key updates, and occupy the reactor for tens of milliseconds.
-"""
+TLS_HANDSHAKE_BYTES_MAX: Final = 12 * 1024
+"""Limit on a client's handshake. OpenSSL parses a certificate chain in one call, which takes up to 1 ms per KiB."""
 
-HANDSHAKE_STEPS_PER_TURN: Final = 4
-"""Maximum number of handshake steps per reactor turn. Each takes up to 1 ms and precedes authentication."""
+UNAUTHENTICATED_STEP_BYTES: Final = 2048
+"""Input that is processed in one step of the port's `CpuBudget`."""
 
 
 class TlsProtocol(ProtocolWrapper):
@@ -123,7 +128,7 @@ class TlsProtocol(ProtocolWrapper):
     # Called by the transport
 
     def connectionMade(self) -> None:
-        self._create_session(server_side=False)
+        self._create_session()
         with suppress(ssl.SSLWantReadError):
             self._session.do_handshake()
         self.transport.write(self._outgoing.read())
@@ -140,9 +145,9 @@ class TlsProtocol(ProtocolWrapper):
         self._is_closing, self._session = True, None
         super().connectionLost(Failure(TlsError(self._error)) if self._error else reason)
 
-    def _create_session(self, *, server_side: bool) -> None:
+    def _create_session(self) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._session = self.factory.get_context().wrap_bio(self._incoming, self._outgoing, server_side)
+        self._session = self.factory.wrap_bio(self._incoming, self._outgoing)
 
     def _decrypt(self, data: bytes) -> bytes:
         """Process input, and return the application data of the records that it completes."""
@@ -194,49 +199,104 @@ class TlsProtocol(ProtocolWrapper):
         self.loseConnection()
 
 
-class _ServerProtocol(TlsProtocol):
-    """An inbound connection, which starts TLS when the client does."""
+class PortLimits(NamedTuple):
+    """The limits on the inbound connections of one port."""
 
-    def __init__(self, factory: Any, protocol: Any, on_close: Callable[[Principal | None, bool], None]) -> None:
+    budget: CpuBudget
+    """The port's own budget for unauthenticated clients."""
+    rate_limiter: HandshakeRateLimiter
+    """The limit on short-lived connections of authenticated users, which all ports of a node share."""
+
+
+class _ServerProtocol(TlsProtocol):
+    """An inbound connection, which starts TLS when the client does.
+
+    Until `set_authenticated` is called, all input is processed within the port's budget. That includes the wrapped
+    protocol's `dataReceived`.
+    """
+
+    def __init__(self, factory: "TlsServerFactory", protocol: Any, account: Account) -> None:
         super().__init__(factory, protocol)
-        self._on_close = on_close
+        self._budget, self._rate_limiter = factory.limits
+        self._account = account
+        self._opened_at = self._rate_limiter.clock.seconds()
+        self._input = bytearray()  # Waiting for the budget.
+        self._is_paused_by_budget = self._is_paused_by_protocol = False
         self._is_plaintext = False
         self._is_authenticated = False
-        self._overhead_bytes_left = UNAUTHENTICATED_OVERHEAD_BYTES_MAX
+        self._overhead_bytes_left = TLS_HANDSHAKE_BYTES_MAX
 
     def set_authenticated(self) -> None:
-        """Lift the overhead limit, because the client has presented a valid token."""
-        self._is_authenticated = True
+        """Lift the limits for unauthenticated clients, because this one has presented valid credentials."""
+        if not self._is_authenticated:
+            self._is_authenticated = True
+            self._budget.refund(self._account)
+
+    def run_within_budget(self, step: Step) -> None:
+        """Queue work that the wrapped protocol has postponed. The client must not have authenticated yet."""
+        self._budget.run_later(self._account, step)
+
+    def pauseProducing(self) -> None:
+        self._is_paused_by_protocol = True
+        self.transport.pauseProducing()
+
+    def resumeProducing(self) -> None:
+        self._is_paused_by_protocol = False
+        if not self._is_paused_by_budget:
+            self.transport.resumeProducing()
 
     def connectionMade(self) -> None:
         """Wait for the first byte, so that an idle connection allocates no TLS state."""
 
     def dataReceived(self, data: bytes) -> None:
-        if self.principal is not None or self._is_closing:
-            is_limited = self.principal is ANONYMOUS and not self._is_authenticated
-            if plaintext := self._decrypt_with_limit(data) if is_limited else self._decrypt(data):
+        was_waiting = bool(self._input)
+        if self._is_authenticated and not was_waiting:
+            if plaintext := self._decrypt(data):
                 self.wrappedProtocol.dataReceived(plaintext)
-        elif self._is_plaintext:
-            self.wrappedProtocol.dataReceived(data)
-        elif self._session is not None or data.startswith(HANDSHAKE_RECORD_TYPE):
-            if self._session is None:
-                self._create_session(server_side=True)
-            self.factory.scheduler.run_step(self.transport, partial(super().dataReceived, data))
-        else:
-            self._on_plaintext(data)
+            return
+        self._input += data
+        if not was_waiting:
+            self._budget.run_soon(self._account, self._process_input)
+        # Keep reading after one small read, so that no time is spent on a client that has given up.
+        if was_waiting or len(self._input) > TLS_HANDSHAKE_BYTES_MAX:
+            self._is_paused_by_budget = True
+            self.transport.pauseProducing()
 
-    def _decrypt_with_limit(self, data: bytes) -> bytes:
-        """Decrypt an unauthenticated client's input, and abort the connection if it exceeds the overhead limit."""
-        chunks = []
-        while data and not self._is_closing:
-            if not self._overhead_bytes_left:
-                self._abort("the peer sent too many empty or tiny TLS records")
-                return b""
-            size = min(len(data), self._overhead_bytes_left)
-            chunks.append(self._decrypt(data[:size]))
-            self._overhead_bytes_left -= size - len(chunks[-1])
-            data = data[size:]
-        return b"".join(chunks)
+    def _process_input(self) -> bool:
+        size = len(self._input) if self._is_authenticated else UNAUTHENTICATED_STEP_BYTES
+        data = bytes(self._input[:size])
+        del self._input[:size]
+        try:
+            if not self._is_closing:
+                self._deliver(data)
+        except Exception:  # Twisted closes a connection only for errors in its own callbacks.
+            self._abort("internal error")
+            raise
+        if self._is_paused_by_budget and not self._input:
+            self._is_paused_by_budget = False
+            if not self._is_paused_by_protocol:
+                self.transport.resumeProducing()
+        return bool(self._input)
+
+    def _deliver(self, data: bytes) -> None:
+        if self._session is None:
+            if self._is_plaintext or not data.startswith(HANDSHAKE_RECORD_TYPE):
+                self._on_plaintext(data)
+                return
+            self._create_session()
+        plaintext = self._decrypt(data)
+        self._overhead_bytes_left -= len(data) - len(plaintext)
+        if self._overhead_bytes_left <= 0 and not (self._is_authenticated or self._is_closing):
+            excess = "too many empty or tiny TLS records" if self.principal else "too large a TLS handshake"
+            self._abort(f"the peer sent {excess}")
+        elif plaintext:
+            self.wrappedProtocol.dataReceived(plaintext)
+
+    def _verify_peer(self) -> None:
+        super()._verify_peer()
+        self._overhead_bytes_left = UNAUTHENTICATED_OVERHEAD_BYTES_MAX + UNAUTHENTICATED_STEP_BYTES
+        if self.principal is not None and self._rate_limiter.is_exempt(self.principal):
+            self.set_authenticated()
 
     def _on_plaintext(self, data: bytes) -> None:
         if self.factory.allows_plaintext:
@@ -251,12 +311,13 @@ class _ServerProtocol(TlsProtocol):
         if self._is_plaintext:
             self.transport.write(data)
         else:
-            self._is_authenticated |= self.factory.authenticates_before_reply
             super().write(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        is_probe = self._is_plaintext or (self._session is None and not reason.check(ConnectionAborted))
-        self._on_close(self.principal, is_probe)
+        self._input.clear()
+        self._is_paused_by_budget = False
+        if self._is_authenticated:
+            self._rate_limiter.record_close(self._account.host, self._opened_at, self.principal)
         super().connectionLost(reason)
 
     def _shut_down(self) -> bool:
@@ -268,78 +329,40 @@ class _ServerProtocol(TlsProtocol):
         self.loseWriteConnection()
 
 
-class TlsScheduler:
-    """The limits on inbound handshakes that all ports of a node share.
-
-    Args:
-        clock: The reactor's clock.
-        is_exempt: Predicate for principals that the per-address rate limit does not charge.
-    """
-
-    def __init__(
-        self, clock: IReactorTime, is_exempt: Callable[[Principal | None], bool] = lambda principal: False
-    ) -> None:
-        self.limiter = HandshakeRateLimiter(clock, is_exempt)
-        self.clock = clock
-        self._pending: deque[tuple[Any, Callable[[], None]]] = deque()
-        self._steps_left = HANDSHAKE_STEPS_PER_TURN
-
-    def run_step(self, transport: Any, step: Callable[[], None]) -> None:
-        """Run a handshake step now, or pause its transport until a later turn has capacity."""
-        if not self._steps_left:
-            transport.pauseProducing()
-            self._pending.append((transport, step))
-            return
-        if self._steps_left == HANDSHAKE_STEPS_PER_TURN:
-            self.clock.callLater(0, self._begin_turn)
-        self._steps_left -= 1
-        step()
-
-    def _begin_turn(self) -> None:
-        self._steps_left = HANDSHAKE_STEPS_PER_TURN
-        while self._pending and self._steps_left:
-            transport, step = self._pending.popleft()
-            if not transport.disconnecting:
-                transport.resumeProducing()
-                self.run_step(transport, step)
-
-
 class TlsServerFactory(WrappingFactory[Any]):
     """Server factory that requires TLS for the framed protocol of peers and clients.
+
+    The wrapped protocol must call `set_authenticated` on its transport when a client has presented valid credentials.
 
     Args:
         factory: The wrapped factory.
         identity: The node's TLS identity.
-        scheduler: The scheduler shared by all of the node's ports.
+        limits: The port's limits.
         plaintext_rejection: The bytes to send to a client that does not use TLS.
     """
 
     noisy = False
     allows_plaintext = False
-    authenticates_before_reply = True
-    """Whether a connection that stays open after the first reply has been authenticated."""
 
-    def __init__(
-        self, factory: Any, identity: Identity, scheduler: TlsScheduler, plaintext_rejection: bytes = b""
-    ) -> None:
+    def __init__(self, factory: Any, identity: Identity, limits: PortLimits, plaintext_rejection: bytes = b"") -> None:
         super().__init__(factory)
-        self.scheduler = scheduler
+        self.limits = limits
         self.plaintext_rejection = plaintext_rejection
         self._identity = identity
 
     def buildProtocol(self, addr: IAddress | None) -> TlsProtocol | None:
-        """Accept a connection, or return None to close it if its address exceeds the rate limit."""
-        limiter, host = self.scheduler.limiter, getattr(addr, "host", "")
-        protocol = self.wrappedFactory.buildProtocol(addr) if limiter.try_accept(host) else None
-        if protocol is None:
+        """Accept a connection, or return None to close it if its address exceeds a limit."""
+        host = getattr(addr, "host", "")
+        if not (self.limits.rate_limiter.try_accept(host) and (account := self.limits.budget.open_account(host))):
             return None
-        return _ServerProtocol(self, protocol, partial(limiter.record_close, host, self.scheduler.clock.seconds()))
+        protocol = self.wrappedFactory.buildProtocol(addr)
+        return None if protocol is None else _ServerProtocol(self, protocol, account)
 
-    def get_context(self) -> ssl.SSLContext:
-        """Return the context for a new connection, which has the current credentials."""
+    def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> ssl.SSLObject:
+        """Create the TLS state of a new connection, with the current credentials."""
         context = self._identity.credentials.server_context
         assert context is not None
-        return context
+        return context.wrap_bio(incoming, outgoing, server_side=True)
 
     def verify(self, certificate: Certificate | None) -> Principal:
         """Return the client's principal, or raise `AuthenticationError`."""
@@ -353,33 +376,32 @@ class TlsServerFactory(WrappingFactory[Any]):
 class OptionalTlsServerFactory(TlsServerFactory):
     """Server factory for the HTTP port, which also accepts plaintext from health checks and browsers.
 
-    Plaintext connections have no principal.
+    Plaintext connections have no principal. Each connection carries one request, so only those of the operator and the
+    nodes leave the budget for unauthenticated clients.
     """
 
     allows_plaintext = True
-    authenticates_before_reply = False
 
     def encode_rejection(self, reason: str) -> bytes:
         return _encode_http_rejection(reason)
 
 
 class AlpnServerFactory(TlsServerFactory):
-    """Server factory for HTTP that requires TLS, and selects the first of `protocols` that the client offers.
+    """Server factory for HTTP that requires TLS, and selects the first of `protocols` that the client offers."""
 
-    The wrapped protocol must call `set_authenticated` on its transport when a client has presented a valid token.
-    """
-
-    authenticates_before_reply = False
-
-    def __init__(self, factory: Any, identity: Identity, scheduler: TlsScheduler, protocols: Sequence[str]) -> None:
-        super().__init__(factory, identity, scheduler, _encode_http_rejection("this port requires TLS; use https://"))
+    def __init__(self, factory: Any, identity: Identity, limits: PortLimits, protocols: Sequence[str]) -> None:
+        super().__init__(factory, identity, limits, _encode_http_rejection("this port requires TLS; use https://"))
         self._alpn_protocols = protocols
 
-    def get_context(self) -> ssl.SSLContext:
+    def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> ssl.SSLObject:
         context = self._identity.credentials.etcd_context
         assert context is not None
         context.set_alpn_protocols(self._alpn_protocols)
-        return context
+        # `ssl` can neither disable nor limit the session cache of TLS 1.2, which keeps each client's certificates. The
+        # cache belongs to a connection's first context, so start with a disposable one, and switch as for SNI.
+        session = make_etcd_context().wrap_bio(incoming, outgoing, server_side=True)
+        session.context = context
+        return session
 
     def encode_rejection(self, reason: str) -> bytes:
         return _encode_http_rejection(reason)
@@ -407,9 +429,9 @@ class TlsClientFactory(WrappingFactory[Any]):
         self._identity = identity
         self._node = node
 
-    def get_context(self) -> ssl.SSLContext:
-        """Return the context for a new connection, which has the current credentials."""
-        return self._identity.credentials.client_context
+    def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> ssl.SSLObject:
+        """Create the TLS state of a new connection, with the current credentials."""
+        return self._identity.credentials.client_context.wrap_bio(incoming, outgoing)
 
     def verify(self, certificate: Certificate | None) -> Principal:
         """Return the server's principal, or raise `AuthenticationError`."""

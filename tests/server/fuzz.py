@@ -27,7 +27,6 @@ import msgspec
 from twisted.internet.address import IPv4Address
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
-from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
@@ -62,7 +61,7 @@ from paxos_twisted.statemachine.users import UserTable, extract_user_id, make_se
 from paxos_twisted.statemachine.users import hash_token as key_of
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader, stream_backup
 from paxos_twisted.storage.directory import bootstrap, create
-from paxos_twisted.transport.tls import TlsScheduler, TlsServerFactory
+from paxos_twisted.transport.tls import TlsServerFactory
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.apps.recorded import NOW_MS, read_log
 from tests.consensus.test_message_encoding import GOLDEN as PEER_BYTES
@@ -77,6 +76,7 @@ from tests.server.helpers import (
     local_node,
     peer_hello,
 )
+from tests.transport.helpers import make_limits
 
 CORPUS: Final = Path(__file__).parent / "corpus"
 SLICE_S: Final = 1.0
@@ -319,13 +319,13 @@ def tls_handshake_target() -> FuzzTarget:
     with tempfile.TemporaryDirectory() as directory:
         issue_certificates(Path(directory), "demo", {1: ["127.0.0.1"]})
         identity = Identity(get_node_cert_path(Path(directory), 1))
-    port = TlsServerFactory(ServerHarness().listener, identity, TlsScheduler(cast(Any, Clock())))
+    port = TlsServerFactory(ServerHarness().listener, identity, make_limits())
     hello = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
         identity.credentials.client_context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
 
     def feed(data: bytes) -> None:
-        port.scheduler = TlsScheduler(cast(Any, Clock()))
+        port.limits = make_limits()
         transport = FakeTransport()
         transport.connect(port.buildProtocol(None))
         transport.protocol.dataReceived(data)
@@ -348,10 +348,10 @@ def tls_record_target() -> FuzzTarget:
         )
     server = ServerHarness()
     add_test_user(server.clients.users, "all")
-    port = TlsServerFactory(server.listener, identity, TlsScheduler(cast(Any, Clock())))
+    port = TlsServerFactory(server.listener, identity, make_limits())
 
     def feed(data: bytes) -> None:
-        port.scheduler = TlsScheduler(cast(Any, Clock()))
+        port.limits = make_limits()
         transport, incoming, outgoing = FakeTransport(), ssl.MemoryBIO(), ssl.MemoryBIO()
         node: Any = port.buildProtocol(None)
         transport.connect(node)

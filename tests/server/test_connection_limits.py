@@ -6,6 +6,7 @@ import weakref
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from twisted.internet.address import IPv4Address
 
 from paxos_twisted.common.limits import (
     CLIENT_CONNECTIONS_MAX,
@@ -59,6 +60,24 @@ def test_oldest_unauthenticated_connection_is_evicted(server: ServerHarness) -> 
     assert server.connections.rejection_counts == {("client", "full"): 1}
 
 
+def test_flood_does_not_evict_a_handshake_from_another_address(
+    server: ServerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.connections.limiter.unauthenticated.capacity = 3
+    handshake = server.accept()
+    monkeypatch.setattr(FakeTransport, "getPeer", lambda _: IPv4Address("TCP", "192.0.2.1", 1))
+    flood = [server.accept() for _ in range(10)]
+    assert [connection.is_aborted for connection in (handshake, *flood)] == [False, *[True] * 8, False, False]
+
+
+def test_memory_of_unauthenticated_connections_has_its_own_limit(server: ServerHarness) -> None:
+    operator, stranger = server.accept_client(OPERATOR), server.accept()
+    for size, is_evicted in (1000, False), (CLIENT_MEMORY_BYTES_MAX // 2, True):
+        operator.protocol.pending_bytes, stranger.protocol.pending_bytes = CLIENT_MEMORY_BYTES_MAX - 999, size
+        server.connections.limiter.enforce_memory_limit()
+        assert (operator.is_aborted, stranger.is_aborted) == (False, is_evicted)
+
+
 @pytest.mark.parametrize("resource", ["connections", "bytes"])
 def test_heaviest_user_is_evicted_first(server: ServerHarness, resource: str) -> None:
     for name in "ann", "ben":
@@ -84,6 +103,19 @@ def test_unauthenticated_flood_does_not_block_clients_or_peers(server: ServerHar
         server.accept()
     peer.feed_frames(encode(heartbeat()))
     assert server.received == [(NODE_2, heartbeat())]
+
+
+def test_only_an_accepted_handshake_lifts_the_tls_limits(
+    server: ServerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lifted: list[FakeTransport] = []
+
+    def set_authenticated(transport: FakeTransport) -> None:
+        lifted.append(transport)
+
+    monkeypatch.setattr(FakeTransport, "set_authenticated", set_authenticated, raising=False)
+    server.accept_client(Principal("demo", "user", "unknown", 1))
+    assert lifted == [server.accept_client(OPERATOR), server.accept_peer()]
 
 
 def test_closing_connection_counts_as_unauthenticated(server: ServerHarness) -> None:

@@ -9,12 +9,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from twisted.internet.task import Clock
 
 from paxos_twisted.security import identity
 from paxos_twisted.security.ca import issue_certificates, list_certificates
 from paxos_twisted.security.identity import Identity, IdentityError, load_client_identity, load_credentials
-from paxos_twisted.transport.tls import TlsClientFactory, TlsScheduler, TlsServerFactory
+from paxos_twisted.transport.tls import TlsClientFactory, TlsServerFactory
+from tests.transport.helpers import make_limits
 from tests.transport.test_tls import SECRET, Loopback, make_protocol
 
 PEM = serialization.Encoding.PEM
@@ -50,7 +50,7 @@ def can_connect(client: Identity, server: Identity) -> bool:
     (_, client_factory), (receiver, server_factory) = make_protocol(SECRET), make_protocol()
     Loopback(
         TlsClientFactory(client_factory, client),
-        TlsServerFactory(server_factory, server, TlsScheduler(Clock())),
+        TlsServerFactory(server_factory, server, make_limits()),
     )
     return receiver.received == SECRET
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.address import IPv4Address
-from twisted.internet.error import ConnectionAborted, ConnectionDone
+from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
@@ -17,8 +17,9 @@ from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import ANONYMOUS, Identity
 from paxos_twisted.server.clients.authentication import Authenticator
 from paxos_twisted.statemachine.users import UserTable
-from paxos_twisted.transport.handshake_limiter import ADDRESSES_MAX, LONG_LIVED_S
-from paxos_twisted.transport.tls import OptionalTlsServerFactory, TlsScheduler
+from paxos_twisted.transport.handshake_limiter import ADDRESSES_MAX, LONG_LIVED_S, HandshakeRateLimiter
+from paxos_twisted.transport.tls import OptionalTlsServerFactory
+from tests.transport.helpers import make_limits
 
 ATTACKER, OTHER = "192.0.2.1", "192.0.2.2"
 
@@ -29,10 +30,9 @@ class TlsPortHarness:
     def __init__(self, certs: Path) -> None:
         issue_certificates(certs, "demo", {1: []})
         self.clock, self.users = Clock(), UserTable()
-        scheduler = TlsScheduler(self.clock, Authenticator(self.users, self.clock).is_operator)
-        self.factory = OptionalTlsServerFactory(
-            Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), scheduler
-        )
+        self.limiter = HandshakeRateLimiter(self.clock, Authenticator(self.users, self.clock).is_operator)
+        limits = make_limits(self.clock)._replace(rate_limiter=self.limiter)
+        self.factory = OptionalTlsServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), limits)
 
     def connect(self, count: int, host: str = ATTACKER) -> list[Any]:
         """Attempt `count` connections and return the accepted protocols."""
@@ -42,13 +42,14 @@ class TlsPortHarness:
             protocol.makeConnection(StringTransport())
         return accepted
 
-    def flood(self, count: int, principal: Principal | None = None, duration_s: float = 0) -> int:
-        """Start handshakes, disconnect, and return the number of accepted connections."""
+    def flood(self, count: int, principal: Principal | None = ANONYMOUS, duration_s: float = 0) -> int:
+        """Authenticate as `principal`, disconnect, and return the number of accepted connections."""
         accepted = self.connect(count)
         self.clock.advance(duration_s)
         for protocol in accepted:
-            protocol.dataReceived(b"\x16")
-            protocol.principal = principal
+            if principal is not None:
+                protocol.principal = principal
+                protocol.set_authenticated()
             protocol.connectionLost(Failure(ConnectionDone()))
         return len(accepted)
 
@@ -71,22 +72,11 @@ def test_only_the_flooding_address_is_throttled_until_it_stops(port: TlsPortHarn
 
 
 @pytest.mark.parametrize(
-    ("count", "reason", "is_throttled"),
-    [(400, ConnectionDone(), False), (1100, ConnectionDone(), True), (400, ConnectionAborted(), True)],
-    ids=["port scan", "flood", "evicted"],
-)
-def test_cost_of_idle_connections(port: TlsPortHarness, count: int, reason: Exception, is_throttled: bool) -> None:
-    for protocol in port.connect(count):
-        protocol.connectionLost(Failure(reason))
-    assert port.is_throttled() is is_throttled
-
-
-@pytest.mark.parametrize(
     ("principal", "duration_s", "is_charged"),
     [
         pytest.param(Principal("demo", "user", "ann", 1), 0, True, id="user"),
-        pytest.param(ANONYMOUS, 0, True, id="no certificate"),
-        pytest.param(None, 0, True, id="incomplete handshake"),
+        pytest.param(ANONYMOUS, 0, True, id="token"),
+        pytest.param(None, 0, False, id="unauthenticated"),
         pytest.param(Principal("demo", "user", "operator", 1), 0, True, id="revoked operator"),
         pytest.param(Principal("demo", "user", "operator", 9), 0, False, id="operator"),
         pytest.param(Principal("demo", "node", "2", 1), 0, False, id="peer"),
@@ -102,5 +92,5 @@ def test_exemptions(port: TlsPortHarness, principal: Principal | None, duration_
 def test_oldest_address_is_evicted(port: TlsPortHarness) -> None:
     port.flood(400)
     for number in range(ADDRESSES_MAX):
-        port.factory.scheduler.limiter.record_close(f"2001:db8::{number:x}", 0, None, False)
+        port.limiter.record_close(f"2001:db8::{number:x}", 0, None)
     assert not port.is_throttled()

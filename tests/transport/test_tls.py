@@ -9,15 +9,13 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 from unittest.mock import patch
 
 import pytest
 from cryptography.hazmat.primitives import serialization
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Factory, Protocol
-from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.types import NodeId
@@ -34,13 +32,12 @@ from paxos_twisted.security.identity import (
 )
 from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.transport.tls import (
-    HANDSHAKE_STEPS_PER_TURN,
     AlpnServerFactory,
     OptionalTlsServerFactory,
     TlsClientFactory,
-    TlsScheduler,
     TlsServerFactory,
 )
+from tests.transport.helpers import make_limits
 
 PLAINTEXT_REJECTION = b"\0 encrypted only"
 SECRET = b"for a node of this cluster"
@@ -144,7 +141,7 @@ def connect_tls(
         server,
         Loopback(
             dial_factory,
-            TlsServerFactory(server_factory, Identity(server_cert), TlsScheduler(Clock()), PLAINTEXT_REJECTION),
+            TlsServerFactory(server_factory, Identity(server_cert), make_limits(), PLAINTEXT_REJECTION),
         ),
     )
 
@@ -183,7 +180,7 @@ def test_revocation_during_handshake_is_enforced(certs: Path) -> None:
         make_protocol(SECRET),
         make_protocol(),
     )
-    listen_factory = TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), TlsScheduler(Clock()))
+    listen_factory = TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), make_limits())
     with patch.object(Loopback, "pump"):
         connection = Loopback(TlsClientFactory(client_factory, ann), listen_factory)
     for reporter in "2", "3":
@@ -221,14 +218,13 @@ def shake_hands(context: ssl.SSLContext, port: Any, session: ssl.SSLSession | No
         with suppress(ssl.SSLWantReadError):
             client.read()
         server.dataReceived(outgoing.read())
-        port.scheduler.clock.advance(0)
         incoming.write(transport.pending)
         transport.pending = b""
     return client
 
 
 def make_port(certs: Path) -> TlsServerFactory:
-    return TlsServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), TlsScheduler(Clock()))
+    return TlsServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), make_limits())
 
 
 def test_sessions_are_not_resumed(tmp_path: Path) -> None:
@@ -248,7 +244,7 @@ def test_tls_1_2_is_rejected(certs: Path) -> None:
 def test_alpn_is_confined_to_its_port(certs: Path) -> None:
     context = load_credentials(certs / "ann.crt").client_context
     context.set_alpn_protocols(["h2"])
-    arguments = Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), TlsScheduler(Clock())
+    arguments = Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), make_limits()
     ports = AlpnServerFactory(*arguments, ["h2"]), OptionalTlsServerFactory(*arguments)
     assert [shake_hands(context, port).selected_alpn_protocol() for port in ports] == ["h2", None]
 
@@ -358,7 +354,7 @@ def test_plaintext_client_gets_plaintext_rejection(certs: Path) -> None:
     server, server_factory = make_protocol()
     Loopback(
         client_factory,
-        TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), TlsScheduler(Clock()), PLAINTEXT_REJECTION),
+        TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), make_limits(), PLAINTEXT_REJECTION),
     )
     assert (client.received, server.received) == (PLAINTEXT_REJECTION, b"")
     assert server.close_reason == "the peer sent plaintext, but this node requires TLS (security: tls)"
@@ -383,30 +379,54 @@ def test_optional_tls_port_accepts_both_modes(certs: Path) -> None:
         server, server_factory = make_protocol(b"")
         connection = Loopback(
             wrap(client_factory),
-            OptionalTlsServerFactory(server_factory, Identity(certs / "node-1.crt"), TlsScheduler(Clock())),
+            OptionalTlsServerFactory(server_factory, Identity(certs / "node-1.crt"), make_limits()),
         )
         assert server.received == b"GET /metrics"
         assert str(connection.protocols[1].principal) == principal
 
 
-def test_handshakes_per_turn_are_bounded(certs: Path) -> None:
-    scheduled_calls: list[Callable[..., object]] = []
-    clock = SimpleNamespace(callLater=lambda _, call: scheduled_calls.append(call), seconds=lambda: 0.0)
-    scheduler, node_identity = TlsScheduler(cast(Any, clock)), Identity(certs / "node-1.crt")
-    connections, servers = [], []
-    for _ in range(4 * HANDSHAKE_STEPS_PER_TURN):
-        _, client_factory = make_protocol(SECRET)
-        server, server_factory = make_protocol()
-        servers.append(server)
-        dial_factory = TlsClientFactory(client_factory, Identity(certs / "ann.crt"))
-        connections.append(Loopback(dial_factory, TlsServerFactory(server_factory, node_identity, scheduler)))
-    completed = 0
-    while completed < len(servers):
-        before, completed = completed, sum(server.received == SECRET for server in servers)
-        assert completed - before <= HANDSHAKE_STEPS_PER_TURN
-        scheduled_calls.pop()()
-        for connection in connections:
-            connection.pump()
+@pytest.mark.parametrize("is_paused_by_protocol", [False, True])
+@pytest.mark.parametrize("authenticates", [False, True])
+def test_unauthenticated_input_waits_for_the_budget(
+    certs: Path, authenticates: bool, is_paused_by_protocol: bool
+) -> None:
+    _, server, connection = connect_tls(certs / "ca.crt", certs / "node-1.crt")
+    (client_tls, server_tls), transport = connection.protocols, connection.transports[1]
+    budget, rate_limiter = server_tls.factory.limits
+    while budget.open_account(""):
+        pass
+    for data, is_paused in (b"a", False), (b"b" * 9000, True):
+        client_tls.write(data)
+        connection.pump()
+        server_tls.resumeProducing()
+        assert (server.received, transport.is_paused) == (SECRET, is_paused)
+    if is_paused_by_protocol:
+        server_tls.pauseProducing()
+    if authenticates:
+        server_tls.set_authenticated()
+    client_tls.write(b"c")
+    connection.pump()
+    rate_limiter.clock.advance(0 if authenticates else 10)
+    assert (server.received, transport.is_paused) == (SECRET + b"a" + b"b" * 9000 + b"c", is_paused_by_protocol)
+
+
+@pytest.mark.parametrize(("chain_length", "is_accepted"), [(15, True), (40, False)])
+def test_long_certificate_chain_is_rejected(tmp_path: Path, chain_length: int, is_accepted: bool) -> None:
+    issue_certificates(tmp_path, "demo", {1: []})
+    with (tmp_path / "operator.crt").open("a") as file:
+        file.write(chain_length * (tmp_path / "ca.crt").read_text())
+    _, server, _ = connect_tls(tmp_path / "operator.crt", tmp_path / "node-1.crt")
+    expected = (SECRET, "") if is_accepted else (b"", "the peer sent too large a TLS handshake")
+    assert (server.received, server.close_reason) == expected
+
+
+def test_tls_1_2_sessions_are_not_kept(certs: Path) -> None:
+    context = load_credentials(certs / "ann.crt").client_context
+    context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
+    port = AlpnServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), make_limits(), ["h2"])
+    first = shake_hands(context, port)
+    second = shake_hands(context, port, first.session)
+    assert (second.version(), second.session_reused) == ("TLSv1.2", False)
 
 
 def test_half_close_flushes_output_and_discards_input(certs: Path) -> None:
@@ -432,6 +452,7 @@ def test_close_notify_closes_the_connection(certs: Path) -> None:
 
 def test_fragmented_small_records_are_delivered(certs: Path) -> None:
     _, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
+    connection.protocols[1].set_authenticated()
     for _ in range(3000):
         connection.protocols[0].write(b".")
     data = connection.transports[0].pending
@@ -444,6 +465,7 @@ def test_memory_bios_stay_small(certs: Path) -> None:
     """Check the BIOs, which never shrink and are not covered by the memory budget."""
     _, server, connection = connect_tls(certs / "ann.crt", certs / "node-1.crt")
     sender, receiver = connection.protocols
+    receiver.set_authenticated()
     sizes: list[int] = []
 
     def measure(method: Callable[..., Any]) -> Callable[..., Any]:

@@ -10,13 +10,13 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA384
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from twisted.internet.error import ConnectionDone
-from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.limits import HTTP_BODY_BYTES_MAX
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import Identity, load_credentials
-from paxos_twisted.transport.tls import OptionalTlsServerFactory, TlsScheduler, TlsServerFactory
+from paxos_twisted.transport.tls import OptionalTlsServerFactory, TlsServerFactory
+from tests.transport.helpers import make_limits
 from tests.transport.test_tls import MemoryTransport, make_protocol
 
 HANDSHAKE, APPLICATION_DATA = b"\x16", b"\x17"
@@ -30,7 +30,7 @@ class RawConnection:
     def __init__(self, directory: Path, port_type: type[TlsServerFactory] = TlsServerFactory) -> None:
         issue_certificates(directory, "demo", {1: []})
         self.application, factory = make_protocol()
-        port = port_type(factory, Identity(directory / "node-1.crt"), TlsScheduler(Clock()))
+        port = port_type(factory, Identity(directory / "node-1.crt"), make_limits())
         self.server: Any = port.buildProtocol(None)
         self.transport = MemoryTransport()
         self.server.makeConnection(self.transport)
@@ -85,21 +85,13 @@ def test_incomplete_record_does_not_block_output(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("record", [(KEY_UPDATE, HANDSHAKE), (b".", APPLICATION_DATA)], ids=["key update", "one byte"])
-@pytest.mark.parametrize(
-    ("port_type", "reply", "close_reason"),
-    [
-        pytest.param(TlsServerFactory, b"", TOO_MANY_RECORDS, id="unauthenticated"),
-        pytest.param(TlsServerFactory, b"welcome", "", id="authenticated"),
-        pytest.param(OptionalTlsServerFactory, b"HTTP/1.1 100 Continue\r\n\r\n", TOO_MANY_RECORDS, id="HTTP"),
-    ],
-)
-def test_record_flood_requires_authentication(
-    tmp_path: Path, record: tuple[bytes, bytes], port_type: type[TlsServerFactory], reply: bytes, close_reason: str
-) -> None:
-    connection = RawConnection(tmp_path, port_type)
-    if reply:
-        connection.server.write(reply)
-    flood = b"".join(connection.encrypt(*record) for _ in range(1000))
+@pytest.mark.parametrize("close_reason", [TOO_MANY_RECORDS, ""], ids=["unauthenticated", "authenticated"])
+def test_record_flood_requires_authentication(tmp_path: Path, record: tuple[bytes, bytes], close_reason: str) -> None:
+    connection = RawConnection(tmp_path)
+    connection.server.write(b"a reply, which may be a rejection")
+    if not close_reason:
+        connection.server.set_authenticated()
+    flood = b"".join(connection.encrypt(*record) for _ in range(1100))
     connection.server.dataReceived(flood + connection.encrypt(b"end"))
     assert connection.read_close_reason() == close_reason
     assert connection.application.received.endswith(b"end") is (not close_reason)

@@ -20,6 +20,9 @@ from paxos_twisted.server.framing import format_peer_address, set_dead_peer_time
 INPUT_STEP_BYTES: Final = 4096
 """Input that is parsed in one step. It can hold a few hundred frames."""
 
+UNAUTHENTICATED_INPUT_STEP_BYTES: Final = 256
+"""The same before authentication. A few compressed headers can take a millisecond."""
+
 BACKLOG_BYTES_MAX: Final = 32 * 1024
 """Unparsed input at which the connection stops reading."""
 
@@ -146,10 +149,15 @@ class EtcdConnection(protocol.Protocol):
 
     # Input
 
+    @property
+    def _needs_credentials(self) -> bool:
+        return not self.is_authenticated and self.principal is not None
+
     def read_input(self) -> bytes:
         """Remove and return the input for one step, which may be empty."""
-        data = bytes(self.backlog[:INPUT_STEP_BYTES])
-        del self.backlog[:INPUT_STEP_BYTES]
+        size = UNAUTHENTICATED_INPUT_STEP_BYTES if self._needs_credentials else INPUT_STEP_BYTES
+        data = bytes(self.backlog[:size])
+        del self.backlog[:size]
         self._parsed_bytes += len(data)
         if not (self._is_reading or self.backlog):
             self._is_reading = True
@@ -158,7 +166,16 @@ class EtcdConnection(protocol.Protocol):
 
     def resume_input(self) -> None:
         """Continue parsing after the session has declined input."""
-        self._scheduler.run_later(self._process_input)
+        if self._needs_credentials:
+            self.transport.run_within_budget(self._process_unauthenticated_input)
+        else:
+            self._scheduler.run_later(self._process_input)
+
+    def _process_unauthenticated_input(self) -> bool:
+        if self._needs_credentials:
+            return self._process_input()
+        self.resume_input()
+        return False
 
     def _process_input(self) -> bool:
         if self.is_blocked or not self.is_open or self.session is None:
@@ -208,7 +225,7 @@ class EtcdConnection(protocol.Protocol):
             self.session.finish()
         self._discard_buffers()
         if self.pool is not None:
-            self._limiter.admit(self, self._limiter.unauthenticated)
+            self._limiter.admit_unauthenticated(self)
         self.transport.unregisterProducer()
         self.transport.resumeProducing()
         self.transport.loseWriteConnection()
@@ -259,7 +276,7 @@ class EtcdConnection(protocol.Protocol):
         self.address = format_peer_address(self.transport)
         self.is_open = True
         self._connections.add(self)
-        self._limiter.admit(self, self._limiter.unauthenticated)
+        self._limiter.admit_unauthenticated(self)
         self._set_timer(HANDSHAKE_TIMEOUT_S, self.reject, "timeout", f"no data within {HANDSHAKE_TIMEOUT_S:g} s")
 
     def dataReceived(self, data: bytes) -> None:
@@ -274,7 +291,10 @@ class EtcdConnection(protocol.Protocol):
             self.session = self._open_session(self, self.backlog.startswith(HTTP2_PREFIX))
         self.mark_active()
         self.count_allocation(len(data))
-        self._scheduler.run_soon(self._process_input)
+        if self._needs_credentials:
+            self.resume_input()
+        else:
+            self._scheduler.run_soon(self._process_input)
         if len(self.backlog) >= BACKLOG_BYTES_MAX:
             self._is_reading = False
             self.transport.pauseProducing()

@@ -31,7 +31,7 @@ from paxos_twisted.server.etcd.http2 import Http2Session
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.etcd.server_call import CallContext
 from paxos_twisted.server.lifecycle import Lifecycle
-from paxos_twisted.transport.tls import AlpnServerFactory, TlsScheduler
+from paxos_twisted.transport.tls import AlpnServerFactory, PortLimits
 
 DEADLINE_TICKS: Final = 5
 """Ticks between two examinations of new calls' deadlines. Clients enforce shorter deadlines by themselves."""
@@ -124,7 +124,7 @@ class EtcdService(Service):
         address: The address to listen on.
         make_handlers: Creates the RPC handlers from the components of the first epoch.
         network: The node's sockets, connection limits and TLS identity.
-        handshakes: The TLS handshake scheduler that all ports share.
+        limits: The limits on the port's TLS connections.
         lifecycle: The node's lifecycle.
         registry: The registry for the port's metrics.
     """
@@ -137,7 +137,7 @@ class EtcdService(Service):
         address: Address,
         make_handlers: Callable[[NodeComponents], Handlers],
         network: NodeNetwork,
-        handshakes: TlsScheduler,
+        limits: PortLimits,
         lifecycle: Lifecycle,
         registry: CollectorRegistry,
     ) -> None:
@@ -146,7 +146,7 @@ class EtcdService(Service):
         self._address = address
         self._make_handlers = make_handlers
         self._network = network
-        self._handshakes = handshakes
+        self._limits = limits
         self._lifecycle = lifecycle
         self._listening_port: IListeningPort | None = None
         self._metrics = EtcdPortMetrics()
@@ -172,7 +172,7 @@ class EtcdService(Service):
         super().startService()
         factory: Any = self.port
         if (identity := self._network.identity) is not None:
-            factory = AlpnServerFactory(factory, identity, self._handshakes, ALPN_PROTOCOLS)
+            factory = AlpnServerFactory(factory, identity, self._limits, ALPN_PROTOCOLS)
         try:
             self._listening_port = self._network.sockets.listen(self._address, factory)
         except CannotListenError as error:

@@ -13,12 +13,10 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.transport.cpu_budget import Step
 
 TURN_BUDGET_S: Final = 0.01
 """Time after which the port starts no further step in the same reactor turn."""
-
-Step = Callable[[], bool | None]
-"""A function that does a bounded amount of work, and returns True if it must be called again."""
 
 _log = Logger()
 

@@ -3,7 +3,9 @@
 import http.client
 import socket
 import ssl
+import sys
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -15,6 +17,8 @@ import pytest
 from paxos_twisted.common.limits import LINGER_S
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.security.ca import issue_certificates
+from paxos_twisted.server.etcd.gateway import GatewaySession
+from paxos_twisted.transport import cpu_budget
 from tests.server.etcd.wire import InProcessNode, make_post
 from tests.server.fuzz import TOKEN, add_test_user
 
@@ -95,6 +99,22 @@ def test_only_this_clusters_certificates_authenticate(node: InProcessNode, tmp_p
 
 def test_token_lifts_the_limit_on_tls_overhead(node: InProcessNode) -> None:
     assert get_status(node, make_context(node), TOKEN, records=2000) == 200
+
+
+@pytest.mark.parametrize("token", ["", TOKEN], ids=["anonymous", "token"])
+def test_input_is_parsed_within_the_budget_until_authentication(
+    node: InProcessNode, monkeypatch: pytest.MonkeyPatch, token: str
+) -> None:
+    process_input, steps = GatewaySession.process_input, set()
+
+    def record(session: GatewaySession) -> bool:
+        is_budgeted = any(frame.f_globals is vars(cpu_budget) for frame, _ in traceback.walk_stack(sys._getframe()))
+        steps.add((session._connection.is_authenticated, is_budgeted))
+        return process_input(session)
+
+    monkeypatch.setattr(GatewaySession, "process_input", record)
+    get_status(node, make_context(node), token)
+    assert steps == ({(False, True), (True, False)} if token else {(False, True)})
 
 
 def test_renewed_certificate_is_served_without_a_restart(node: InProcessNode) -> None:

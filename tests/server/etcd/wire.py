@@ -143,6 +143,9 @@ class RawClient(FakeTransport):
     def set_authenticated(self) -> None:
         """Stand in for the TLS layer."""
 
+    def run_within_budget(self, step: Callable[[], bool]) -> None:
+        self.node.port.context.scheduler.run_later(step)
+
     def deliver(self) -> None:
         if self.is_closed:
             self.node.clients.remove(self)
