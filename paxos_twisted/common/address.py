@@ -95,3 +95,12 @@ def _is_ip(host: str, version: int) -> bool:
         return "%" not in host and ipaddress.ip_address(host).version == version
     except ValueError:
         return False
+
+
+def group_source(host: str) -> str:
+    """Return the name under which a client's IP address is limited.
+
+    Any local user can bind all of 127.0.0.0/8, so those other than 127.0.0.1 count as one.
+    """
+    host = host.removeprefix("::ffff:")
+    return "127.0.0.0/8" if host.startswith("127.") and host != "127.0.0.1" else host

@@ -23,6 +23,7 @@ from typing import Final, Protocol
 
 from twisted.logger import Logger
 
+from paxos_twisted.common.address import group_source
 from paxos_twisted.common.limits import (
     CLIENT_CONNECTIONS_MAX,
     CLIENT_MEMORY_BYTES_MAX,
@@ -109,7 +110,7 @@ class ConnectionLimiter:
 
     def admit_unauthenticated(self, connection: Connection) -> None:
         """Move a new or closing connection into its pool."""
-        host = connection.address.rpartition(":")[0]
+        host = group_source(connection.address.rpartition(":")[0])
         self._admit(connection, self.unauthenticated, (type(connection), host))  # Each port has its own class.
 
     def admit_client(self, connection: Connection, user_id: int, *, is_verified: bool) -> None:

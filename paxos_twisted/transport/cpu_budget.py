@@ -2,7 +2,10 @@
 
 Their work is divided into short steps. A token bucket limits the time of all steps together, and source addresses share
 it by deficit round robin [Shreedhar and Varghese, SIGCOMM 1995]. Time is measured, so the bound does not depend on
-knowing which inputs are expensive. A connection that authenticates is refunded, so many clients can connect at once.
+knowing which inputs are expensive.
+
+A connection that authenticates is refunded, and handshakes that have started finish first. Many clients can therefore
+connect at once, even if little time is left.
 """
 
 import time
@@ -16,6 +19,8 @@ from typing import Final
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
+from paxos_twisted.common.address import group_source
+
 _log = Logger()
 
 TIME_SHARE: Final = 0.15
@@ -27,8 +32,11 @@ BURST_S: Final = 0.5
 SLICE_S: Final = 0.002
 """Time after which no further step starts in the same reactor turn."""
 
-QUANTUM_S: Final = 0.0005
-"""Time that an address receives in each round, and for which an unfinished step is repeated."""
+QUANTUM_S: Final = 0.01
+"""Time that an address receives in each round, and that an ordinary connection needs at most to authenticate."""
+
+REPEAT_S: Final = 0.0005
+"""Time for which an unfinished step is repeated before it is queued again."""
 
 STEP_OVERHEAD_S: Final = 0.0002
 """Charge for the work around a step that is not measured, such as accepting, reading or closing the socket."""
@@ -37,9 +45,9 @@ STEP_CHARGE_MAX_S: Final = 0.1
 """The most that a step is charged, since it may include a garbage collection."""
 
 PENALTY_FACTOR: Final = 500
-"""Within one address, a step ranks as if it had arrived later by this multiple of the time that its connection used.
+"""Delay in rank, as a multiple of its used time, of a connection that has exceeded `QUANTUM_S`.
 
-New connections thus overtake expensive ones, but a stream of new connections cannot starve a handshake's second step.
+An address's other connections are served in the order in which they were opened.
 """
 
 WAITING_STEPS_MAX: Final = 1024
@@ -56,7 +64,9 @@ class Account:
     """One connection's use of the budget."""
 
     host: str
+    opened_at: float = 0.0
     used_s: float = 0.0
+    step_count: int = 0
     is_refunded: bool = False
     waiting: list[Step] = field(default_factory=list)
 
@@ -87,10 +97,10 @@ class CpuBudget:
 
     def open_account(self, host: str) -> Account | None:
         """Charge `host` for a new connection, or return None if the connection must be refused."""
-        source = self._sources.get(host)
+        source = self._sources.get(host := group_source(host))
         if (len(source.heap) if source else 0) >= WAITING_STEPS_MAX // max(len(self._sources), 1):
             return None
-        account = Account(host)
+        account = Account(host, self._clock.seconds())
         self.run_soon(account, lambda: None)
         return account
 
@@ -111,20 +121,24 @@ class CpuBudget:
         account.is_refunded = True
         self._credit_s += account.used_s
         while account.waiting:
-            self._clock.callLater(0, account.waiting.pop())
+            self._clock.callLater(0, account.waiting.pop(0))
 
     def _enqueue(self, account: Account, step: Step) -> None:
-        if step not in account.waiting:
-            account.waiting.append(step)
-            rank = self._clock.seconds() + PENALTY_FACTOR * account.used_s
-            heappush(
-                self._sources.setdefault(account.host, _Source()).heap, (rank, next(self._sequence), account, step)
-            )
+        if step in account.waiting:
+            return
+        account.waiting.append(step)
+        is_ordinary = account.used_s < QUANTUM_S
+        if account.host not in self._sources:
+            self._sources[account.host] = _Source()
+            if is_ordinary and account.step_count > 1:  # The address resumes its round after waiting for the client.
+                self._sources.move_to_end(account.host, last=False)
+        rank = account.opened_at if is_ordinary else self._clock.seconds() + PENALTY_FACTOR * account.used_s
+        heappush(self._sources[account.host].heap, (rank, next(self._sequence), account, step))
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            delay_s = 0 if self._credit_s > 0 else (QUANTUM_S - self._credit_s) / TIME_SHARE
+            delay_s = 0 if self._credit_s > 0 else (REPEAT_S - self._credit_s) / TIME_SHARE
             self._clock.callLater(delay_s, self._begin_turn)
 
     def _begin_turn(self) -> None:
@@ -158,9 +172,10 @@ class CpuBudget:
         if step not in account.waiting:  # The account has been refunded.
             return
         account.waiting.remove(step)
+        account.step_count += 1
         started_s = self._timer()
         try:
-            while (is_unfinished := step()) and (account.is_refunded or self._timer() - started_s < QUANTUM_S):
+            while (is_unfinished := step()) and (account.is_refunded or self._timer() - started_s < REPEAT_S):
                 pass
         finally:
             elapsed_s = self._timer() - started_s

@@ -17,6 +17,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
 
+from paxos_twisted.common.address import group_source
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
@@ -257,8 +258,9 @@ class _ServerProtocol(TlsProtocol):
         self._input += data
         if not was_waiting:
             self._budget.run_soon(self._account, self._process_input)
-        # Keep reading after one small read, so that no time is spent on a client that has given up.
-        if was_waiting or len(self._input) > TLS_HANDSHAKE_BYTES_MAX:
+        # Keep reading after a ClientHello, so that no time is spent on a client that has given up.
+        is_client_hello = self._session is None and data.startswith(HANDSHAKE_RECORD_TYPE) and not was_waiting
+        if len(self._input) > (TLS_HANDSHAKE_BYTES_MAX if is_client_hello else 0):
             self._is_paused_by_budget = True
             self.transport.pauseProducing()
 
@@ -352,7 +354,7 @@ class TlsServerFactory(WrappingFactory[Any]):
 
     def buildProtocol(self, addr: IAddress | None) -> TlsProtocol | None:
         """Accept a connection, or return None to close it if its address exceeds a limit."""
-        host = getattr(addr, "host", "")
+        host = group_source(getattr(addr, "host", ""))
         if not (self.limits.rate_limiter.try_accept(host) and (account := self.limits.budget.open_account(host))):
             return None
         protocol = self.wrappedFactory.buildProtocol(addr)
@@ -376,8 +378,7 @@ class TlsServerFactory(WrappingFactory[Any]):
 class OptionalTlsServerFactory(TlsServerFactory):
     """Server factory for the HTTP port, which also accepts plaintext from health checks and browsers.
 
-    Plaintext connections have no principal. Each connection carries one request, so only those of the operator and the
-    nodes leave the budget for unauthenticated clients.
+    Plaintext connections have no principal.
     """
 
     allows_plaintext = True

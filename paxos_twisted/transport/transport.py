@@ -5,6 +5,7 @@ import errno
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from twisted.internet import tcp
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IConnector, IListeningPort, IStreamClientEndpoint
@@ -23,6 +24,16 @@ from paxos_twisted.transport.write_through import WriteThroughFactory
 
 ENDPOINT_TIMEOUT_S: Final = 30.0
 """Fallback connection timeout. Callers normally cancel the attempt sooner."""
+
+ACCEPTS_PER_TURN: Final = 8
+
+
+class _Port(tcp.Port):
+    """A port that accepts a fixed number of connections per turn. During a flood, Twisted keeps raising it."""
+
+    def doRead(self) -> None:
+        self.numberAccepts = ACCEPTS_PER_TURN
+        super().doRead()
 
 
 class SocketFactory:
@@ -51,7 +62,9 @@ class SocketFactory:
         unavailable_error: CannotListenError | None = None
         for host in hosts:
             try:
-                ports.append(self._reactor.listenTCP(address.port, factory, backlog, host))
+                port = _Port(address.port, factory, backlog, host, self._reactor)
+                port.startListening()
+                ports.append(port)
             except CannotListenError as error:
                 if error.socketError.errno != errno.EADDRNOTAVAIL:
                     _MultiPort(ports).stopListening()

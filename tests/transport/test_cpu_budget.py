@@ -69,7 +69,7 @@ def test_new_connection_overtakes_a_flood(port: Port, host: str) -> None:
         port.connect(ATTACKER, 10**6, step_ms=2)
     port.run(20)
     account = port.connect(host, 3)
-    port.run(0.1)
+    port.run(0.2)
     assert account.is_refunded
 
 
@@ -88,6 +88,40 @@ def test_clients_that_authenticate_are_not_delayed(port: Port) -> None:
         accounts = [port.connect(OTHER, 2) for _ in range(300)]
         port.clock.advance(0)
         assert all(account.is_refunded for account in accounts)
+
+
+@pytest.mark.parametrize("addresses", [1, 500])
+def test_started_handshakes_finish_before_others_start(port: Port, addresses: int) -> None:
+    """Otherwise, all clients of a mass reconnection time out before the first refund, and then try again."""
+    port.connect(ATTACKER, round(1000 * BURST_S), authenticates=False)
+    port.run(1)
+
+    def receive_flight(account: Account, flights_left: int) -> None:
+        def step() -> None:
+            port.used_ms[account.host] += 1
+            if flights_left:
+                port.clock.callLater(0, receive_flight, account, flights_left - 1)
+            else:
+                port.budget.refund(account)
+
+        port.budget.run_soon(account, step)
+
+    accounts = []
+    for number in range(500):
+        port.clock.advance(1e-6)
+        account = port.budget.open_account(f"2001:db8::{number % addresses}")
+        assert account is not None
+        receive_flight(account, 3)
+        accounts.append(account)
+    port.run(2)
+    assert all(account.is_refunded for account in accounts)
+
+
+def test_local_user_gains_nothing_from_many_loopback_addresses(port: Port) -> None:
+    port.flood()
+    for number in range(2 * WAITING_STEPS_MAX):
+        port.budget.open_account(f"127.1.{number // 256}.{number % 256}")
+    assert port.budget.open_account(OTHER) is not None
 
 
 def test_only_an_address_with_a_full_queue_is_refused(port: Port) -> None:

@@ -257,3 +257,17 @@ def test_blocking_resolve_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "resolve_async", lambda host, callback: None)
     with pytest.raises(NameResolutionError, match="DNS lookup timed out"):
         resolve("db", 0.01)
+
+
+def test_connections_are_accepted_over_several_turns(reactor: Any) -> None:
+    accepted: list[object] = []
+    factory: Any = Factory()
+    factory.buildProtocol = accepted.append
+    port: Any = SocketFactory(reactor).listen(Address("127.0.0.1", 0), factory)
+    for _ in range(100):
+        socket.create_connection(("127.0.0.1", port.getHost().port)).close()
+    for _ in range(3):
+        reactor.iterate(0)
+    port.stopListening()
+    reactor.iterate(0)
+    assert 0 < len(accepted) < 50

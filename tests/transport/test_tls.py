@@ -395,11 +395,11 @@ def test_unauthenticated_input_waits_for_the_budget(
     budget, rate_limiter = server_tls.factory.limits
     while budget.open_account(""):
         pass
-    for data, is_paused in (b"a", False), (b"b" * 9000, True):
+    for data in b"a", b"b" * 9000:
         client_tls.write(data)
         connection.pump()
         server_tls.resumeProducing()
-        assert (server.received, transport.is_paused) == (SECRET, is_paused)
+        assert (server.received, transport.is_paused) == (SECRET, True)
     if is_paused_by_protocol:
         server_tls.pauseProducing()
     if authenticates:
@@ -408,6 +408,17 @@ def test_unauthenticated_input_waits_for_the_budget(
     connection.pump()
     rate_limiter.clock.advance(0 if authenticates else 10)
     assert (server.received, transport.is_paused) == (SECRET + b"a" + b"b" * 9000 + b"c", is_paused_by_protocol)
+
+
+@pytest.mark.parametrize(("data", "is_paused"), [(b"\x16\3\1", False), (b"GET /livez", True)])
+def test_only_a_waiting_client_hello_is_dropped_by_a_half_close(certs: Path, data: bytes, is_paused: bool) -> None:
+    port, transport = make_port(certs), MemoryTransport()
+    server: Any = port.buildProtocol(None)
+    server.makeConnection(transport)
+    while port.limits.budget.open_account(""):
+        pass
+    server.dataReceived(data)
+    assert transport.is_paused is is_paused
 
 
 @pytest.mark.parametrize(("chain_length", "is_accepted"), [(15, True), (40, False)])

@@ -15,6 +15,9 @@ FRAME_HEADER_BYTES: Final = 9
 HEADERS_FRAME: Final = 1
 END_HEADERS: Final = 4
 
+FRAME_BYTES_MAX: Final = 2048
+"""The largest frame to rewrite. It is decoded in one step, in Python, before authentication."""
+
 _AUTHORITY: Final = b":authority"
 
 
@@ -49,9 +52,9 @@ class AuthorityFilter:
             size = FRAME_HEADER_BYTES + int.from_bytes(buffer[:3])
             if buffer[3] != HEADERS_FRAME:
                 self._verbatim_bytes = size
-            elif len(buffer) < size <= HEADER_BYTES_MAX:
+            elif len(buffer) < size <= FRAME_BYTES_MAX:
                 return bytes(output)
-            elif size <= HEADER_BYTES_MAX and (frame := self._rewrite(bytes(buffer[:size]))):
+            elif size <= FRAME_BYTES_MAX and (frame := self._rewrite(bytes(buffer[:size]))):
                 self.is_needed = True
                 output += frame
                 del buffer[:size]

@@ -16,6 +16,7 @@ from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.etcd.calls import Call
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.framing import format_peer_address, set_dead_peer_timeout
+from paxos_twisted.transport.cpu_budget import Step
 
 INPUT_STEP_BYTES: Final = 4096
 """Input that is parsed in one step. It can hold a few hundred frames."""
@@ -166,10 +167,14 @@ class EtcdConnection(protocol.Protocol):
 
     def resume_input(self) -> None:
         """Continue parsing after the session has declined input."""
+        self.run_later(self._process_unauthenticated_input if self._needs_credentials else self._process_input)
+
+    def run_later(self, step: Step) -> None:
+        """Queue a step on behalf of this client, within the port's budget if it has not authenticated."""
         if self._needs_credentials:
-            self.transport.run_within_budget(self._process_unauthenticated_input)
+            self.transport.run_within_budget(step)
         else:
-            self._scheduler.run_later(self._process_input)
+            self._scheduler.run_later(step)
 
     def _process_unauthenticated_input(self) -> bool:
         if self._needs_credentials:

@@ -195,7 +195,7 @@ class ServerCall:
         if failure is not None:
             self.finish(Code(failure.code), failure.message)
         self.is_synchronized = True
-        self._context.scheduler.run_later(self._end_synchronization)
+        self.connection.run_later(self._end_synchronization)
 
     def _end_synchronization(self) -> None:
         self.connection.synchronizing_calls -= 1

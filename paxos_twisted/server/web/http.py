@@ -25,6 +25,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 
 from paxos_twisted import __version__
+from paxos_twisted.common.address import group_source
 from paxos_twisted.common.limits import (
     HTTP_BODY_BYTES_MAX,
     HTTP_CONNECTIONS_MAX,
@@ -339,7 +340,7 @@ class _LimitingFactory(WrappingFactory):
             victim.abort("full", f"evicted: HTTP connection limit of {HTTP_CONNECTIONS_MAX} reached")
         connection = super().buildProtocol(addr)
         assert isinstance(connection, _HttpConnection)
-        self.connections[connection] = getattr(addr, "host", "")
+        self.connections[connection] = group_source(getattr(addr, "host", ""))
         return connection
 
 
@@ -596,8 +597,11 @@ def _get_credentials(request: Request) -> tuple[Principal | None, str]:
 def _authorize(authorizer: RequestAuthorizer | None, request: Request, action: str) -> Deferred[None]:
     if authorizer is None:
         return succeed(None)
-    catch_up = partial(cast(_HttpConnection, request.channel.transport).catch_up, request)
-    return Deferred.fromCoroutine(authorizer.authorize(*_get_credentials(request), action, catch_up))
+    connection, (principal, token) = cast(_HttpConnection, request.channel.transport), _get_credentials(request)
+    result = Deferred.fromCoroutine(
+        authorizer.authorize(principal, token, action, partial(connection.catch_up, request))
+    )
+    return result if principal is None else result.addCallback(lambda _: connection.set_authenticated())
 
 
 def _denial_response(failure: Failure) -> HttpResponse:

@@ -16,6 +16,7 @@ from wsproto.events import CloseConnection, Ping, Pong, TextMessage
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server import connection_limits
 from paxos_twisted.server.etcd import connection, http2, pacer, server_call
+from paxos_twisted.server.etcd.authority import AuthorityFilter
 from paxos_twisted.server.etcd.calls import Code, RpcError
 from paxos_twisted.server.etcd.json_codec import encode_response
 from paxos_twisted.server.etcd.protobuf_codec import decode_request
@@ -555,6 +556,12 @@ def test_invalid_authority_of_the_old_go_client_is_accepted(
         assert client.wait_for_status(stream) == (0, "")
     client.unsent += make_frame(wire.HEADERS, 21, b"\xff" * 9, wire.END_HEADERS)
     node.run_until(lambda: client.is_closed)
+
+
+def test_large_header_block_is_not_decoded_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(hpack.Decoder, "decode")
+    data = wire.PREFACE + make_frame(wire.HEADERS, 1, b"\x20" * 4000, wire.END_HEADERS)
+    assert AuthorityFilter().feed(data) == data
 
 
 def test_node_serves_during_a_flood_of_headers_that_need_repair(node: InProcessNode) -> None:

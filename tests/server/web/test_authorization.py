@@ -123,6 +123,7 @@ def test_request_is_denied_only_from_current_state(
     node.is_current = is_current
     node.clock.pump([0.1] * 30)
     assert parse_response(transport.value()).code == code
+    assert transport.is_authenticated is (code == 200)
     assert len(node.admin_requests) == (is_granted and path != "/status")
     assert sum(node.clients.connections.rejection_counts.values()) == (not is_known and not is_granted)
 

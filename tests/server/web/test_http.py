@@ -56,6 +56,11 @@ class AbortableTransport(StringTransport):
         super().__init__()
         self._lenient = True  # Like TCP, allow pausing while disconnecting.
 
+    is_authenticated = False
+
+    def set_authenticated(self) -> None:
+        self.is_authenticated = True
+
     def abortConnection(self) -> None:
         self.aborted = True
         self.disconnecting = True
