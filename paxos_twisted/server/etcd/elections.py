@@ -6,9 +6,10 @@ from typing import Any
 
 from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted.apps.etcd.executor import measure_result
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.calls import Call, Code, LazyMessage, Part, RpcError
-from paxos_twisted.server.etcd.conversion import ResponseFactory
+from paxos_twisted.server.etcd.conversion import ResponseFactory, fill_key_value
 from paxos_twisted.server.etcd.history import KEYS_PER_STEP, HistoryReader
 from paxos_twisted.server.etcd.paced_results import build_keys
 from paxos_twisted.server.etcd.range_reader import RangeReader
@@ -61,7 +62,7 @@ class ObserveStream(WatchStream):
             is_denied = errors.PERMISSION_DENIED.message in fields["cancel_reason"]
             failures.fail_call(self.call, errors.PERMISSION_DENIED if is_denied else failures.TOO_MANY_REQUESTS)
 
-    def _send_events(self, watcher: Watcher) -> Iterator[int]:
+    def _send_events(self, watcher: Watcher, cost_max: int) -> Iterator[int]:
         watched, end = watcher.range, self._dispatcher.position
         try:
             if self._search_revision:
@@ -73,7 +74,7 @@ class ObserveStream(WatchStream):
         except RpcError as error:
             self.call.finish(error.code, error.message)
         if not watcher.is_canceled:
-            (self._woken if self._search_revision or watcher.position < end else watched.idle)[watcher] = None
+            self._requeue(watcher, is_idle=not self._search_revision and watcher.position >= end)
         yield KEYS_PER_STEP if self._search_revision else MESSAGE_COST
 
     def _continue_search(self, watcher: Watcher) -> None:
@@ -96,7 +97,12 @@ class ObserveStream(WatchStream):
 
     def _announce(self, revision: int, kv: ops.KeyValue) -> None:
         self._leader = kv.key
-        _send_leader(self._history, self.call, self._responses.create(pb.LeaderResponse, revision), kv)
+        response = self._responses.create(pb.LeaderResponse, revision)
+        if self.call.has_room(measure_result(kv)):  # A handover need not wait for other clients' large responses.
+            fill_key_value(response.kv, kv)
+            self.call.send(response)
+        else:
+            _send_leader(self._history, self.call, response, kv)
 
 
 def _find_leader(key: bytes, range_end: bytes) -> ops.Range:

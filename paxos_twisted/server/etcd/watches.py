@@ -4,17 +4,21 @@ A watcher is a key range and a position in the history. No events are queued. A 
 and is canceled once its next event has been compacted. Two phases alternate:
 
 1. *Dispatch* looks up each new change in an index, and wakes the watchers of the matching ranges.
-2. *Delivery* gives each writable stream a share of work, in which it sends the events of its woken watchers.
+2. *Delivery* gives the next user a share of work, in which its writable streams send the events of woken watchers.
 
 Both are generators that yield the cost of each step, in units of about a microsecond. `WatchHub.push` suspends them
 when the turn's budget is spent, so the store and the set of watchers may change at any `yield`.
+
+Watchers that are *catching up* wait in separate queues. They get one short slice of work per reactor turn, after the
+*current* watchers have been served or have used a whole turn's budget.
 """
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from math import inf
 from typing import Any, Final
 
@@ -27,6 +31,7 @@ from paxos_twisted.apps.etcd.operations import OPEN_END
 from paxos_twisted.apps.etcd.permissions import format_permission
 from paxos_twisted.apps.etcd.store import Change
 from paxos_twisted.common.limits import CLIENT_MEMORY_BYTES_MAX
+from paxos_twisted.server.clients.round_robin import RoundRobinQueue
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.calls import Call, LazyMessage, Part
 from paxos_twisted.server.etcd.conversion import ResponseFactory, fill_key_value
@@ -40,8 +45,20 @@ from paxos_twisted.statemachine.users import UserTable
 TURN_COST: Final = 3000
 """Amount of work after which watches yield to the reactor."""
 
-STREAM_COST: Final = 2000
-"""Amount of work after which a stream yields to the other streams, at the end of a revision."""
+SHARE_COST: Final = 2000
+"""Amount of work after which a user yields to the other users, at the end of a revision."""
+
+CATCH_UP_COST_MIN: Final = 200
+"""Size of a catch-up slice on an otherwise idle node. A request takes several turns, and waits for a slice in each."""
+
+CATCH_UP_COST_PER_S: Final = 500_000
+"""Size of a slice per second of other work since the previous one, so that watchers also catch up on a busy node."""
+
+INITIAL_LAG_MAX: Final = 64
+"""Number of changes by which a new watcher can be behind and be current. Clients watch from their last read."""
+
+LAG_MAX: Final = 2048
+"""Number of changes by which a watcher can still be behind after a response and remain current."""
 
 EVENT_COST: Final = 5
 MESSAGE_COST: Final = 20
@@ -118,6 +135,8 @@ class Watcher:
     wake: Callable[["Watcher"], None]
     has_sent_events: bool = False
     """Whether events were sent in the current progress interval."""
+    is_catching_up: bool = False
+    """Whether the watcher has been too far behind since it was last idle."""
     is_canceled: bool = False
 
     def select(self, history: HistoryReader, change: Change) -> Event | None:
@@ -294,7 +313,7 @@ class WatchStream:
     ) -> None:
         self.call = call
         self._user_id = user_id
-        self._owner = user_id or call.caller
+        self.owner: object = user_id or call.caller
         self._dispatcher = dispatcher
         self._history = dispatcher.history
         self._store = dispatcher.store
@@ -305,10 +324,16 @@ class WatchStream:
         self._check_state = check_state
         self._watchers: dict[int, Watcher] = {}
         self._woken: OrderedDict[Watcher, None] = OrderedDict()
-        self._current: Watcher | None = None  # The watcher whose response is being built.
+        self._catching_up: OrderedDict[Watcher, None] = OrderedDict()
+        self._serving: Watcher | None = None  # The watcher whose response is being built.
         self._next_id = 0
         self._progress_revision = 0  # The minimum revision for the reply to a pending progress request, or 0.
         self._is_notification_due = False
+
+    @property
+    def can_catch_up(self) -> bool:
+        """Whether `catch_up` has work to do."""
+        return bool(self._catching_up) and not self.call.is_blocked
 
     def on_request(self, request: Message) -> None:
         """Create or cancel a watcher, or request a progress notification."""
@@ -330,8 +355,9 @@ class WatchStream:
 
     def notify_progress(self) -> None:
         """End the current progress interval."""
-        self._is_notification_due = True
-        self._schedule(self)
+        if any(watcher.wants_progress for watcher in self._watchers.values()):
+            self._is_notification_due = True
+            self._schedule(self)
 
     def list_permissions(self) -> Iterator[str]:
         """Yield the permissions that the current watchers require."""
@@ -340,22 +366,34 @@ class WatchStream:
 
     def list_positions(self) -> Iterator[int]:
         """Yield the positions of the watchers that are behind."""
-        return (watcher.position for watcher in (self._current, *self._woken) if watcher is not None)
+        watchers = self._serving, *self._woken, *self._catching_up
+        return (watcher.position for watcher in watchers if watcher is not None)
 
     def close(self) -> None:
         """Remove all watchers."""
         for watcher in list(self._watchers.values()):
             self._remove(watcher)
 
-    def deliver(self) -> Iterator[int]:
-        """Send this stream's share of the dispatched events, followed by any progress notifications."""
+    def deliver(self, cost_max: int) -> Iterator[int]:
+        """Send dispatched events to the current watchers, followed by any progress notifications."""
+        return self._serve(self._woken, cost_max)
+
+    def catch_up(self, cost_max: int) -> Iterator[int]:
+        """Do the same as `deliver` for the watchers that are catching up."""
+        return self._serve(self._catching_up, cost_max)
+
+    def _serve(self, queue: OrderedDict[Watcher, None], cost_max: int) -> Iterator[int]:
         spent = 0
-        while self._woken and not self.call.is_blocked and spent < STREAM_COST:
-            self._current, _ = self._woken.popitem(last=False)
-            for cost in self._send_events(self._current):
+        while queue and not self.call.is_blocked and spent < cost_max:
+            self._serving, _ = queue.popitem(last=False)
+            was_current = not self._serving.is_catching_up
+            for cost in self._send_events(self._serving, cost_max):
                 spent += cost
                 yield cost
-            self._current = None
+            self._serving = None
+            if was_current and self._catching_up and self.call.is_blocked:
+                # Otherwise, current watchers could fill a slow client's buffer whenever it has room.
+                self._woken[self._catching_up.popitem(last=False)[0]] = None
         if self._is_notification_due:
             self._is_notification_due = False
             yield from self._send_notifications()
@@ -364,7 +402,7 @@ class WatchStream:
         revision = self._dispatcher.revision
         if self._woken or self._progress_revision > revision:
             self._schedule(self)
-        elif self._progress_revision:
+        elif self._progress_revision and not self._catching_up:
             self._progress_revision = 0
             # A client resumes after the reported revision, so a reply would move a watcher that is ahead backward.
             if self._watchers and all(watcher.start_revision <= revision + 1 for watcher in self._watchers.values()):
@@ -404,7 +442,8 @@ class WatchStream:
             self._cancel_compacted(watcher)
         else:
             self._history.keep_from(watcher.position)
-            self._wake(watcher)
+            self._enqueue(watcher, INITIAL_LAG_MAX)
+            self._schedule(self)
 
     def _find_problem(self, request: Message, key: bytes, range_end: bytes) -> str:
         """Return the reason to reject a new watcher, or "" if there is none."""
@@ -418,7 +457,7 @@ class WatchStream:
             return "mvcc: watcher range is empty"
         if request.watch_id and request.watch_id in self._watchers:
             return "mvcc: duplicate watch ID provided on the WatchStream"
-        if not self._budget.allows(self._owner, _measure_watcher(key, range_end)):
+        if not self._budget.allows(self.owner, _measure_watcher(key, range_end)):
             return "etcdserver: too many watchers on this node; cancel some, or watch a prefix"
         return ""
 
@@ -426,7 +465,20 @@ class WatchStream:
         self._woken[watcher] = None
         self._schedule(self)
 
-    def _send_events(self, watcher: Watcher) -> Iterator[int]:
+    def _enqueue(self, watcher: Watcher, lag_max: int) -> None:
+        end = self._dispatcher.position
+        if end - watcher.range.skip_unmatched(watcher.position, end) > lag_max:
+            watcher.is_catching_up = True
+        (self._catching_up if watcher.is_catching_up else self._woken)[watcher] = None
+
+    def _requeue(self, watcher: Watcher, *, is_idle: bool) -> None:
+        if is_idle:
+            watcher.is_catching_up = False
+            watcher.range.idle[watcher] = None
+        else:
+            self._enqueue(watcher, LAG_MAX)
+
+    def _send_events(self, watcher: Watcher, cost_max: int) -> Iterator[int]:
         """Send at most one response of whole revisions, and then requeue the watcher or mark it as idle."""
         history, watched, end = self._history, watcher.range, self._dispatcher.position
         events: list[Event] = []
@@ -442,7 +494,7 @@ class WatchStream:
                 watcher.position = history.start_position
                 continue
             change = history.get_change(position)
-            if size >= RESPONSE_BYTES or spent >= STREAM_COST:
+            if size >= RESPONSE_BYTES or spent >= cost_max:
                 if change.revision == revision:  # The rest of the revision is read while the response is sent.
                     watcher.position = history.find_position(revision + 1)
                 break
@@ -456,7 +508,7 @@ class WatchStream:
             spent += cost
             yield cost
         if not watcher.is_canceled:
-            (watched.idle if watcher.position >= end else self._woken)[watcher] = None
+            self._requeue(watcher, is_idle=watcher.position >= end)
             if events:
                 watcher.has_sent_events = True
                 # Some clients resume after the header's revision, so it must not be ahead of unsent events.
@@ -490,12 +542,13 @@ class WatchStream:
         watcher.is_canceled = True
         del self._watchers[watcher.watch_id]
         self._woken.pop(watcher, None)
+        self._catching_up.pop(watcher, None)
         watcher.range.idle.pop(watcher, None)
         self._dispatcher.release_range(watcher.range)
         self._charge(-_measure_watcher(watcher.range.key, watcher.range.range_end))
 
     def _charge(self, size: int) -> None:
-        self._budget.charge(self._owner, size)
+        self._budget.charge(self.owner, size)
         self.call.caller.handler_bytes += size
 
     def _send(self, revision: int, **fields: Any) -> None:
@@ -524,7 +577,10 @@ class WatchHub:
         self._check_state = check_state
         self._budget = SharedBudget(WATCH_MEMORY_BYTES_MAX)
         self._streams: dict[WatchStream, None] = {}
-        self._scheduled: dict[WatchStream, None] = {}
+        self._scheduled: RoundRobinQueue[WatchStream] = RoundRobinQueue()
+        self._catching_up: RoundRobinQueue[WatchStream] = RoundRobinQueue()
+        self._slice_cost = 0  # The size of the catch-up slice that is due or running, or 0.
+        self._is_slice_requested = False  # Set until the slice has ended.
         self._work: Iterator[int] | None = None  # Set while the work is running or suspended.
         self._remaining_cost = TURN_COST
 
@@ -546,7 +602,8 @@ class WatchHub:
     def close_stream(self, stream: WatchStream) -> None:
         """Release a stream and its watchers."""
         del self._streams[stream]
-        self._scheduled.pop(stream, None)
+        self._scheduled.discard(stream)
+        self._catching_up.discard(stream)
         stream.close()
 
     def notify_progress(self) -> None:
@@ -566,17 +623,53 @@ class WatchHub:
             self._run(self._work)
 
     def _schedule(self, stream: WatchStream) -> None:
-        self._scheduled[stream] = None
+        self._scheduled.add(stream)
+        self.push()
+
+    def _request_slice(self) -> None:
+        if self._catching_up and not self._is_slice_requested:
+            self._is_slice_requested = True
+            self._clock.callLater(0, self._grant_slice, self._clock.seconds())
+
+    def _grant_slice(self, requested_at: float) -> None:
+        earned = int((self._clock.seconds() - requested_at) * CATCH_UP_COST_PER_S)
+        self._slice_cost = min(max(earned, CATCH_UP_COST_MIN), TURN_COST)
         self.push()
 
     def _generate_work(self) -> Iterator[int]:
         dispatcher = self.dispatcher
-        while self._scheduled or dispatcher.revision != dispatcher.store.revision:
+        spent = 0  # On current watchers, while a slice was due.
+        while self._scheduled or self._slice_cost or dispatcher.revision != dispatcher.store.revision:
             yield from dispatcher.dispatch()
-            streams, self._scheduled = self._scheduled, {}
-            for stream in streams:
-                yield from stream.deliver()
-                yield 2
+            if self._scheduled and spent < TURN_COST:
+                cost = yield from self._serve_next_user(self._scheduled, WatchStream.deliver, SHARE_COST)
+                spent += cost if self._slice_cost else 0
+            elif self._slice_cost:
+                spent = 0
+                yield from self._run_slice()
+
+    def _run_slice(self) -> Iterator[int]:
+        spent = 0
+        while self._catching_up and spent < self._slice_cost:
+            spent += yield from self._serve_next_user(self._catching_up, WatchStream.catch_up, self._slice_cost)
+        self._slice_cost, self._is_slice_requested = 0, False
+        self._request_slice()
+
+    def _serve_next_user(
+        self, queue: RoundRobinQueue[WatchStream], serve: Callable[[WatchStream, int], Iterator[int]], cost_max: int
+    ) -> Generator[int, None, int]:
+        """Serve one user's streams until about `cost_max` has been spent, and return the actual cost."""
+        spent = 0
+        for stream in queue.pop_next_owner():
+            for cost in chain(serve(stream, cost_max), (EVENT_COST,)):  # A stream without events takes time too.
+                spent += cost
+                yield cost
+            if stream.can_catch_up:
+                self._catching_up.add(stream)
+                self._request_slice()
+            if spent >= cost_max:
+                break
+        return spent
 
     def _run(self, work: Iterator[int]) -> None:
         try:

@@ -9,6 +9,7 @@ from twisted.internet.task import Clock
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.state_machine import Etcd
+from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.server.etcd import watches
 from paxos_twisted.server.etcd.calls import LazyMessage
 from paxos_twisted.server.etcd.conversion import ResponseFactory
@@ -18,11 +19,15 @@ from paxos_twisted.server.etcd.protobuf_codec import encode_in_steps
 from paxos_twisted.server.etcd.schema import Message, pb
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
+ANN, BOB = 1, 2
+
 
 class Node:
     def __init__(self) -> None:
         self.application = Etcd()
         self.state = ReplicatedState(self.application, 100_000)
+        for name in "ann", "bob":
+            self.state.users.apply(UserChange("", 1, "set", name, permissions=("all",)))
         self.store = self.application.store
         self.clock: Any = Clock()
         self.capacity = 10**6
@@ -50,13 +55,13 @@ class Node:
 class Client:
     """A `Call` that is also its own connection."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, user_id: int = 0) -> None:
         self.caller: Any = self
         self.handler_bytes = 0
         self.is_blocked = self.is_stalled = self.is_sending = False
         self.responses: list[Message] = []
         self.send = self.responses.append
-        self.stream = node.hub.open_stream(self.caller, 0)
+        self.stream = node.hub.open_stream(self.caller, user_id)
 
     def has_room(self, size: int) -> bool:
         return size < 200
@@ -87,11 +92,12 @@ def node() -> Node:
 @pytest.mark.parametrize("seed", range(30))
 def test_events_are_complete_and_ordered_under_any_schedule(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(seed)
-    for name, values in {"TURN_COST": (3, 60, 900), "STREAM_COST": (5, 99), "MATCHES_MAX": (1, 8)}.items():
+    costs = {"TURN_COST": (3, 60, 900), "SHARE_COST": (5, 99), "CATCH_UP_COST_MIN": (1, 30)}
+    for name, values in (costs | {"MATCHES_MAX": (1, 8), "INITIAL_LAG_MAX": (0, 20), "LAG_MAX": (0, 20)}).items():
         monkeypatch.setattr(watches, name, rng.choice(values))
     node = Node()
     keys = [b"a", b"a/", b"a/1", b"a/2", b"a0", b"a\xff", b"b", b"b/1", b"c"]
-    clients = [Client(node), Client(node)]
+    clients = [Client(node, ANN), Client(node, ANN), Client(node, BOB)]
     log: list[tuple[int, bytes]] = []
     watchers, revision = [], 1
     for step in range(1, 250):
@@ -246,9 +252,118 @@ def test_one_connection_cannot_take_all_watchers(monkeypatch: pytest.MonkeyPatch
 def test_search_for_an_election_leader_does_not_delay_watchers(node: Node) -> None:
     node.apply(*(ops.Put(b"e/%d" % index) for index in range(10_000)))
     client, observer = Client(node), Client(node)
-    observer.send_paced = client.responses.append
+    observer.send = client.responses.append
     client.watch(b"k")
     node.hub.open_stream(observer.caller, 0, ObserveStream).on_request(pb.LeaderRequest(name=b"e"))
     node.apply(ops.Put(b"k"))
     node.settle()
-    assert list(map(type, client.responses)) == [pb.WatchResponse, pb.WatchResponse, tuple]
+    assert list(map(type, client.responses)) == [pb.WatchResponse, pb.WatchResponse, pb.LeaderResponse]
+
+
+def write_history(node: Node, key: bytes = b"old", count: int = 3000) -> None:
+    node.apply(*[ops.Put(key)] * count)
+    node.settle()
+
+
+def reconnect_many(node: Node) -> None:
+    """Open streams of one user that need hundreds of turns to catch up."""
+    for _ in range(100):
+        Client(node, ANN).watch(b"absent", start_revision=1)
+    run_turns(node, 5)
+
+
+def run_turns(node: Node, count: int) -> None:
+    for _ in range(count):
+        node.run_turn()
+
+
+@pytest.mark.parametrize("user_id", [ANN, BOB])
+def test_events_and_handovers_do_not_wait_for_catch_up(node: Node, user_id: int) -> None:
+    write_history(node)
+    node.apply(ops.Put(b"e/1"), ops.Put(b"e/2"))
+    client, observer, latecomer = (Client(node, user_id) for _ in range(3))
+    wakeups = []
+    client.watch(b"e/1", start_revision=1)  # It becomes current.
+    node.hub.open_stream(observer.caller, user_id, ObserveStream).on_request(pb.LeaderRequest(name=b"e"))
+    node.hub.dispatcher.add_listener(b"e/1", lambda: wakeups.append(True))
+    node.settle()
+    client.watch(b"absent", start_revision=1)
+    reconnect_many(node)
+    node.apply(ops.DeleteRange(b"e/1"))
+    latecomer.watch(b"e/", range_end=b"e/2", start_revision=node.store.revision)
+    run_turns(node, 2)
+    assert (len(client.list_events()), len(latecomer.list_events()), wakeups) == (2, 1, [True])
+    assert [response.kv.key for response in observer.responses] == [b"e/1", b"e/2"]
+
+
+def test_users_take_turns_catching_up(node: Node) -> None:
+    write_history(node)
+    reconnect_many(node)
+    client = Client(node, BOB)
+    client.watch(b"old", start_revision=node.store.revision - 199)
+    run_turns(node, 20)
+    assert len(client.list_events()) == 200
+
+
+@pytest.mark.parametrize("start_revision", [0, 1])
+def test_busy_current_watchers_do_not_starve_others(node: Node, start_revision: int) -> None:
+    write_history(node, count=500)
+    for _ in range(300):
+        Client(node, ANN).watch(b"busy")
+    node.settle()
+    node.apply(*[ops.Put(b"busy")] * 100)
+    client = Client(node, BOB)
+    client.watch(b"k", start_revision=start_revision)
+    node.apply(ops.Put(b"k"))
+    for _ in range(25):
+        node.apply(ops.Put(b"busy"))
+        node.run_turn()
+    assert len(client.list_events()) == 1
+
+
+@pytest.mark.parametrize(("busy_s", "least", "most"), [(-60, 1, 50), (0, 1, 50), (0.002, 100, 500), (60, 100, 1000)])
+def test_catch_up_slice_grows_with_the_other_work(node: Node, busy_s: float, least: int, most: int) -> None:
+    write_history(node)
+    client = Client(node)
+    client.watch(b"old", start_revision=1)
+    node.clock.rightNow += busy_s
+    node.run_turn()
+    assert least <= len(client.list_events()) <= most
+
+
+def test_watcher_that_falls_far_behind_loses_its_priority(node: Node) -> None:
+    client = Client(node)
+    client.watch(b"old")
+    client.is_blocked = True
+    write_history(node)
+    client.unblock()
+    run_turns(node, 5)
+    assert 0 < len(client.list_events()) < 1000
+
+
+def test_slow_client_catches_up_beside_a_busy_watcher(node: Node) -> None:
+    class SlowClient(Client):
+        def has_room(self, size: int) -> bool:
+            self.is_blocked = True  # Every response with events fills the buffer.
+            return True
+
+    write_history(node, count=500)
+    client = SlowClient(node)
+    client.watch(b"old", start_revision=1)
+    client.watch(b"busy")
+    for _ in range(20):
+        node.apply(ops.Put(b"busy"))
+        client.unblock()
+        node.settle()
+    assert (len(client.list_events(0)), len(client.list_events(1))) == (500, 20)
+
+
+def test_compaction_and_progress_wait_for_catch_up(node: Node) -> None:
+    write_history(node, count=500)
+    client = Client(node)
+    client.watch(b"old", start_revision=1)
+    client.request_progress()
+    node.hub.update_retention()
+    node.apply(ops.Compact(501), ops.Sweep(0))
+    node.settle()
+    assert (len(client.list_events()), client.responses[-1].watch_id) == (500, -1)
