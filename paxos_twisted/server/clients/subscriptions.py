@@ -7,10 +7,12 @@ discarded in the meantime appear as a gap in the positions.
     commands applied ──> dirty topics ──> ready subscriptions ──> event frames
                                               │            ^
                                               └── blocked ─┘ when the connection drains
+
+Each turn serves the current subscriptions, and then those that are catching up. In both groups, users take turns.
 """
 
 from collections.abc import Callable, Sequence
-from itertools import islice
+from math import inf
 from typing import Any, Final, Protocol
 
 from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
@@ -18,18 +20,24 @@ from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
 from paxos_twisted.protocol.command import Command, Rejection
 from paxos_twisted.server.clients.metrics import ClientMetrics, report_application_error
+from paxos_twisted.server.clients.round_robin import RoundRobinQueue
 from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.users import UserTable
 
 FRAMES_PER_TURN_MAX: Final = 16
-"""Approximate maximum number of distinct frames to encode per turn, so that other work is not starved."""
+"""Approximate maximum number of distinct frames to encode per turn and group, so that other work is not starved."""
 
 SUBSCRIPTIONS_PER_TURN_MAX: Final = 512
-"""Approximate maximum number of subscriptions to serve per turn. Serving this many takes a few milliseconds."""
+"""Approximate maximum number of subscriptions to serve per turn and group. This many take a few milliseconds."""
+
+CATCH_UP_BYTES_PER_TURN_MAX: Final = 256 * 1024
+"""Approximate maximum output per turn for the subscriptions that are catching up."""
 
 
 class Subscriber(Protocol):
     """A client connection that can receive events."""
+
+    user_id: int
 
     @property
     def is_blocked(self) -> bool:
@@ -53,15 +61,18 @@ class Subscriber(Protocol):
 class Subscription:
     """A subscriber's cursor into one topic."""
 
-    __slots__ = ("needs_ack", "position", "subscriber", "topic")
+    __slots__ = ("is_catching_up", "needs_ack", "owner", "position", "subscriber", "topic")
 
     def __init__(self, subscriber: Subscriber, topic: str, position: int) -> None:
         self.subscriber = subscriber
+        self.owner: object = subscriber.user_id or subscriber
         self.topic = topic
         self.position = position
         """Position of the next event to send. A negative initial value is relative to the end of the topic."""
         self.needs_ack = True
         """Whether a frame must be sent to acknowledge the subscription, even if there are no events."""
+        self.is_catching_up = True
+        """Whether the subscription is new, has been moved or has fallen behind, and has not reached the end since."""
 
 
 class SubscriptionManager:
@@ -95,7 +106,10 @@ class SubscriptionManager:
         self.subscribers: dict[Subscriber, dict[str, Subscription]] = {}
         """Each subscriber's subscriptions, by topic."""
         self._dirty_topics: dict[str, None] = {}  # Topics with new events.
-        self._ready: dict[Subscription, None] = {}  # Subscriptions that may have events, in FIFO order.
+        # Every subscription is in exactly one of the following.
+        self._idle: dict[str, dict[Subscription, None]] = {}  # Subscriptions at the end of each topic.
+        self._current: RoundRobinQueue[Subscription] = RoundRobinQueue()
+        self._catching_up: RoundRobinQueue[Subscription] = RoundRobinQueue()
         self._blocked: dict[Subscription, None] = {}  # Subscriptions that wait for their connection to drain.
         self._has_leader = True
 
@@ -117,8 +131,11 @@ class SubscriptionManager:
             if subscription is not None:
                 self._drop(subscription)
         elif subscription is not None:
+            if message.start != subscription.position:  # Otherwise, the client is only probing the connection.
+                self._current.discard(subscription)
+                subscription.is_catching_up = True
             subscription.position, subscription.needs_ack = message.start, True
-            self._ready[subscription] = None
+            self._wake(subscription)
             if self._leader() == NO_NODE:  # A client with one address comes back to this node after the first notice.
                 subscriber.on_no_leader()
         elif len(subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
@@ -127,7 +144,8 @@ class SubscriptionManager:
             subscription = Subscription(subscriber, message.topic, message.start)
             subscriptions[message.topic] = subscription
             self._topics.setdefault(message.topic, {})[subscription] = None
-            self._ready[subscription] = None
+            self._idle.setdefault(message.topic, {})
+            self._wake(subscription)
             self._metrics.subscriptions += 1
         self._schedule_flush()
         return None
@@ -136,8 +154,7 @@ class SubscriptionManager:
         """Resume the blocked subscriptions of a connection that has drained."""
         for subscription in self.subscribers.get(subscriber, {}).values():
             if subscription in self._blocked:
-                del self._blocked[subscription]
-                self._ready[subscription] = None
+                self._wake(subscription)
                 self._schedule_flush()
 
     def remove_subscriber(self, subscriber: Subscriber) -> None:
@@ -177,61 +194,83 @@ class SubscriptionManager:
         """
         self._check_leader()
         for topic in self._dirty_topics:
-            self._ready.update(self._topics.get(topic, {}))
+            for subscription in list(self._idle.get(topic, ())):
+                self._wake(subscription)
         self._dirty_topics.clear()
-        if not self._ready:
+        if not (self._current or self._catching_up):
             return
+        errors = self._serve_group(self._current, inf)
+        errors += self._serve_group(self._catching_up, CATCH_UP_BYTES_PER_TURN_MAX)
+        if self._current or self._catching_up:
+            self._schedule_flush()
+        if errors:
+            raise errors[-1]
+
+    # Internal helpers
+
+    def _wake(self, subscription: Subscription) -> None:
+        self._idle[subscription.topic].pop(subscription, None)
+        self._blocked.pop(subscription, None)
+        (self._catching_up if subscription.is_catching_up else self._current).add(subscription)
+
+    def _serve_group(self, ready: RoundRobinQueue[Subscription], bytes_max: float) -> list[Exception]:
+        """Serve ready subscriptions within the per-turn limits, and return the application's exceptions."""
         # Subscriptions at the same position share a frame.
         frame_cache: dict[tuple[str, int], tuple[int, int, bytes]] = {}
-        last_error: Exception | None = None
-        served_count = 0
-        for next_ready in list(islice(self._ready, SUBSCRIPTIONS_PER_TURN_MAX)):
-            # Serve them together to share one system call.
-            for subscription in list(self.subscribers[next_ready.subscriber].values()):
-                if subscription not in self._ready:
+        errors: list[Exception] = []
+        visited: set[Subscriber] = set()
+        served_count = sent_bytes = 0
+        for first in ready.peek(SUBSCRIPTIONS_PER_TURN_MAX):
+            if (subscriber := first.subscriber) in visited or first not in ready:
+                continue
+            visited.add(subscriber)
+            if len(frame_cache) < FRAMES_PER_TURN_MAX:  # A user who only gets shared frames keeps its place.
+                ready.rotate(first.owner)
+            # Serve them together to share one system call, starting with the one that has waited longest.
+            for subscription in ({first.topic: first} | self.subscribers[subscriber]).values():
+                if subscription not in ready:
                     continue
                 if (
                     len(frame_cache) >= FRAMES_PER_TURN_MAX
                     and (subscription.topic, subscription.position) not in frame_cache
                 ):
                     continue
-                del self._ready[subscription]
+                if subscription is not first and subscriber.buffer_space_bytes <= 0:
+                    break
+                ready.discard(subscription)
                 served_count += 1
                 try:
-                    self._serve(subscription, frame_cache)
+                    sent_bytes += self._serve(subscription, frame_cache)
                 except Exception as error:
-                    last_error = error
-            if served_count >= SUBSCRIPTIONS_PER_TURN_MAX:
+                    self._idle[subscription.topic][subscription] = None
+                    errors.append(error)
+            if served_count >= SUBSCRIPTIONS_PER_TURN_MAX or sent_bytes >= bytes_max:
                 break
-        if self._ready:
-            self._schedule_flush()
-        if last_error is not None:
-            raise last_error
+        return errors
 
-    # Internal helpers
-
-    def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
-        """Send events until the subscription is caught up or the connection's buffer is full."""
-        subscriber = subscription.subscriber
-        while True:
-            if subscriber.is_blocked:
-                self._blocked[subscription] = None
-                return
-            if subscriber.buffer_space_bytes <= 0:
-                self._ready[subscription] = None
-                return
+    def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], tuple[int, int, bytes]]) -> int:
+        """Send events until the subscription is caught up or the connection's buffer is full, and return their size."""
+        subscriber, sent_bytes = subscription.subscriber, 0
+        while not subscriber.is_blocked and subscriber.buffer_space_bytes > 0:
             key = subscription.topic, subscription.position
             cached = frame_cache.get(key)
             if cached is None:
                 cached = frame_cache[key] = self._build_frame(*key)
             first_position, count, frame = cached
-            if not count and not subscription.needs_ack:
-                return
-            subscriber.send_events(frame)
-            subscription.position, subscription.needs_ack = first_position + count, False
-            self._metrics.subscription_events += count
-            if count < EVENTS_PER_FRAME_MAX:
-                return
+            if count or subscription.needs_ack:
+                subscriber.send_events(frame)
+                sent_bytes += len(frame)
+                subscription.position, subscription.needs_ack = first_position + count, False
+                self._metrics.subscription_events += count
+            subscription.is_catching_up = count >= EVENTS_PER_FRAME_MAX
+            if not subscription.is_catching_up:
+                self._idle[subscription.topic][subscription] = None
+                return sent_bytes
+        if subscriber.is_blocked:
+            self._blocked[subscription] = None
+        else:
+            self._wake(subscription)
+        return sent_bytes
 
     def _build_frame(self, topic: str, position: int) -> tuple[int, int, bytes]:
         first_position, events = self._application.read_events(topic, position, EVENTS_PER_FRAME_MAX)
@@ -242,9 +281,11 @@ class SubscriptionManager:
         del self.subscribers[subscription.subscriber][subscription.topic]
         subscriptions = self._topics[subscription.topic]
         del subscriptions[subscription]
+        self._idle[subscription.topic].pop(subscription, None)
         if not subscriptions:
-            del self._topics[subscription.topic]
-        self._ready.pop(subscription, None)
+            del self._topics[subscription.topic], self._idle[subscription.topic]
+        self._current.discard(subscription)
+        self._catching_up.discard(subscription)
         self._blocked.pop(subscription, None)
         self._metrics.subscriptions -= 1
 

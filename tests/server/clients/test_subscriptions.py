@@ -41,7 +41,8 @@ class FakeMetrics:
 class FakeSubscriber:
     """A subscriber that buffers frames until the test drains them."""
 
-    def __init__(self) -> None:
+    def __init__(self, user_id: int = 0) -> None:
+        self.user_id = user_id
         self.is_blocked = False
         self.frames: list[bytes] = []
         self.buffered_bytes = 0
@@ -145,6 +146,59 @@ def test_large_fanout_is_spread_over_turns() -> None:
     assert sum(len(subscriber.frames) for subscriber in subscribers) == SUBSCRIPTIONS_PER_TURN_MAX
     node.end_turn()
     assert all(bodies(subscriber.drain()) == ["message 0"] for subscriber in subscribers)
+
+
+def request_backlogs(node: ChatReplica, user_id: int) -> list[FakeSubscriber]:
+    """Subscribe at many different positions, without delivering anything."""
+    node.apply(*(post(number, "yard") for number in range(200)))
+    subscribers = [FakeSubscriber(user_id) for _ in range(200)]
+    for start, subscriber in enumerate(subscribers):
+        node.subscriptions.handle_request(subscriber, Subscribe("yard", start))
+    return subscribers
+
+
+@pytest.mark.parametrize("is_probing", [False, True])
+def test_current_subscriber_is_served_before_backlogs(is_probing: bool) -> None:
+    node, subscriber = ChatReplica(), FakeSubscriber(1)
+    subscribe(node, subscriber)
+    others = request_backlogs(node, 1)
+    if is_probing:
+        node.subscriptions.handle_request(subscriber, Subscribe("hall", 0))
+    node.apply(post(0))
+    node.subscriptions.push()
+    assert bodies(subscriber.drain()) == ["message 0"]
+    assert others[0].frames
+    node.end_turn()
+    assert [len(bodies(other.drain())) for other in others] == list(range(200, 0, -1))
+
+
+def test_users_take_turns_catching_up() -> None:
+    node, subscriber = ChatReplica(), FakeSubscriber(2)
+    node.apply(post(0))
+    request_backlogs(node, 1)
+    node.subscriptions.handle_request(subscriber, Subscribe("hall", 0))
+    node.subscriptions.push()
+    assert bodies(subscriber.drain()) == ["message 0"]
+
+
+def test_shared_backlog_is_spread_over_turns() -> None:
+    node, subscribers = ChatReplica(), [FakeSubscriber() for _ in range(50)]
+    node.apply(*(post(number, size=1000) for number in range(50)))
+    for subscriber in subscribers:
+        node.subscriptions.handle_request(subscriber, Subscribe("hall", 0))
+    node.subscriptions.push()
+    assert 0 < sum(subscriber.buffered_bytes for subscriber in subscribers) < 2 * SUBSCRIPTION_BUFFER_BYTES
+
+
+def test_busy_topics_do_not_starve_the_others_of_a_connection() -> None:
+    node, subscriber = ChatReplica(), FakeSubscriber()
+    rooms = [f"room-{number}" for number in range(FRAMES_PER_TURN_MAX + 1)]
+    for room in rooms:
+        subscribe(node, subscriber, topic=room)
+    for number in range(2):
+        node.apply(*(post(number, room) for room in rooms))
+        node.subscriptions.push()
+    assert {batch.topic for batch in subscriber.drain() if batch.events} == set(rooms)
 
 
 def test_subscription_is_acknowledged_without_events() -> None:
