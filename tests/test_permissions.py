@@ -3,8 +3,8 @@
 The tables are written by hand from docs/security.md. Do not derive them from the code that they check.
 """
 
-import re
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import combinations
 from typing import Any, get_args
 
@@ -24,6 +24,7 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import hash_token, make_session_id
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.relaxed_timeouts import RELAXED_CONFIG
+from tests.server.etcd.wire import InProcessNode
 
 CLUSTER_PERMISSIONS = ("all", "observe", "backup", "members", "users", "settings", "faults", "stop")
 APPLICATION_PERMISSIONS = (
@@ -122,6 +123,38 @@ HTTP_REQUESTS = {
 }
 """The only permission besides `all` that allows each request."""
 
+PUBLIC_HTTP_REQUESTS = {"/health", "/healthz", "/livez", "/readyz", "/version"}
+
+
+def list_paths(resource: Any, prefix: str = "") -> Iterator[str]:
+    for name, child in resource.children.items():
+        path = f"{prefix}/{name.decode()}"
+        yield from list_paths(child, path) if child.children else [path]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNode]:
+    node = InProcessNode(tmp_path_factory.mktemp("endpoints"), "http_anonymous_read: false")
+    yield node
+    node.stop()
+
+
+def test_table_lists_every_http_request(node: InProcessNode) -> None:
+    factory = node.service.getServiceNamed("web").port.factory
+    while not hasattr(factory, "resource"):
+        factory = factory.wrappedFactory
+    assert set(list_paths(factory.resource)) == set(HTTP_REQUESTS) | PUBLIC_HTTP_REQUESTS
+
+
+@pytest.mark.parametrize("token", ["", "operator:wrong"])
+def test_http_requests_require_credentials(node: InProcessNode, token: str) -> None:
+    (member,) = node.config.nodes
+    api = AdminClient(member.id, member.http, 60, make_token_identity(node.config.cert_dir, token))
+    with ThreadPoolExecutor(1) as thread:
+        codes = thread.submit(lambda: {path: fetch_status_code(api, path, {}) for path in HTTP_REQUESTS})
+        node.run_until(codes.done)
+    assert codes.result() == dict.fromkeys(HTTP_REQUESTS, 403)
+
 
 def test_table_lists_every_operation() -> None:
     assert set(OPERATIONS) == set(APPLICATIONS)
@@ -191,9 +224,6 @@ def fetch_status_code(api: AdminClient, path: str, params: dict[str, object]) ->
 @pytest.mark.integration
 @pytest.mark.stage("quick")
 def test_http_requests_require_their_permissions(apis: dict[str, AdminClient]) -> None:
-    assert set(re.findall(r"/admin/[\w-]+", apis["all"].get("/").decode())) == {
-        path for path in HTTP_REQUESTS if path.startswith("/admin/")
-    }
     for path, required in HTTP_REQUESTS.items():
         # Every admin action rejects this parameter, so an authorized request returns 400 and has no effect.
         codes = {permission: fetch_status_code(api, path, {"total_lines": -1}) for permission, api in apis.items()}
