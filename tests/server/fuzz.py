@@ -272,6 +272,7 @@ def http_target() -> FuzzTarget:
     def feed(data: bytes) -> None:
         protocol = node.getServiceNamed("web")._site.wrappedFactory.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
         transport: Any = StringTransport()
+        transport.set_authenticated = lambda: None
         transport.abortConnection, transport.principal = (
             transport.loseConnection,
             ANONYMOUS if b"Bearer" in data else ANN,
