@@ -12,7 +12,6 @@ Each turn serves the current subscriptions, and then those that are catching up.
 """
 
 from collections.abc import Callable, Sequence
-from math import inf
 from typing import Any, Final, Protocol
 
 from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
@@ -29,9 +28,6 @@ FRAMES_PER_TURN_MAX: Final = 16
 
 SUBSCRIPTIONS_PER_TURN_MAX: Final = 512
 """Approximate maximum number of subscriptions to serve per turn and group. This many take a few milliseconds."""
-
-CATCH_UP_BYTES_PER_TURN_MAX: Final = 256 * 1024
-"""Approximate maximum output per turn for the subscriptions that are catching up."""
 
 
 class Subscriber(Protocol):
@@ -72,7 +68,7 @@ class Subscription:
         self.needs_ack = True
         """Whether a frame must be sent to acknowledge the subscription, even if there are no events."""
         self.is_catching_up = True
-        """Whether the subscription is new, has been moved or has fallen behind, and has not reached the end since."""
+        """Whether the subscription is new or has been moved, or its last turn ended with a full frame."""
 
 
 class SubscriptionManager:
@@ -199,8 +195,7 @@ class SubscriptionManager:
         self._dirty_topics.clear()
         if not (self._current or self._catching_up):
             return
-        errors = self._serve_group(self._current, inf)
-        errors += self._serve_group(self._catching_up, CATCH_UP_BYTES_PER_TURN_MAX)
+        errors = self._serve_group(self._current) + self._serve_group(self._catching_up)
         if self._current or self._catching_up:
             self._schedule_flush()
         if errors:
@@ -213,13 +208,13 @@ class SubscriptionManager:
         self._blocked.pop(subscription, None)
         (self._catching_up if subscription.is_catching_up else self._current).add(subscription)
 
-    def _serve_group(self, ready: RoundRobinQueue[Subscription], bytes_max: float) -> list[Exception]:
+    def _serve_group(self, ready: RoundRobinQueue[Subscription]) -> list[Exception]:
         """Serve ready subscriptions within the per-turn limits, and return the application's exceptions."""
         # Subscriptions at the same position share a frame.
         frame_cache: dict[tuple[str, int], tuple[int, int, bytes]] = {}
         errors: list[Exception] = []
         visited: set[Subscriber] = set()
-        served_count = sent_bytes = 0
+        served_count = 0
         for first in ready.peek(SUBSCRIPTIONS_PER_TURN_MAX):
             if (subscriber := first.subscriber) in visited or first not in ready:
                 continue
@@ -240,17 +235,18 @@ class SubscriptionManager:
                 ready.discard(subscription)
                 served_count += 1
                 try:
-                    sent_bytes += self._serve(subscription, frame_cache)
+                    self._serve(subscription, frame_cache)
                 except Exception as error:
                     self._idle[subscription.topic][subscription] = None
                     errors.append(error)
-            if served_count >= SUBSCRIPTIONS_PER_TURN_MAX or sent_bytes >= bytes_max:
+            if served_count >= SUBSCRIPTIONS_PER_TURN_MAX:
                 break
         return errors
 
-    def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], tuple[int, int, bytes]]) -> int:
-        """Send events until the subscription is caught up or the connection's buffer is full, and return their size."""
-        subscriber, sent_bytes = subscription.subscriber, 0
+    def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
+        """Send events until the subscription is caught up or the connection's buffer is full."""
+        subscriber = subscription.subscriber
+        subscription.is_catching_up = False  # If current topics have filled the buffer, it competes with them next.
         while not subscriber.is_blocked and subscriber.buffer_space_bytes > 0:
             key = subscription.topic, subscription.position
             cached = frame_cache.get(key)
@@ -259,18 +255,16 @@ class SubscriptionManager:
             first_position, count, frame = cached
             if count or subscription.needs_ack:
                 subscriber.send_events(frame)
-                sent_bytes += len(frame)
                 subscription.position, subscription.needs_ack = first_position + count, False
                 self._metrics.subscription_events += count
             subscription.is_catching_up = count >= EVENTS_PER_FRAME_MAX
             if not subscription.is_catching_up:
                 self._idle[subscription.topic][subscription] = None
-                return sent_bytes
+                return
         if subscriber.is_blocked:
             self._blocked[subscription] = None
         else:
             self._wake(subscription)
-        return sent_bytes
 
     def _build_frame(self, topic: str, position: int) -> tuple[int, int, bytes]:
         first_position, events = self._application.read_events(topic, position, EVENTS_PER_FRAME_MAX)

@@ -181,13 +181,29 @@ def test_users_take_turns_catching_up() -> None:
     assert bodies(subscriber.drain()) == ["message 0"]
 
 
-def test_shared_backlog_is_spread_over_turns() -> None:
-    node, subscribers = ChatReplica(), [FakeSubscriber() for _ in range(50)]
-    node.apply(*(post(number, size=1000) for number in range(50)))
+def test_mass_reconnection_is_not_overtaken_by_retention() -> None:
+    node, subscribers = ChatReplica(), [FakeSubscriber() for _ in range(100)]
     for subscriber in subscribers:
         node.subscriptions.handle_request(subscriber, Subscribe("hall", 0))
-    node.subscriptions.push()
-    assert 0 < sum(subscriber.buffered_bytes for subscriber in subscribers) < 2 * SUBSCRIPTION_BUFFER_BYTES
+    for turn in range(4):
+        node.apply(*(post(50 * turn + number, size=1000) for number in range(50)))
+        node.subscriptions.push()
+    node.end_turn()
+    assert {len(bodies(subscriber.drain())) for subscriber in subscribers} == {200}
+
+
+def test_current_topics_do_not_starve_a_backlog_on_a_slow_connection() -> None:
+    node, subscriber = ChatReplica(), FakeSubscriber()
+    node.apply(post(0, "yard"))
+    for topic in "yard", "hall":
+        subscribe(node, subscriber, topic=topic)
+    subscriber.drain()
+    node.subscriptions.handle_request(subscriber, Subscribe("yard", 0))
+    for number in range(1, 4):
+        subscriber.buffered_bytes = SUBSCRIPTION_BUFFER_BYTES - 1
+        node.apply(post(number))
+        node.subscriptions.push()
+    assert "message 0" in bodies(subscriber.drain())
 
 
 def test_busy_topics_do_not_starve_the_others_of_a_connection() -> None:
