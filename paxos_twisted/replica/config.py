@@ -47,6 +47,10 @@ class RecoveredState(msgspec.Struct, frozen=True):
     """True if this process wrote `metadata` while switching epochs, False after a restart."""
     replay_checksum: ReplayChecksum | None = None
     """The checksum that replaying the log must reproduce, if one was stored."""
+    has_records: bool = False
+    """Whether the log has readable records, which the state includes only once the engine has run."""
+    has_lost_records: bool = False
+    """Whether the log has corrupt records, at which the replay may stop."""
 
     @property
     def partial_order_engine(self) -> PartialOrderEngine | None:

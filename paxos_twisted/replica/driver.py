@@ -142,6 +142,9 @@ class Driver:
         self.divergence = components.divergence
         self._verifier = components.verifier
         self._recorder = components.recorder
+        self._has_lost_records = recovered.has_lost_records
+        self._recovered_slot = None if recovered.has_records or recovered.has_lost_records else NO_SLOT
+        """The slot from which the state includes all decisions in the data directory, or None until it is known."""
         self._is_stopping = False
         self._progress = components.progress
         self._status_reader = components.status_reader
@@ -342,6 +345,24 @@ class Driver:
         return ""
 
     @property
+    def incomplete_state_reason(self) -> str:
+        """The reason the state may lack decided commands that the data directory holds, or "" if it has them all."""
+        is_participating = self.join_guard.is_participating
+        if self._recovered_slot is not None and self.state.applied >= self._recovered_slot:
+            has_state = is_participating or self.state.applied != NO_SLOT
+            return "" if has_state else f"node {self.node} has no state to back up: {self.not_ready_reason}"
+        if not is_participating:
+            problem = f"has not replayed its log ({self.not_ready_reason})"
+        elif self._has_lost_records:
+            problem = "has corrupt log records and has not caught up with a quorum"
+        else:
+            return REPLAYING_REASON
+        return (
+            f"the backup could be incomplete, because node {self.node} {problem}. Keep its data directory. Back up "
+            f"another node or, if the quorum is permanently lost, run `paxosctl force-new-cluster {self.node}`"
+        )
+
+    @property
     def admission_budget(self) -> int:
         """The remaining cost budget for new requests."""
         return self._flow_control.compute_budget(self._sample_load())
@@ -531,6 +552,8 @@ class Driver:
         # delay noticing that the write is durable.
         if output.is_partial and not output.sends_after:
             self._process_output(self.engine.take_output())
+        if self._recovered_slot is None and not (self._has_lost_records and self.not_ready_reason):
+            self._recovered_slot = self.engine.adu
         if expediter.peers and expediter.announce():  # Taking the output can decide more slots.
             self.host.flush_soon()
         if not self._verifier.is_pending:

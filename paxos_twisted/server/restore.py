@@ -40,4 +40,6 @@ def make_recovered_state(
         metadata=msgspec.structs.replace(recovered.metadata, application_version=state.application_version),
         is_epoch_transition=is_epoch_transition,
         replay_checksum=recovered.end_marker.replay_checksum,
+        has_records=bool(recovered.records),
+        has_lost_records=bool(recovered.lost_headers),
     )

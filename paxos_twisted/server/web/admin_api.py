@@ -126,7 +126,7 @@ class AdminApi:
                 subsequent log.
 
         Raises:
-            AdminRequestError: The node has no state, or cannot confirm that its state is correct and current.
+            AdminRequestError: The node has no state, or cannot confirm that its state is correct, complete and current.
         """
         allow_stale, include_engine_state = (
             params.pop("stale", False) is True,
@@ -146,6 +146,9 @@ class AdminApi:
             raise AdminRequestError(f"node {driver.node} is not a member yet and has no state to back up")
         if driver.export_blocker:
             raise AdminRequestError(driver.export_blocker)
+        is_for_peer = include_engine_state or learner != NO_NODE  # A peer obtains later commands from the cluster.
+        if allow_stale and not is_for_peer and driver.incomplete_state_reason:
+            raise AdminRequestError(driver.incomplete_state_reason)
         if not (allow_stale or driver.is_ordered) and driver.not_ready_reason:
             raise AdminRequestError(f"{driver.not_ready_reason}; cannot confirm that this node's state is current")
         if allow_stale:

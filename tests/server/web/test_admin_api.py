@@ -1,4 +1,4 @@
-"""Tests that a node does not serve empty or possibly stale backups."""
+"""Tests that a node does not serve incomplete or possibly stale backups."""
 
 from random import Random
 from typing import Any
@@ -9,6 +9,7 @@ from twisted.internet.task import Clock
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.types import NO_SLOT
+from paxos_twisted.consensus.records import payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.client import OpReply
 from paxos_twisted.replica.driver import Driver
@@ -18,6 +19,7 @@ from paxos_twisted.server.web.http import AdminRequestError, ProposalTimeoutErro
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.disk import flip_bit
+from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
 from paxos_twisted_lab.simulator.spec import ClusterSpec
 from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_run, start_cluster
 
@@ -47,14 +49,14 @@ def test_unreliable_backup_is_rejected(driver: dict[str, Any], allow_stale: bool
         admin_api.backup({"stale": allow_stale})
 
 
-def request_backup(driver: Driver, clock: Clock, *, allow_stale: bool = False) -> list[Any]:
+def request_backup(driver: Driver, clock: Clock, *, allow_stale: bool = False, **params: Any) -> list[Any]:
     """Request a backup, and return a list that receives the slot of its state or the error."""
     inputs = FailStopDriver(pytest.fail)
     inputs.driver = driver
     components = Mock(driver=driver, clients=Mock(availability=Mock(cluster_conflict="")))
     admin_api = AdminApi(Mock(), clock, inputs, lambda: components, Mock(), Mock())
     outcomes: list[Any] = []
-    backup = admin_api.backup({"stale": allow_stale})
+    backup = admin_api.backup({"stale": allow_stale, **params})
     backup.addCallbacks(lambda _: driver.state.applied, lambda error: error.value).addCallback(outcomes.append)
     return outcomes
 
@@ -81,6 +83,104 @@ def test_node_that_lost_its_snapshot_serves_no_empty_backup(engine: str) -> None
     cluster.run(1000)
     with pytest.raises(AdminRequestError, match="has lost its snapshot"):
         request_backup(cluster.nodes[node].driver, Clock(), allow_stale=True)
+
+
+class Survivor:
+    """One node of a simulated cluster that has applied some writes and was then killed."""
+
+    def __init__(self, engine: str) -> None:
+        limits = make_reduced_limits(apply_cost_per_turn=4)
+        self.cluster = cluster = SimCluster(1, ClusterSpec(engine=engine, limits=limits))
+        cluster.start()
+        cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
+        (client,) = cluster.add_clients(1, WorkloadProfile(requests=12, reads=False, restart_share=0))
+        cluster.run_until(lambda: client.served_count == 12, 9000, "the writes are acknowledged")
+        cluster.run(1000)
+        self.node, *self.peers = cluster.ids
+        self.disk = cluster.disk(self.node)
+        self.applied = self.driver.state.applied
+        for node in cluster.ids:
+            cluster.kill(node)
+
+    @property
+    def driver(self) -> Driver:
+        return self.cluster.nodes[self.node].driver
+
+    def restart(self) -> None:
+        self.cluster.kill(self.node)
+        self.cluster.restart(self.node)
+        self.cluster.run(1000)
+
+    def back_up(self, **params: Any) -> int:
+        """Take a stale backup, and return its slot."""
+        (slot,) = request_backup(self.driver, Clock(), allow_stale=True, **params)
+        return slot
+
+    def move(self) -> None:
+        self.disk.restore(self.disk.backup())
+
+    def fence(self) -> None:
+        self.restart()
+        self.cluster.ban(self.node)
+        self.driver.join_guard.leave("its data directory is stale")
+        self.cluster.run(100)
+
+    def corrupt(self) -> None:
+        self.disk.corrupt(Random(1), [seq for seq, record in self.disk.read_log() if payload_size(record)][-6])
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("fault", [Survivor.move, Survivor.fence, Survivor.corrupt])
+def test_stale_backup_that_would_omit_logged_writes_is_refused(engine: str, fault: Any) -> None:
+    survivor = Survivor(engine)
+    fault(survivor)
+    for _ in range(2):  # The first start must not erase the evidence.
+        survivor.restart()
+        assert survivor.driver.state.applied < survivor.applied
+        with pytest.raises(AdminRequestError, match="force-new-cluster"):
+            survivor.back_up()
+    # A peer obtains the remaining commands from the cluster.
+    assert survivor.back_up(learner=4) == survivor.back_up(include_engine_state=True) == survivor.driver.state.applied
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("fault", [Survivor.move, Survivor.corrupt])
+def test_node_that_has_recovered_serves_stale_backup_without_quorum(engine: str, fault: Any) -> None:
+    survivor = Survivor(engine)
+    cluster = survivor.cluster
+    fault(survivor)
+    for node in cluster.ids:
+        cluster.restart(node)
+    cluster.run_until(lambda: not survivor.driver.not_ready_reason, 9000, "the node is ready")
+    cluster.run(100)
+    for node in survivor.peers:
+        cluster.kill(node)
+    cluster.run_until(lambda: bool(survivor.driver.not_ready_reason), 9000, "the quorum is lost")
+    assert survivor.back_up() >= survivor.applied
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_stale_backup_waits_for_replay_that_no_checksum_covers(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.replica.replay_check.ChecksumRecorder.take_record", lambda *_, **__: None)
+    survivor = Survivor(engine)
+    survivor.cluster.restart(survivor.node)
+    for _ in range(2):
+        with pytest.raises(AdminRequestError, match="replaying its log"):
+            survivor.back_up()
+        survivor.driver.flush()
+    survivor.cluster.run(100)
+    assert survivor.back_up() == survivor.applied
+
+
+def test_node_that_missed_the_bootstrap_serves_no_empty_backup() -> None:
+    cluster = SimCluster(1, ClusterSpec())
+    cluster.start()
+    host = cluster.nodes[cluster.ids[0]]
+    cluster.run_until(lambda: host.driver is not None, 5000, "the node has started")
+    driver = host.driver
+    cluster.run_until(lambda: bool(driver.status.metadata.initial_members), 5000, "the node knows its peers")
+    with pytest.raises(AdminRequestError, match="has no state to back up"):
+        request_backup(driver, Clock(), allow_stale=True)
 
 
 @pytest.mark.parametrize("is_ordered", [True, False])
