@@ -357,9 +357,7 @@ class SqliteStore:
         with _suppress_disk_full():
             database.delete_obsolete_rows(connection, recovered.end_marker)
         self._planner = TransactionPlanner(codec, recovered, database.list_chunk_keys(connection))
-        if recovered.end_marker.commit_no:
-            self._last_commit.write(recovered.end_marker.commit_no, recovered.last_seq)
-        else:
+        if not recovered.end_marker.commit_no:
             # Number the marker before the checkpoint, so that losing the WAL cannot bring back an unnumbered one.
             self._planner.commit_no = last_commit.commit_no
             with _suppress_disk_full():
@@ -370,6 +368,8 @@ class SqliteStore:
             # After a failed fsync, the page cache may hold frames that no later sync writes. This copies them.
             with _suppress_disk_full():
                 database.checkpoint(connection)
+        if recovered.end_marker.commit_no:  # Before the checkpoint, this commit may not have been durable.
+            self._last_commit.write(recovered.end_marker.commit_no, recovered.last_seq)
         has_space = metrics.free_bytes > DISK_RESERVE_BYTES + 3 * database.WAL_PAGES * database.PAGE_BYTES
         is_epoch_start = recovered.metadata.epoch > 0 and not recovered.end_marker.count
         if has_space and not is_epoch_start:

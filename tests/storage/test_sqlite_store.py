@@ -54,6 +54,7 @@ from tests.storage.stores import (
     TIMEOUT_S,
     StoreHarness,
     create_store,
+    make_small_store,
     make_snapshot,
     make_snapshot_complete,
     make_sqlite_error,
@@ -510,6 +511,26 @@ def test_checkpoint_failure_is_fatal(tmp_path: Path) -> None:
         store.submit(make_vote(slot, count=1, size=100_000))
     assert isinstance(store.failed.get(timeout=TIMEOUT_S), sqlite3.OperationalError)
     assert store.store.join(TIMEOUT_S)
+
+
+def test_failed_start_does_not_record_commit_that_was_never_durable(tmp_path: Path) -> None:
+    """After a failed fsync, the page cache can hold a commit that no later sync writes, and that a reboot drops."""
+    running, disk, cache = (tmp_path / name for name in ("running", "disk", "cache"))
+    create(running, CLUSTER, NODE)
+    store = make_small_store(running)
+    store.open()
+    for rnd, copy in enumerate([disk, cache], 1):
+        store.write(PromiseRecord(rnd))
+        shutil.copytree(running, copy)
+    store.close()
+    shutil.copy(disk / LAST_COMMIT_FILE, cache)
+    faults = FaultInjector()
+    faults.trigger = "PRAGMA wal_checkpoint"
+    faults.errors = [make_sqlite_error("disk I/O error", sqlite3.SQLITE_IOERR_WRITE)]
+    with pytest.raises(sqlite3.OperationalError):
+        make_small_store(cache, connection_factory=faults.connection).open()
+    shutil.copy(cache / LAST_COMMIT_FILE, disk)
+    assert recover_from(disk).records == [PromiseRecord(1)]
 
 
 def test_checkpoints_are_staggered_across_nodes(tmp_path: Path) -> None:
