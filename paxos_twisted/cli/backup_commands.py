@@ -48,7 +48,7 @@ from paxos_twisted.statemachine.replicated_state import (
 from paxos_twisted.storage.archive import UNFINISHED_SUFFIX
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader, ByteSource
 from paxos_twisted.storage.directory import bootstrap, create, describe_obsolete_format, list_contents, sync_directory
-from paxos_twisted.storage.errors import StoreError
+from paxos_twisted.storage.errors import StoreError, describe_error
 
 DOWNLOAD_TIMEOUT_S = 30.0
 """Minimum idle timeout while downloading a backup."""
@@ -267,7 +267,7 @@ def restore(
         except StoreError as error:
             fail(f"node {node_id}: {error}")
         except (OSError, sqlite3.Error) as error:
-            fail(f"node {node_id}: {path}: {error}")
+            fail(f"node {node_id}: {path}: {describe_error(error)}")
     if len(created) == len(config.nodes):
         bootstrap(created, config.shared.cluster)
     if options.is_json:

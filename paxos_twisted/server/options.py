@@ -339,7 +339,7 @@ def makeService(options: Options) -> Service:
     """
     from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT  # noqa: PLC0415
     from paxos_twisted.server.service import make_node  # noqa: PLC0415  # Keep --help fast.
-    from paxos_twisted.storage.errors import StoreError  # noqa: PLC0415
+    from paxos_twisted.storage.errors import StoreError, describe_error  # noqa: PLC0415
 
     assert options.node_id is not None
     reactor = monotonic_reactor()
@@ -358,7 +358,7 @@ def makeService(options: Options) -> Service:
             runtime_options=options.runtime_options,
         )
     except (IdentityError, StoreError, OSError, sqlite3.Error) as error:
-        _exit_with_errors([f"node {options.node_id}: {error}"])
+        _exit_with_errors([f"node {options.node_id}: {describe_error(error)}"])
 
 
 def _exit_with_errors(problems: Sequence[str]) -> NoReturn:

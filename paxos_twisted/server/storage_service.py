@@ -22,6 +22,7 @@ from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.storage.directory import DirectoryLock, enter_epoch, is_disk_full_error, read_format_and_metadata
+from paxos_twisted.storage.errors import describe_error
 from paxos_twisted.storage.member_cache import (
     MemberJoinTimes,
     load_initial_members,
@@ -111,7 +112,8 @@ class StorageService(Service):
                     await run_in_thread(self._reactor, partial(write_log, self.store.durable_seq))
                 except (OSError, sqlite3.Error) as error:
                     if not is_disk_full_error(error):
-                        raise
+                        self._lifecycle.fail(f"disk failure: {describe_error(error)}")
+                        break
                 else:
                     self.store = self._make_store()
                     return await self._open()
@@ -167,7 +169,7 @@ class StorageService(Service):
         if self._lifecycle.is_terminating:
             return None
         if error is not None:
-            self._lifecycle.fail(f"cannot open storage: {error}")
+            self._lifecycle.fail(f"cannot open storage: {describe_error(error)}")
             return None
         recovered = future.result()
         self.findings = list(recovered.findings)
@@ -207,7 +209,7 @@ class StorageService(Service):
         # A program that embeds the node outlives it. Leak the store, so that neither garbage collection nor the
         # interpreter's shutdown closes the database, which would write to it again.
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self.store))
-        self._lifecycle.fail(f"disk failure: {error}")
+        self._lifecycle.fail(f"disk failure: {describe_error(error)}")
 
     def _on_full(self, is_full: bool) -> None:
         log.warn("disk is {status}", status="full" if is_full else "no longer full")

@@ -1,5 +1,6 @@
 """Storage exceptions. Their messages are written for the operator."""
 
+import sqlite3
 from collections.abc import Sequence
 
 REPLACEMENT_ADVICE = (
@@ -8,6 +9,16 @@ REPLACEMENT_ADVICE = (
     "`paxosctl member apply`. Otherwise, --init may create an empty cluster; see "
     "docs/operations.md#replace-a-failed-disk"
 )
+
+
+def describe_error(error: BaseException) -> str:
+    """Return an error's message, with the possible causes if SQLite has hidden the operating system's error.
+
+    SQLite reports an exceeded quota (EDQUOT) like a failed disk (EIO), so neither may be retried [rule 50].
+    """
+    if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_IOERR:
+        return f"{error}; check whether a disk quota is exceeded (`quota -s`), and the kernel log for disk errors"
+    return str(error)
 
 
 class StoreError(Exception):

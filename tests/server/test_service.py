@@ -3,6 +3,7 @@
 import errno
 import shutil
 import socket
+import sqlite3
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -49,6 +50,7 @@ from paxos_twisted.transport import dial
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.relaxed_timeouts import RELAXED_CONFIG
 from tests.server.helpers import Pump, client_hello, encode
+from tests.storage.stores import make_sqlite_error
 
 pytestmark = pytest.mark.integration
 
@@ -639,6 +641,22 @@ def test_disk_failure_during_epoch_transition_stops_node(
     cluster.nodes[leader].replica.inputs.call(cluster.nodes[leader].replica.inputs.driver.propose_reconfiguration, ())
     cluster.pump(lambda: leader in cluster.failures)
     assert cluster.failures[leader] == "disk failure: broken"
+
+
+@pytest.mark.parametrize("step", ["_prepare_for_writes", "_write"], ids=["starting", "running"])
+def test_write_error_stops_node_and_mentions_quota(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """SQLite reports both EDQUOT and EIO as SQLITE_IOERR_WRITE."""
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    cluster.stop(1, 2, 3)
+    write = Mock(side_effect=make_sqlite_error("disk I/O error", sqlite3.SQLITE_IOERR_WRITE))
+    monkeypatch.setattr(SqliteStore, step, write)
+    cluster.start(1)
+    cluster.pump(lambda: 1 in cluster.failures)
+    assert "disk quota" in cluster.failures[1]
+    assert write.call_count == 1
 
 
 def test_command_after_reconfiguration_is_redirected_to_same_node(cluster: InProcessCluster) -> None:
