@@ -37,7 +37,7 @@ from paxos_twisted.replica.replay_check import ReplayVerifier
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
 from paxos_twisted.statemachine.versions import ApplicationVersionError
 from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_storage_id, read_metadata
-from paxos_twisted.storage.errors import StoreError
+from paxos_twisted.storage.errors import StoreError, describe_error
 from paxos_twisted.storage.member_cache import MemberJoinTimes, load_initial_members, load_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.verify import check_immutable_settings, open_log, verify_store
@@ -93,6 +93,8 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
     try:
         with _lock_directory(node_id, path):
             surviving = read_surviving_state(last_config, node_id, path)
+            if len(last_config.nodes) == 1 and not (surviving.findings or surviving.metadata.fence_reason):
+                fail(f"node {node_id} is the only member and is intact, so recovery is not needed; start the node")
             summary = [*_summarize_data_loss(last_config, node_id, surviving), *warnings]
             click.echo("\n".join(summary), err=options.is_json)
             if not yes:
@@ -103,15 +105,16 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
     except StoreError as error:
         fail(f"node {node_id}: {error}")
     except (OSError, sqlite3.Error) as error:
-        fail(f"node {node_id}: {path}: {error}")
+        fail(f"node {node_id}: {path}: {describe_error(error)}")
     others = ", ".join(str(member) for member in config.members if member != node_id)
     config_is_stale = set(last_config.members) != set(config.members)
     config_hint = " The file does not match the last membership; edit it to list the intended nodes." * config_is_stale
-    steps = [
-        f"1. Start node {node_id} as usual. It serves clients immediately.",
-        f"2. Start the other nodes in {config.path} ({others}), with --init if their data is lost.{config_hint}",
-        "3. Add them to the cluster: paxosctl member apply",
-    ]
+    steps = [f"1. Start node {node_id} as usual. It serves clients immediately."]
+    if others or config_is_stale:
+        steps += [
+            f"2. Start the other nodes in {config.path} ({others}), with --init if their data is lost.{config_hint}",
+            "3. Add them to the cluster: paxosctl member apply",
+        ]
     if options.is_json:
         print_json(
             {
@@ -125,11 +128,13 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
         return
     click.echo(f"\nNode {node_id} is now a one-member cluster. Next steps:\n")
     click.echo("\n".join(f"  {step}" for step in steps))
-    click.echo(
-        "\nRecovered old nodes can also rejoin. Do not start a majority of them before step 3: if node "
-        f"{node_id} is unreachable, they would resume as the old cluster.\nThe old log is kept in {old_log_path}. "
-        "Delete it after verifying the recovery."
-    )
+    click.echo()
+    if len(last_config.nodes) > 1:
+        click.echo(
+            "Recovered old nodes can also rejoin. Do not start a majority of them before step 3: if node "
+            f"{node_id} is unreachable, they would resume as the old cluster."
+        )
+    click.echo(f"The old log is kept in {old_log_path}. Delete it after verifying the recovery.")
 
 
 def _check_cluster_unavailable(
@@ -172,9 +177,7 @@ def _check_quorum_lost(options: GlobalOptions, config: Config, node_id: NodeId, 
     intact = [status.node for status in reachable if status.storage_id == storage_ids.get(NodeId(status.node))]
     if starting := [status.node for status in reachable if status.is_starting]:
         fail(f"node {starting[0]} is still replaying its log; wait for it to finish, or stop it")
-    if len(config.nodes) == 1:
-        fail(f"node {node_id} is the only member, so forced recovery is not needed; start the node")
-    if len(intact) + 1 > len(config.nodes) // 2:
+    if intact and len(intact) + 1 > len(config.nodes) // 2:
         fail(
             f"node {' and '.join(map(str, intact))} still has data; start node {node_id} to restore the quorum. "
             "If the cluster does not recover, stop all nodes and retry"
@@ -231,10 +234,12 @@ def _replay_as_decided(
     )
     recovered.restore_state(state)
     engine_state = b"" if recovered.is_removed else state.engine_state
+    # EPaxos uses these only to abstain, which a single replica cannot do. Its dependencies reveal the gaps.
+    lost_headers = recovered.lost_headers if engine_spec.is_totally_ordered else []
 
     def make_engine(*extra_records: LogRecord) -> Engine:
         records = [*recovered.records, *extra_records]
-        stored = StoredState(records, recovered.lost_headers, recovered.floor, state.applied, engine_state)
+        stored = StoredState(records, lost_headers, recovered.floor, state.applied, engine_state)
         return engine_spec.factory(node_id, config.members, shared.settings, Random(0), stored, state.application)
 
     decided_slot = max((run.slot + run.count - 1 for run in _take_decided(make_engine())), default=state.applied)

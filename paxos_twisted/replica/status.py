@@ -122,6 +122,7 @@ class StatusReader:
         self._peers = config.peers
         self._engine = recovered.engine
         self._is_ordered = recovered.partial_order_engine is None
+        self._is_beyond_repair = recovered.has_lost_records and not config.peers
         self._join_guard = join_guard
         self._writes = writes
         self._apply_queue = apply_queue
@@ -149,8 +150,11 @@ class StatusReader:
             return self._join_guard.describe_problem()
         if self._verifier.is_pending:
             return REPLAYING_REASON
-        if reason := self._disk_problem or self._engine.not_ready_reason:
+        if reason := self._disk_problem:
             return reason
+        if reason := self._engine.not_ready_reason:
+            advice = "; it has no peers, so if this persists, stop it and run `paxosctl force-new-cluster`"
+            return reason + advice if self._is_beyond_repair else reason
         if self._engine.leader == NO_NODE:
             return "no leader is known" if self._is_ordered else "this node cannot serve clients now"
         if self._proposal_timer.is_stalled:

@@ -105,6 +105,11 @@ def test_summary_separates_decided_commands_from_votes(survivor: Survivor) -> No
     assert "The last 3 will be applied" in output
 
 
+def test_recovery_is_rejected_for_intact_single_member(survivor: Survivor) -> None:
+    assert survivor.recover().exit_code == 0
+    assert "node 1 is the only member" in survivor.recover().stderr
+
+
 def test_summary_announces_a_format_upgrade(survivor: Survivor, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "will be upgraded" not in survivor.recover().stdout
     grow_to_three_members(survivor, read_metadata(survivor.path))

@@ -320,12 +320,6 @@ def test_forced_recovery_is_rejected_while_a_peer_starts(cluster: FakeCluster) -
     assert "node 1 is still replaying its log" in cluster.invoke("force-new-cluster 3 --yes").stderr
 
 
-def test_forced_recovery_is_rejected_for_single_member(cluster: FakeCluster) -> None:
-    """Repeating a forced recovery finds a cluster that already has a single member."""
-    cluster.config.write_text(make_config(0, cluster="test"))
-    assert "node 1 is the only member" in cluster.invoke("force-new-cluster 1 --yes").stderr
-
-
 def make_backup_source(incarnation: str = "") -> Mock:
     """Return a fake admin client that serves a backup of an empty bank."""
     state = ReplicatedState(APPLICATIONS["bank"].state_machine(), 1000)

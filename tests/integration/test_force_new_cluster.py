@@ -2,14 +2,18 @@
 
 import re
 import shutil
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.storage.directory import create
 from paxos_twisted.storage.member_cache import MemberJoinTimes
+from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.cluster_tools import check_output, run
 from tests.relaxed_timeouts import wait_for_convergence
@@ -64,6 +68,35 @@ def test_recovery_from_one_disk_fences_old_members(tmp_path: Path) -> None:
         cluster.wait_ready()
         cluster.kill(NODE_3)
         assert check_output("bankclient", "withdraw", 17, 30, env=env) == "account 17: balance 71\n"
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_damaged_single_member_is_recovered_up_to_the_damage(tmp_path: Path, engine: str) -> None:
+    with LocalCluster.create(tmp_path, 0, engine=engine, application="kv") as cluster:
+        cluster.start()
+        cluster.wait_ready()
+        with connect(cluster.config.path, timeout=60) as kv:
+            for value in b"intact", b"damaged", b"after the gap":
+                kv.put("key", value)
+        cluster.stop(NODE_1)
+        with closing(sqlite3.connect(tmp_path / "data/1/node.db")) as database, database:
+            assert database.execute("UPDATE log SET row = x'00' WHERE instr(row, ?)", [b"damaged"]).rowcount
+
+        def names_the_command() -> bool:
+            status = cluster.statuses()[NODE_1]
+            text = status.not_ready if isinstance(status, NodeStatus) else cluster.read_log_tail(NODE_1)
+            return "force-new-cluster" in text
+
+        cluster.start()
+        cluster.wait_until(names_the_command, 60, "the node did not explain how to recover it")
+        cluster.kill_all()
+        output = check_output("paxosctl", "--config", cluster.config.path, "force-new-cluster", 1, "--yes")
+        assert "follow a gap in the log" in output
+        assert "member apply" not in output
+        cluster.start()
+        cluster.wait_ready()
+        with connect(cluster.config.path, timeout=60) as kv:
+            assert kv.get("key") == b"intact"
 
 
 def test_recovery_reports_join_date_of_member_without_commands(tmp_path: Path) -> None:

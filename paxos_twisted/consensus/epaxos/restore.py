@@ -30,7 +30,10 @@ def count_lost_votes(stored: StoredState, n: int) -> int:
     is_snapshot_lost = stored.snapshot != stored.applied or (promise is not None and not promise.deps)
     votes = sum(header.count > 0 for header in stored.lost_headers) + is_snapshot_lost
     if votes and n == 1:
-        raise LogCorruptError(f"{votes} records are corrupt, and there is no other replica to repair them from")
+        raise LogCorruptError(
+            f"{votes} records are corrupt, and there is no other replica to repair them from; restore a "
+            "backup, or run `paxosctl force-new-cluster`"
+        )
     return votes
 
 
