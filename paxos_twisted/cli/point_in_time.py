@@ -1,10 +1,11 @@
 """Point-in-time recovery from backups and archives.
 
-Recovery loads the latest base backup before the target and replays the archived commands after it.
+Recovery loads the latest intact base backup before the target and replays the archived commands after it.
 """
 
 import contextlib
 import gzip
+import os
 import time
 import zlib
 from collections import deque
@@ -34,8 +35,15 @@ from paxos_twisted.statemachine.replicated_state import (
     replay,
 )
 from paxos_twisted.statemachine.versions import ApplicationVersionError
-from paxos_twisted.storage.archive import BACKUP_SUFFIX, ArchivedSegment, find_problems, list_logs, read_segments
-from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
+from paxos_twisted.storage.archive import (
+    BACKUP_SUFFIX,
+    ArchivedSegment,
+    find_problems,
+    list_logs,
+    read_contiguous_segments,
+    read_segments,
+)
+from paxos_twisted.storage.backup import BackupError, BackupFormatError, BackupHeader, BackupReader
 
 
 class RecoveryTarget(NamedTuple):
@@ -83,15 +91,28 @@ def format_time(time_ms: int) -> str:
 
 
 @contextlib.contextmanager
+def _open_verified(file: Path) -> Iterator[BackupReader]:
+    with gzip.open(file) as source:
+        try:
+            yield BackupReader(source)
+        except BackupFormatError:
+            try:
+                source.seek(0, os.SEEK_END)  # The format number can be trusted only if gzip's checksum matches.
+            except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+                raise BackupError(f"the backup is corrupt: {error}") from error
+            raise
+        with contextlib.suppress(EOFError, gzip.BadGzipFile, zlib.error):
+            if not source.read(1):  # gzip verifies its checksum only at EOF.
+                return
+        raise BackupError("the end of the file is corrupt")
+
+
+@contextlib.contextmanager
 def open_backup(file: Path) -> Iterator[BackupReader]:
     """Yield a backup reader, which the caller must exhaust. Exit if the file is unreadable or corrupt."""
     try:
-        with gzip.open(file) as source:
-            yield BackupReader(source)
-            with contextlib.suppress(EOFError, gzip.BadGzipFile, zlib.error):
-                if not source.read(1):  # gzip verifies its checksum only at EOF.
-                    return
-            raise BackupError("the end of the file is corrupt")
+        with _open_verified(file) as reader:
+            yield reader
     except BackupError as error:
         fail(f"{file}: {error}")
     except OSError as error:
@@ -106,15 +127,38 @@ def exit_with_os_error(error: OSError, file: Path) -> NoReturn:
 def read_backup(file: Path) -> RestoredState:
     """Load a backup into memory."""
     with open_backup(file) as backup:
-        chunks = list(backup)
+        return _load_backup(backup)
+
+
+def _load_backup(backup: BackupReader) -> RestoredState:
+    chunks = list(backup)
     return RestoredState(backup.header, backup.header.slot, chunks, backup.digest)
 
 
-def _usable_logs(directory: Path) -> list[tuple[Path, ArchivedSegment]]:
+def _read_intact_base(logs: list[Path]) -> tuple[RestoredState, list[Path], list[str]]:  # noqa: RET503
+    """Return the latest intact base backup of `logs`, the logs from there on, and the problems of later backups."""
+    problems: list[str] = []
+    for index in reversed(range(len(logs))):
+        file = logs[index].with_suffix(BACKUP_SUFFIX)
+        try:
+            with _open_verified(file) as backup:
+                return _load_backup(backup), logs[index:], problems
+        except BackupFormatError as error:
+            fail(f"{file}: {error}")
+        except PermissionError as error:
+            exit_with_os_error(error, file)
+        except FileNotFoundError:
+            problems.append(f"{file} is missing")
+        except (BackupError, OSError) as error:
+            problems.append(f"{file}: {error}")
+    fail(f"no intact base backup precedes the recovery target: {'; '.join(problems)}")
+
+
+def _usable_logs(directory: Path, *, include_orphans: bool = False) -> list[tuple[Path, ArchivedSegment]]:
     """Return each readable log file with its first segment, or exit if there are none."""
     logs = [
         (path, first_entry)
-        for path in list_logs(directory)
+        for path in list_logs(directory, include_orphans=include_orphans)
         if (first_entry := next(read_segments(path), None)) is not None
     ]
     if not logs:
@@ -133,7 +177,7 @@ def _check_files(directory: Path) -> None:
 
 def read_archive(directory: Path, until: RecoveryTarget | None, *, ignore_mismatch: bool = False) -> RestoredState:
     """Recover the state at `until`, or the latest state if it is None."""
-    logs = _usable_logs(directory)
+    logs = _usable_logs(directory, include_orphans=True)
     candidates = [path for path, first_entry in logs if until is None or _starts_before(first_entry, until)]
     if not candidates:
         fail(
@@ -159,12 +203,22 @@ def read_archive(directory: Path, until: RecoveryTarget | None, *, ignore_mismat
                     "restore from that file, pass a time to --until"
                 )
                 click.echo(f"slot {slot} is taken from {path.name}; {hint}", err=True)
-    replayer = ArchiveReplayer(read_backup(path.with_suffix(BACKUP_SUFFIX)), ignore_mismatch=ignore_mismatch)
-    reached_target = replayer.replay_log(path, until)
+    base, chain, problems = _read_intact_base(candidates[: candidates.index(path) + 1])
+    if until is not None and all(log != path for log, _ in read_contiguous_segments(chain)):
+        fail(f"{'; '.join(problems)}; {directory} has a gap between its previous backup and {path.name}")
+    for problem in problems:
+        click.echo(f"warning: {problem}; replaying from {chain[0].stem}{BACKUP_SUFFIX} instead", err=True)
+    replayer = ArchiveReplayer(base, ignore_mismatch=ignore_mismatch)
+    del base  # Free the chunks before the state is serialized again.
+    reached_target = replayer.replay_logs(chain, until)
     if until is None:  # With a target, failure to reach it is reported below.
-        for problem in find_problems(directory, path.stem):
+        last_log = replayer.last_log or chain[0]
+        losses = [problem for problem in find_problems(directory, last_log.stem) if problem not in problems]
+        if last_log != path:
+            losses.append(f"{directory} has a gap after {last_log.name}")
+        for problem in losses:
             click.echo(f"{problem}; commands after slot {replayer.state.applied} were not restored", err=True)
-    if not reached_target and path == logs[-1][0]:
+    if not reached_target and replayer.last_log == logs[-1][0]:
         fail(
             f"{directory} ends at {format_time(replayer.time_ms)}, after slot {replayer.state.applied}. "
             f"Omit --until to "
@@ -205,6 +259,8 @@ class ArchiveReplayer:
         self._has_mismatch = False
         self.time_ms = backup.header.wall_time_ms
         """The Unix time up to which the state is known to be complete."""
+        self.last_log: Path | None = None
+        """The latest log file that the replay has reached."""
         self._header = header = backup.header
         application = _load_application(header.application).state_machine()
         application.format = header.format
@@ -222,9 +278,10 @@ class ArchiveReplayer:
         except (SnapshotError, ApplicationVersionError) as error:
             fail(str(error))
 
-    def replay_log(self, path: Path, until: RecoveryTarget | None) -> bool:
-        """Apply the commands in a log file up to `until`, and return whether the target was reached."""
-        for entry in read_segments(path):
+    def replay_logs(self, paths: list[Path], until: RecoveryTarget | None) -> bool:
+        """Apply the commands in consecutive logs up to `until` or a gap, and return whether the target was reached."""
+        for path, entry in read_contiguous_segments(paths):
+            self.last_log = path
             for decided_ms, run in entry.segment.runs:
                 time_ms = entry.to_wall_time_ms(decided_ms)
                 if decided_ms == UNKNOWN_TIME_MS and until is not None and self.time_ms < until.time_ms < time_ms:
@@ -305,7 +362,7 @@ def verify_archive(directory: Path) -> Iterator[RecoveryWindow]:
             backup = read_backup(next_path.with_suffix(BACKUP_SUFFIX))
             if backup.header.log_id in log_ids:
                 until, digest = RecoveryTarget(backup.slot, epoch=backup.header.epoch), backup.digest
-        reached_target = replayer.replay_log(path, until)
+        reached_target = replayer.replay_logs([path], until)
         if reached_target and until is not None and replayer.restored_state().digest != digest:
             fail(f"replaying {path} does not produce the state in the next backup")
         yield RecoveryWindow(

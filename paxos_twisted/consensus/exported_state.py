@@ -68,7 +68,11 @@ class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="segment"):
     """The `(log ID, slot)` after which to continue if the log changes, as it does after a reconfiguration."""
 
     @property
+    def last_slot(self) -> Slot:
+        """The last slot of the runs, or `slot` if there are none."""
+        return Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
+
+    @property
     def end_position(self) -> tuple[str, Slot]:
         """The `(log ID, slot)` after which the next segment starts."""
-        last_slot = Slot(self.runs[-1][1].slot + self.runs[-1][1].count - 1) if self.runs else self.slot
-        return self.next_position or (self.log_id, last_slot)
+        return self.next_position or (self.log_id, self.last_slot)

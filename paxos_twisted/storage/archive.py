@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import Slot
@@ -116,6 +117,25 @@ def read_segments(path: Path) -> Iterator[ArchivedSegment]:
             yield ArchivedSegment(segment, record.wall_time_ms, file.tell())
 
 
+def read_contiguous_segments(paths: list[Path]) -> Iterator[tuple[Path, ArchivedSegment]]:
+    """Yield the segments of consecutive logs up to the first gap, each with its file.
+
+    A log can extend past the start of the next one, even into another epoch. The repeated runs are omitted.
+
+    Raises:
+        OSError: A file cannot be read.
+    """
+    position: tuple[str, Slot] | None = None
+    for path in paths:
+        for archived in read_segments(path):
+            segment = archived.segment
+            log_id, slot = position or (segment.log_id, segment.slot)
+            if segment.log_id == log_id and segment.slot <= slot <= segment.last_slot:
+                position = segment.end_position
+                runs = [(time_ms, run) for time_ms, run in segment.runs if run.slot + run.count - 1 > slot]
+                yield path, replace(archived, segment=replace(segment, slot=slot, runs=runs))
+
+
 def is_corrupt(path: Path) -> bool:
     """Return whether a file has data that `read_segments` cannot reach, other than a torn final write.
 
@@ -206,10 +226,14 @@ def list_archive_names(directory: Path) -> list[str]:
     return sorted(names)
 
 
-def list_logs(directory: Path) -> list[Path]:
-    """Return the log files that have a base backup, oldest first."""
-    logs = [directory / f"{name}{LOG_SUFFIX}" for name in list_archive_names(directory)]
-    return [path for path in logs if path.exists() and path.with_suffix(BACKUP_SUFFIX).exists()]
+def list_logs(directory: Path, *, include_orphans: bool = False) -> list[Path]:
+    """Return the log files that have a base backup, oldest first, and optionally those that have lost it."""
+
+    def is_listed(log: Path) -> bool:
+        is_unfinished = log.with_suffix(BACKUP_SUFFIX + UNFINISHED_SUFFIX).exists()
+        return log.exists() and (log.with_suffix(BACKUP_SUFFIX).exists() or (include_orphans and not is_unfinished))
+
+    return list(filter(is_listed, (directory / f"{name}{LOG_SUFFIX}" for name in list_archive_names(directory))))
 
 
 def find_problems(directory: Path, since: str = "") -> Iterator[str]:
@@ -224,7 +248,7 @@ def find_problems(directory: Path, since: str = "") -> Iterator[str]:
             continue
         if backup.exists() != log.exists():
             yield f"{log if backup.exists() else backup} is missing"
-        elif log.exists() and is_corrupt(log):
+        if log.exists() and is_corrupt(log):
             yield f"{log} is corrupt"
         elif log.exists() and next(read_segments(log), None) is None:
             yield f"{log} is empty"

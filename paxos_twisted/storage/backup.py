@@ -28,6 +28,10 @@ class BackupError(Exception):
     """A backup is invalid, corrupt or in an unsupported format. The message is suitable for end users."""
 
 
+class BackupFormatError(BackupError):
+    """A backup has a format that only another release can read."""
+
+
 class BackupHeader(msgspec.Struct, array_like=True, frozen=True, tag="paxos-twisted backup"):
     """The first record of a backup, which describes its origin."""
 
@@ -107,7 +111,7 @@ class BackupReader:
         if not isinstance(header, BackupHeader):
             raise BackupError("not a backup: the header is missing")
         if problem := describe_incompatibility(header.format):
-            raise BackupError(f"this backup {problem}")
+            raise BackupFormatError(f"this backup {problem}")
         self.header = header
         self.digest = ""
         """The digest of the state, set when iteration completes."""

@@ -34,6 +34,7 @@ from paxos_twisted.replica.log_tail import LogTail
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.archive import ArchiveLogWriter, encode_segment, list_logs, open_latest_log
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
+from tests.replica.fakes import make_deposit
 from tests.replica.test_driver import InMemoryCluster
 
 START_MS = 1_800_000_000_000
@@ -375,6 +376,101 @@ def test_missing_file_is_reported_and_fails_verification(
             path.unlink()
 
 
+def corrupt_file(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+def write_gapless_archive(directory: Path, overlap: int) -> list[Path]:
+    """Archive 40 deposits after three backups, and return them. `overlap` commands after each are in two logs."""
+    node, logs = FakeNode(), list[ArchiveLogWriter]()
+    node.decide(10)
+    for _ in range(3):
+        logs.append(node.back_up(directory))
+        for count in range(10):
+            node.decide(1)
+            if count < overlap and len(logs) > 1:
+                node.write(logs[-2])
+            if count % 2:
+                node.write(logs[-1])
+    return sorted(directory.glob("*.backup"))
+
+
+@pytest.mark.parametrize("overlap", [0, 3, 10])
+@pytest.mark.parametrize("fault", [corrupt_file, Path.unlink])
+def test_restore_falls_back_to_earlier_backups(
+    tmp_path: Path, fault: Callable[[Path], None], overlap: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    oldest, *backups = write_gapless_archive(tmp_path, overlap)
+    targets = None, RecoveryTarget(Slot(31)), RecoveryTarget(Slot(39)), RecoveryTarget(None, START_MS + 36_500)
+    expected = [read_archive(tmp_path, until).digest for until in targets]
+    for backup in reversed(backups):
+        fault(backup)
+        assert [read_archive(tmp_path, until).digest for until in targets] == expected
+        warnings = capsys.readouterr().err
+        assert warnings.count(backup.name) == len(targets)
+        assert "not restored" not in warnings
+        assert CliRunner().invoke(main.cli, ["archive", "--verify", str(tmp_path)]).exit_code == 1
+    fault(oldest)
+    with pytest.raises(SystemExit):
+        read_archive(tmp_path, None)
+    assert "no intact base backup" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("has_other_log", [False, True], ids=["missing slots", "same slots of another log"])
+def test_fallback_stops_at_gap(tmp_path: Path, has_other_log: bool, capsys: pytest.CaptureFixture[str]) -> None:
+    write_gapless_archive(tmp_path, 0)
+    node = FakeNode(disk="b" if has_other_log else "a")
+    node.decide(40 if has_other_log else 41)
+    log = node.back_up(tmp_path)
+    node.decide(5)
+    node.write(log)
+    corrupt_file(log.path.with_suffix(".backup"))
+    assert restore_balance(tmp_path) == 40
+    assert "commands after slot 39 were not restored" in capsys.readouterr().err
+    with pytest.raises(SystemExit):
+        read_archive(tmp_path, RecoveryTarget(Slot(43)))
+    assert "has a gap" in capsys.readouterr().err
+
+
+def test_corrupt_log_after_missing_backup_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    *_, backup = write_gapless_archive(tmp_path, 0)
+    backup.unlink()
+    log = backup.with_suffix(".log")
+    log.write_bytes(_flip_bit(log.read_bytes()))
+    assert restore_balance(tmp_path) == 38
+    assert f"{log} is corrupt; commands after slot 37 were not restored" in capsys.readouterr().err
+
+
+def test_fallback_applies_reconfiguration_in_two_logs_once(tmp_path: Path) -> None:
+    node = FakeNode()
+    logs = [node.back_up(tmp_path)]
+    node.decide(3)
+    node.write(logs[0])
+    logs.append(node.back_up(tmp_path))
+    run = DecidedRun(Slot(3), 1, msgspec.msgpack.encode(Reconfiguration(0, (), Slot(3), LATEST_FORMAT)))
+    for log in logs:
+        segment = LogSegment(log.log_id, log.slot, 4000, [(4000, run)], False, ("next", Slot(3)))
+        log.add(START_MS + 4000, encode_segment(segment))
+    run = DecidedRun(Slot(4), 1, make_deposit(1)[0])
+    logs[1].add(START_MS + 5000, encode_segment(LogSegment("next", Slot(3), 5000, [(5000, run)], True)))
+    expected = read_archive(tmp_path, None)
+    corrupt_file(logs[1].path.with_suffix(".backup"))
+    restored = read_archive(tmp_path, None)
+    assert (restored.header.epoch, restored.slot, restored.digest) == (1, 4, expected.digest)
+
+
+def test_backup_of_newer_release_is_not_taken_for_damage(archive_dir: Path) -> None:
+    path = archive_dir / f"{LATEST_NAME}.backup"
+    header = msgspec.structs.replace(read_backup(path).header, format=LATEST_FORMAT + 1)
+    path.write_bytes(gzip.compress(b"".join(stream_backup(header, FakeNode().state.begin_snapshot()))))
+    with pytest.raises(SystemExit):
+        read_archive(archive_dir, None)
+    path.write_bytes(path.read_bytes()[:-8] + bytes(8))  # With a wrong checksum, the format may be what is damaged.
+    assert restore_balance(archive_dir) == 30
+
+
 def test_unfinished_backup_is_not_reported_missing(archive_dir: Path) -> None:
     (archive_dir / f"{LATEST_NAME}.backup").rename(archive_dir / f"{LATEST_NAME}.backup.unfinished")
     assert len(list(verify_archive(archive_dir))) == 2
@@ -424,3 +520,6 @@ def test_slot_made_ambiguous_by_forced_recovery_is_reported(
     node.write(log)
     restore_balance(archive_dir, RecoveryTarget(Slot(37)))
     assert f"{LATEST_NAME}.log also contains slot 37" in capsys.readouterr().err
+    corrupt_file(log.path.with_suffix(".backup"))
+    with pytest.raises(SystemExit):  # The fallback must not substitute the other slot 37.
+        restore_balance(archive_dir, RecoveryTarget(Slot(37)))
