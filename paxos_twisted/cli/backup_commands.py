@@ -35,6 +35,7 @@ from paxos_twisted.cli.point_in_time import (
     read_backup,
 )
 from paxos_twisted.common.incarnation import extract_start_ms
+from paxos_twisted.common.ownership import check_not_planted
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError
@@ -170,7 +171,7 @@ def _write_atomically(path: Path) -> Iterator[gzip.GzipFile]:
     that file may modify, rename or delete it.
     """
     temp_path = path.with_name(path.name + UNFINISHED_SUFFIX)
-    with open(temp_path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+    with open(temp_path, "ab", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW, 0o600)) as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             holds_lock = os.path.samestat(os.fstat(file.fileno()), temp_path.stat())
@@ -178,6 +179,7 @@ def _write_atomically(path: Path) -> Iterator[gzip.GzipFile]:
             holds_lock = False
         if not holds_lock:
             fail(f"{path} is being written by another paxosctl: wait for it, or choose another name")
+        check_not_planted(temp_path)
         try:
             if path.exists():
                 fail(f"{path} already exists; not overwriting it")

@@ -121,7 +121,7 @@ def open_backup(file: Path) -> Iterator[BackupReader]:
 
 def exit_with_os_error(error: OSError, file: Path) -> NoReturn:
     """Report a failed file operation and exit."""
-    fail(f"{error.filename or file}: {error.strerror}")
+    fail(f"{error.filename or file}: {error.strerror or error}")
 
 
 def read_backup(file: Path) -> RestoredState:

@@ -8,6 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from paxos_twisted.common.ownership import UntrustedPathError, check_not_planted, find_trusted_uids
+
 CONFIG_FILENAME: Final = "cluster.yml"
 
 SYSTEM_CONFIG: Final = Path("/etc/paxos-twisted") / CONFIG_FILENAME
@@ -115,9 +117,18 @@ def _is_running(config: Path) -> bool:
 def _is_trusted(path: Path, level: int) -> bool:
     """Return whether `path` is a usable file.
 
-    Other users may have write access to ancestor directories, so files there must belong to the current user.
+    A configuration names code to import, so it must not come from another user. One that is ignored in the working
+    directory, which is level 0, is reported.
     """
-    return path.is_file() and (not level or path.stat().st_uid == os.getuid())
+    if not os.path.isfile(path):
+        return False
+    with suppress(UntrustedPathError):
+        check_not_planted(path)
+        if path.stat().st_uid in ({os.getuid()} if level else find_trusted_uids()):
+            return True
+    if not level:
+        print(f"ignoring {path}, which another user controls; to use it, pass --config {path}", file=sys.stderr)
+    return False
 
 
 def peek_application(path: Path) -> str:

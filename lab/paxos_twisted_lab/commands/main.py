@@ -32,7 +32,15 @@ from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.security.identity import IdentityError
 from paxos_twisted_lab.commands.command_line import directory_option, f_option
-from paxos_twisted_lab.local.cluster import CONFIG_FILE, EXITED, PAUSED, RUNNING, ClusterError, LocalCluster
+from paxos_twisted_lab.local.cluster import (
+    CONFIG_FILE,
+    EXITED,
+    PAUSED,
+    RUNNING,
+    ClusterError,
+    LocalCluster,
+    has_cluster,
+)
 from paxos_twisted_lab.local.ports import are_free
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import RoleError
@@ -152,7 +160,7 @@ def up(directory: Path, roles_file: Path | None, detach: bool, show_trace: bool,
     directory = _choose_directory(directory, options)
     if roles_file is not None:
         config_path = directory / CONFIG_FILE
-        _check_roles(roles_file, load(config_path).shared.engine if config_path.exists() else options["engine"])
+        _check_roles(roles_file, load(config_path).shared.engine if has_cluster(directory) else options["engine"])
     cluster = _open_or_create(directory, die_with_parent=not detach, **options)
     running = cluster.alive()
     if running:
@@ -209,11 +217,7 @@ def _choose_directory(directory: Path, options: Mapping[str, Any]) -> Path:
     is_explicit = (
         click.get_current_context().get_parameter_source("directory") is not click.core.ParameterSource.DEFAULT
     )
-    if (
-        is_explicit
-        or not (directory / CONFIG_FILE).exists()
-        or _matches_options(load(directory / CONFIG_FILE), options)
-    ):
+    if is_explicit or not has_cluster(directory) or _matches_options(load(directory / CONFIG_FILE), options):
         return directory
     defaults = {option.name: option.default for option in up.params}
     labels = {"engine": options["engine"], "profile": options["profile"], "f": f"{2 * options['f'] + 1}-nodes"}
@@ -237,7 +241,7 @@ def _matches_options(config: Config, options: Mapping[str, Any]) -> bool:
 
 def _open_or_create(directory: Path, *, die_with_parent: bool, **options: Any) -> LocalCluster:
     source = click.get_current_context().get_parameter_source
-    if not (directory / CONFIG_FILE).exists():
+    if not has_cluster(directory):
         if source("base_port") is not click.core.ParameterSource.COMMANDLINE:
             # Avoid the ports of sibling clusters, even stopped ones.
             options["base_port"] += 10 * len(list(directory.parent.glob(f"*/{CONFIG_FILE}")))

@@ -1,7 +1,6 @@
 """Client programs that run as subprocesses with captured output."""
 
 import subprocess
-import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,6 +8,8 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 import msgspec
+
+from paxos_twisted_lab.local.processes import make_python_command
 
 STOP_TIMEOUT_S: Final = 10.0
 """Time that a client gets to exit after SIGTERM before it is killed."""
@@ -28,7 +29,7 @@ class ClientProcess:
         script = f"from paxos_twisted_client.cli.{program} import main; main()"
         with output.open("wb") as out, self.errors.open("wb") as err:
             self._process = subprocess.Popen(
-                [sys.executable, "-c", script, *arguments, "--config", str(config)],
+                [*make_python_command(), "-c", script, *arguments, "--config", str(config)],
                 stdin=subprocess.DEVNULL,
                 stdout=out,
                 stderr=err,

@@ -31,6 +31,7 @@ from paxos_twisted.admin.admin_client import (
     make_admin_clients,
 )
 from paxos_twisted.admin.consistency_check import is_available
+from paxos_twisted.common.ownership import check_not_planted
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import load, make_config
@@ -76,7 +77,7 @@ class LocalCluster:
         """
         self.directory = Path(directory).absolute()
         self.config_path = self.directory / CONFIG_FILE
-        if not self.config_path.exists():
+        if not has_cluster(self.directory):
             raise ClusterError(
                 f"no cluster found in {self.directory}; run `paxoscluster up`, or select another directory with --dir"
             )
@@ -128,7 +129,7 @@ class LocalCluster:
         """
         root = Path(directory).absolute()
         path = root / CONFIG_FILE
-        if path.exists():
+        if has_cluster(root):
             raise ClusterError(f"cannot create a cluster: {path} already exists")
         text = make_config(
             f,
@@ -465,8 +466,23 @@ class LocalCluster:
             polled_at = time.monotonic()
 
 
+def has_cluster(directory: Path) -> bool:
+    """Return whether a directory has a cluster's configuration.
+
+    Raises:
+        ClusterError: Another user has planted the directory or the configuration, which names code to import.
+    """
+    exists = (directory / CONFIG_FILE).exists()
+    try:
+        check_not_planted(directory / CONFIG_FILE)
+    except OSError as error:
+        raise ClusterError(f"{error}; select another directory with --dir") from error
+    return exists
+
+
 def _write_config(root: Path, config: str, undo: ExitStack) -> None:
     """Create the parent of the data directories and write the configuration, registering its removal in `undo`."""
+    check_not_planted(root / "data", claim=True)
     (root / "data").mkdir(parents=True, exist_ok=True)
     undo.callback((root / CONFIG_FILE).unlink, missing_ok=True)
     (root / CONFIG_FILE).write_text(config, encoding="utf-8")
@@ -483,4 +499,4 @@ def _choose_ports(count: int, base_port: int | None, application: str | None) ->
     return [tuple(ports[i::count]) for i in range(count)]
 
 
-__all__ = ["EXITED", "PAUSED", "RUNNING", "ClusterError", "LocalCluster"]
+__all__ = ["EXITED", "PAUSED", "RUNNING", "ClusterError", "LocalCluster", "has_cluster"]

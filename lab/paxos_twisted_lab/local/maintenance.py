@@ -2,7 +2,6 @@
 
 import shutil
 import subprocess
-import sys
 from collections.abc import Collection
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -17,6 +16,7 @@ from paxos_twisted.storage.directory import create
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.cluster import EXITED, LocalCluster
 from paxos_twisted_lab.local.load_factor import load_factor
+from paxos_twisted_lab.local.processes import make_python_command
 
 OPERATION_TIMEOUT_S = 120.0
 """Timeout for maintenance operations on an idle host."""
@@ -33,7 +33,7 @@ def paxosctl(config: Path, *args: object, versions_ahead: int = 0) -> str:
         if versions_ahead
         else ""
     )
-    program = [sys.executable, "-c", f"{preamble}from paxos_twisted.cli.main import main; main()"]
+    program = [*make_python_command(), "-c", f"{preamble}from paxos_twisted.cli.main import main; main()"]
     program += [f"--config={config}", f"--timeout={TIMEOUT_S * load_factor():.0f}s"]
     timeout_s = OPERATION_TIMEOUT_S * load_factor()
     try:

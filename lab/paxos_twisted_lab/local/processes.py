@@ -89,6 +89,14 @@ def identify(pid: int) -> Process | None:
         return None
 
 
+def make_python_command() -> list[str]:
+    """Return a command for an interpreter that imports from the working directory only if this one does.
+
+    With -m or -c, Python prefers that directory to the standard library, even if it is a public one such as /tmp.
+    """
+    return [sys.executable] if {"", os.getcwd()} & set(sys.path) else [sys.executable, "-P"]
+
+
 def spawn(
     arguments: Sequence[str], output: Path, *, die_with_parent: bool
 ) -> "tuple[subprocess.Popen[bytes], Process]":
@@ -105,7 +113,7 @@ def spawn(
     launcher = ["paxos_twisted_lab.local.child", str(os.getpid())] if die_with_parent else []
     with output.open("ab") as file:
         child = subprocess.Popen(
-            [sys.executable, "-m", *launcher, *arguments],
+            [*make_python_command(), "-m", *launcher, *arguments],
             stdin=subprocess.DEVNULL,
             stdout=file,
             stderr=subprocess.STDOUT,
