@@ -41,6 +41,12 @@
         rolespec_validate: false # these tasks report all problems together, with clearer messages
       when: preflight_strict | default(true) | bool
 
+    - name: Check the controller's directories
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_controller
+        rolespec_validate: false
+
     - name: Check that the required hosts are selected
       ansible.builtin.fail:
         msg: >-

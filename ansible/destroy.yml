@@ -94,6 +94,7 @@
           - "{{ destroy_packaged_metrics if destroy_facts.is_root and destroy_facts.package_owners.node_exporter in ['', destroy_name] else [] }}"
           - "{{ ['/usr/local/lib/paxos-backup', '/usr/local/lib/paxos-backup-verify'] if not cluster_layout.suffix else [] }}"
           - "{{ cluster_layout.run_dir }}"
+          - "{{ cluster_layout.startup_dir }}"
           - "{{ cluster_layout.node_dir }}"
           - "{{ cluster_layout.client_dir }}"
           - "{{ cluster_layout.base_dir }}"

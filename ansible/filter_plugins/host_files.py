@@ -3,10 +3,14 @@
 import base64
 import hashlib
 import re
+import runpy
 import tarfile
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+OWNERSHIP_MODULE = REPOSITORY / "paxos_twisted/common/ownership.py"
 
 
 def list_files(directory: str, pattern: str) -> list[str]:
@@ -42,13 +46,44 @@ def absent_files(paths: Iterable[str], if_empty: bool = False) -> list[dict[str,
     return [{"path": path, "state": "absent-if-empty" if if_empty else "absent"} for path in paths]
 
 
+def planted_path_problems(paths: Iterable[str], base_dir: str, claim: bool = False) -> list[str]:
+    """Report the paths on the controller that another user has planted. Those in this checkout are trusted like it."""
+    check_not_planted, problems = runpy.run_path(str(OWNERSHIP_MODULE))["check_not_planted"], []
+    for path in (Path(base_dir, Path(text).expanduser()) for text in paths if text):
+        try:
+            if ".." in path.parts or not path.is_relative_to(REPOSITORY):
+                check_not_planted(path, claim=claim)
+        except OSError as error:
+            problems.append(str(error))
+    return problems
+
+
+def owner_check_file(facts: Mapping[str, Any]) -> dict[str, str]:
+    """Describe the script that `owner_check` runs. Write it together with every unit file."""
+    return {"path": f"{facts['layout']['startup_dir']}/ownership.py", "content": OWNERSHIP_MODULE.read_text()}
+
+
+def owner_check(service: Mapping[str, Any], facts: Mapping[str, Any]) -> list[str]:
+    """Return a command that fails if another user controls an absolute path in a service's arguments or environment."""
+    environment = dict(service.get("environment", {}))
+    words = [*service["argv"], *environment.pop("PATH", "").split(":"), *environment.values()]
+    paths = {match[1] for word in words if (match := re.fullmatch(r"(?:--[\w.-]+=)?(/.*)", str(word)))}
+    accounts = ",".join([*facts["trusted_accounts"], *service.get("trusted_accounts", [])])
+    return [facts["python_executable"], "-IS", owner_check_file(facts)["path"], accounts, *sorted(paths)]
+
+
+def owner_check_setting(service: Mapping[str, Any], facts: Mapping[str, Any]) -> str:
+    """Return the line of a unit file that runs `owner_check`. It runs outside the sandbox, which hides owners."""
+    return f"ExecStartPre=+{_format_command(owner_check(service, facts))}"
+
+
 def unit_file(service: Mapping[str, Any], facts: Mapping[str, Any]) -> dict[str, str]:
     """Describe the unit file of an auxiliary service, for the host's service manager.
 
     Args:
         service: The `name` (a key of the layout's units), `description` and `argv`. Optional keys are `environment`,
-            more [Service] `settings`, `system_settings` that apply only with root, and `is_permanent` for a service
-            that starts at boot and restarts after a failure.
+            more [Service] `settings`, `system_settings` that apply only with root, more `trusted_accounts` that may
+            own its files, and `is_permanent` for a service that starts at boot and restarts after a failure.
         facts: The result of the paxos_facts module.
     """
     layout, is_permanent = facts["layout"], service.get("is_permanent", False)
@@ -59,7 +94,7 @@ def unit_file(service: Mapping[str, Any], facts: Mapping[str, Any]) -> dict[str,
     else:
         lines.append(f"ConditionHost={facts['hostname']}")
     lines += [] if is_permanent else ["CollectMode=inactive-or-failed"]
-    lines += ["", "[Service]", "ExecStart=" + " ".join(map(_quote, service["argv"])).replace("$", "$$")]
+    lines += ["", "[Service]", owner_check_setting(service, facts), f"ExecStart={_format_command(service['argv'])}"]
     lines += [f"Environment={_quote(f'{name}={value}')}" for name, value in service.get("environment", {}).items()]
     settings = service.get("settings", {}) | (service.get("system_settings", {}) if is_system else {})
     lines += [f"{name}={value}" for name, value in settings.items()]
@@ -67,6 +102,10 @@ def unit_file(service: Mapping[str, Any], facts: Mapping[str, Any]) -> dict[str,
         target = "multi-user.target" if is_system else "default.target"
         lines += ["Restart=always", "RestartSec=5", "NoNewPrivileges=yes", "", "[Install]", f"WantedBy={target}"]
     return {"path": f"{layout['unit_dir']}/{layout['units'][service['name']]}", "content": "\n".join(lines) + "\n"}
+
+
+def _format_command(argv: Iterable[object]) -> str:
+    return " ".join(map(_quote, argv)).replace("$", "$$")
 
 
 def _quote(value: object) -> str:
@@ -119,6 +158,10 @@ class FilterModule:
             copy_files,
             link_files,
             absent_files,
+            planted_path_problems,
+            owner_check_file,
+            owner_check,
+            owner_check_setting,
             unit_file,
             archive_dir,
             superseded_archives,

@@ -616,7 +616,6 @@ def _host_problems(facts: Mapping[str, Any]) -> list[str]:
     ]
     if facts["is_root"] and not facts["has_systemd"]:
         problems.append("does not run systemd; deploy as an ordinary user, with ansible_become: false")
-    problems += [f"{path} belongs to another user; choose another directory" for path in facts["foreign_dirs"]]
     if not facts["survives_logout"]:
         problems.append(f"would stop the services at logout; run `loginctl enable-linger` there as {facts['user']}")
     layout = facts["layout"]

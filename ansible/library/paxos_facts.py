@@ -13,13 +13,12 @@ import pwd
 import re
 import shutil
 import socket
-import stat
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule
+from ansible.module_utils.paxos_ownership import UntrustedPathError, check_protected
 
 DOCUMENTATION = """
 module: paxos_facts
@@ -27,6 +26,7 @@ short_description: Inspect a host's capabilities and its part of a cluster
 description:
   - This module changes nothing. It returns C(facts), whose C(layout) has the cluster's paths and unit names.
   - With root, the layout is system-wide. Otherwise, it is in the user's home directory.
+  - It fails if another user controls one of the cluster's directories.
 options:
   name: {description: The cluster's name., type: str, required: true}
   address: {description: The address that other hosts connect to., type: str, default: ""}
@@ -34,6 +34,8 @@ options:
   data_root: {description: Overrides the parent directory of the data., type: path, default: ""}
   node_account: {description: Overrides the account that runs the node., type: str, default: ""}
   user_root: {description: The directory for all clusters of a user without root., type: path, required: true}
+  trusted_accounts: {description: More users and groups that may control the directories., type: list, elements: str}
+  programs: {description: The paths of more programs to check., type: list, elements: str}
 """
 
 SERVICES = (
@@ -58,9 +60,6 @@ MONITORING_SERVICES = {
 
 DEFAULT_CLIENT_DIR = "/etc/paxos-twisted"
 """Where clients look for their configuration. It is a link to the directory of the host's first cluster."""
-
-SHARED_MODE = stat.S_IWOTH | stat.S_ISVTX
-"""Either bit marks a directory in which several users create files, such as /var/tmp or a group's /scratch."""
 
 ACCOUNT_LENGTH_MAX = 32
 UNIT_PROPERTIES = "LoadState,ActiveState,MainPID,UnitFileState,Result,StatusText"
@@ -133,6 +132,7 @@ def plan_system_layout(name: str, is_legacy: bool, install_dir: str, data_root: 
         "units": {service: f"{service}{instance}.service" for service in SERVICES},
         "suffix": suffix,
         "base_dir": "",
+        "startup_dir": f"/etc/paxos-startup{suffix}",
         "install_dir": (is_legacy and install_dir) or f"{install_dir or '/opt'}/paxos-twisted{suffix}",
         "node_dir": f"/etc/paxosnode{suffix}",
         "client_dir": f"/etc/paxos-twisted{suffix}",
@@ -165,6 +165,8 @@ def plan_user_layout(name: str, user: Any, user_root: str, install_dir: str, dat
             "control": [*environment, "systemctl", "--user"],
             "journal": [*environment, "journalctl", "--user", "--no-pager", "--output=cat"],
             "unit_dir": unit_dir,
+            # systemd uses these files before any check, so they must not be in a directory that the host cleans.
+            "startup_dir": f"{user.pw_dir}/.config/paxos-startup{suffix}",
             "runtime_unit_dir": f"{runtime_dir}/systemd/user",
             "units": units,
         }
@@ -174,6 +176,7 @@ def plan_user_layout(name: str, user: Any, user_root: str, install_dir: str, dat
             "control": [sys.executable, f"{base}/daemonctl"],
             "journal": [sys.executable, f"{base}/daemonctl", "log"],
             "unit_dir": f"{base}/units",
+            "startup_dir": f"{base}/startup",
             "runtime_unit_dir": "",
             "units": {service: f"{service}.service" for service in SERVICES},
         }
@@ -266,18 +269,6 @@ def find_existing_ancestor(path: str) -> str:
     return os.path.realpath(path)
 
 
-def find_foreign_directories(layout: dict[str, Any], *keys: str) -> list[str]:
-    """Return the parts of these paths that another user has created in a public place, such as /var/tmp."""
-    trusted = {0, os.geteuid()}
-    with contextlib.suppress(KeyError):
-        trusted.add(pwd.getpwnam(layout["node_account"]).pw_uid)
-    directories = [Path(layout[key]) for key in keys]
-    paths = {path for directory in directories for path in (directory, *directory.parents) if os.path.lexists(path)}
-    return sorted(
-        str(path) for path in paths if path.parent.stat().st_mode & SHARED_MODE and path.lstat().st_uid not in trusted
-    )
-
-
 def inspect_data(directory: str) -> dict[str, Any]:
     """Describe a data directory and its file system."""
     entries = sorted(os.listdir(directory)) if os.path.isdir(directory) else []
@@ -346,7 +337,15 @@ def resolves_to_loopback(address: str) -> bool:
 
 
 def inspect_host(
-    name: str, address: str, install_dir: str, data_root: str, node_account: str, user_root: str
+    name: str,
+    address: str,
+    install_dir: str,
+    data_root: str,
+    node_account: str,
+    user_root: str,
+    *,
+    trusted_accounts: list[str],
+    programs: list[str],
 ) -> dict[str, Any]:
     """Return the host's facts. The arguments are the module's options."""
     is_root, legacy_name = os.geteuid() == 0, find_legacy_cluster()
@@ -357,9 +356,15 @@ def inspect_host(
     layout, other_layout = (system_layout, user_layout) if is_root else (user_layout, system_layout)
     if is_root and node_account:
         layout["node_account"] = node_account
-    # Every playbook runs programs from these directories, including those without preflight checks.
-    if planted := find_foreign_directories(layout, "install_dir", "node_dir"):
-        raise PermissionError(f"{planted[0]} belongs to another user; choose another directory")
+    accounts = sorted({login.pw_name, layout["node_account"], layout["monitoring_account"], *trusted_accounts})
+    # The backup role checks its own directory, which a variable can override.
+    paths = [path for key, path in layout.items() if key.endswith("_dir") and key != "backup_dir"]
+    for path in filter(os.path.isabs, [*paths, f"{layout['state_dir']}/data", sys.executable, *programs]):
+        check_protected(path, accounts)
+    other_mode_authorities = []
+    with contextlib.suppress(UntrustedPathError):
+        check_protected(other_layout["client_dir"], accounts)
+        other_mode_authorities = read_authorities(other_layout["client_dir"])
 
     owners = find_package_owners(legacy_name)
     directories = [layout["node_dir"], layout["client_dir"], f"{layout['monitoring_dir']}/prometheus"]
@@ -395,14 +400,14 @@ def inspect_host(
             re.findall(r"--config (\S+)", read(f"{layout['unit_dir']}/{layout['units']['paxosnode']}"))
         ),
         "config_file_system": find_mount(find_existing_ancestor(layout["node_dir"]), read("/proc/self/mounts"))[1],
-        "foreign_dirs": find_foreign_directories(layout, "state_dir", "monitoring_dir"),
+        "trusted_accounts": accounts,
         "has_supervisor": os.path.exists(f"{layout['run_dir']}/supervisord.conf"),
         "has_daemon_log": os.path.exists(f"{layout['run_dir']}/paxosnode.log"),
         "config": read(f"{layout['node_dir']}/cluster.yml"),
         "client_config": read(f"{layout['client_dir']}/cluster.yml"),
         "cluster": find_cluster_name(f"{own_dir}/cluster.yml", f"{own_dir}/targets/machine.yml"),
         "authorities": read_authorities(own_dir),
-        "other_mode_authorities": read_authorities(other_layout["client_dir"]),
+        "other_mode_authorities": other_mode_authorities,
         "data": inspect_data(f"{layout['state_dir']}/data"),
         "listeners": list_listeners({unit["pid"] for unit in units.values() if unit["pid"]}),
         "loopback": address if resolves_to_loopback(address) else "",
@@ -424,6 +429,8 @@ def main() -> None:
         "data_root": {"type": "path", "default": ""},
         "node_account": {"default": ""},
         "user_root": {"required": True},
+        "trusted_accounts": {"type": "list", "elements": "str", "default": []},
+        "programs": {"type": "list", "elements": "str", "default": []},
     }
     module = AnsibleModule(options, supports_check_mode=True)
     os.environ["PATH"] += ":/usr/sbin:/sbin"
@@ -433,6 +440,8 @@ def main() -> None:
             module.fail_json(msg=f"cluster_{option} is {value!r}; it must be an absolute path")
     try:
         module.exit_json(changed=False, facts=inspect_host(**module.params))
+    except UntrustedPathError as error:
+        module.fail_json(msg=f'{error}; choose another directory, or see "Shared hosts" in docs/security.md')
     except OSError as error:
         module.fail_json(msg=f"cannot inspect the host: {error}")
 

@@ -11,10 +11,10 @@ import pwd
 import shutil
 import stat
 import tempfile
-from pathlib import Path
 from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule
+from ansible.module_utils.paxos_ownership import UntrustedPathError, check_not_planted
 
 DOCUMENTATION = """
 module: paxos_files
@@ -62,9 +62,6 @@ FILE_OPTIONS = {
     "validate": {},
 }
 
-SHARED_MODE = stat.S_IWOTH | stat.S_ISVTX
-"""Either bit marks a directory in which several users create files, such as /var/tmp or a group's /scratch."""
-
 IS_ROOT = os.geteuid() == 0
 MODE_MASK = 0o777 if IS_ROOT else 0o700
 
@@ -91,7 +88,7 @@ def ensure_file(module: AnsibleModule, file: dict[str, Any], diffs: list[dict[st
         diffs.append({"before_header": path, "before": before, "after_header": path, "after": new.decode()})
     if module.check_mode:
         return True
-    make_directory(os.path.dirname(path))
+    make_directory(module, os.path.dirname(path))
     # The file keeps its name, because some validators infer its type from that.
     with tempfile.TemporaryDirectory(prefix=".new-", dir=os.path.dirname(path)) as directory:
         staged = os.path.join(directory, os.path.basename(path))
@@ -115,7 +112,7 @@ def ensure_directory(module: AnsibleModule, file: dict[str, Any]) -> bool:
     is_new = not os.path.isdir(file["path"])
     if is_new and module.check_mode:
         return True
-    make_directory(file["path"])
+    make_directory(module, file["path"])
     return set_attributes(module, file["path"], file, "0755") or is_new
 
 
@@ -124,7 +121,7 @@ def ensure_link(module: AnsibleModule, path: str, target: str) -> bool:
     if os.path.islink(path) and os.readlink(path) == target:
         return False
     if not module.check_mode:
-        make_directory(os.path.dirname(path))
+        make_directory(module, os.path.dirname(path))
         with contextlib.suppress(FileNotFoundError):
             os.unlink(f"{path}.new")
         os.symlink(target, f"{path}.new")
@@ -154,17 +151,18 @@ def remove_if_empty(module: AnsibleModule, path: str) -> bool:
     return False
 
 
-def make_directory(path: str) -> None:
+def make_directory(module: AnsibleModule, path: str) -> None:
     """Create a directory and its missing parents durably, whatever the umask is."""
     if not os.path.isdir(path):
-        make_directory(os.path.dirname(path))
+        make_directory(module, os.path.dirname(path))
         # Another host may create it at the same time in a shared home directory.
         with contextlib.suppress(FileExistsError):
             os.mkdir(path, 0o700)
-        if os.lstat(path).st_uid != os.geteuid() and os.stat(os.path.dirname(path)).st_mode & SHARED_MODE:
-            raise PermissionError(f"{path} belongs to another user")
+        check_ancestors(module, path)
         os.chmod(path, 0o755 & MODE_MASK)
         sync(os.path.dirname(path))
+    else:
+        check_ancestors(module, path)
 
 
 def set_attributes(module: AnsibleModule, path: str, file: dict[str, Any], default_mode: str) -> bool:
@@ -201,14 +199,8 @@ def sync(path: str) -> None:
 
 
 def check_ancestors(module: AnsibleModule, path: str) -> None:
-    """Fail if another user owns a part of the path in a public directory, such as /var/tmp, and could redirect it."""
-    trusted = {0, os.geteuid()}
-    for file in module.params["files"] if IS_ROOT else ():
-        with contextlib.suppress(KeyError):
-            trusted.add(pwd.getpwnam(file["owner"]).pw_uid)
-    for part in filter(os.path.lexists, (Path(path), *Path(path).parents)):
-        if part.parent.stat().st_mode & SHARED_MODE and part.lstat().st_uid not in trusted:
-            module.fail_json(msg=f"{part} belongs to another user")
+    """Fail if another user has planted a part of the path since paxos_facts checked it."""
+    check_not_planted(path, {file["owner"] for file in module.params["files"]} if IS_ROOT else ())
 
 
 def apply(module: AnsibleModule, file: dict[str, Any], diffs: list[dict[str, str]]) -> bool:
@@ -245,6 +237,8 @@ def main() -> None:
         try:
             if apply(module, file, diffs):
                 changed_paths.append(file["path"])
+        except UntrustedPathError as error:
+            module.fail_json(msg=str(error), changed=bool(changed_paths))
         except OSError as error:
             module.fail_json(msg=f"{file['path']}: {error}", changed=bool(changed_paths))
     result = {"diff": diffs} if module._diff else {}

@@ -4,27 +4,43 @@ import ast
 import json
 import os
 import platform
+import pwd
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
 
+from paxos_twisted.common import ownership
 from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
 
 pytestmark = [pytest.mark.ansible, pytest.mark.skipif(sys.platform != "linux", reason="the modules run on Linux")]
 
 host_files = load_module(ANSIBLE / "filter_plugins" / "host_files.py")
 
+MODULE_UTILS = ANSIBLE / "roles/cluster/module_utils"
+LAUNCHER = (
+    f"import runpy, sys, ansible.module_utils as utils; utils.__path__.append({str(MODULE_UTILS)!r}); "
+    "runpy.run_path(sys.argv.pop(), run_name='__main__')"
+)
+
+
+@pytest.fixture(autouse=True)
+def module_utils(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Provide what Ansible would bundle with the modules."""
+    monkeypatch.setitem(sys.modules, "ansible.module_utils.paxos_ownership", ownership)
+
 
 def run_module(module: str, **arguments: Any) -> dict[str, Any]:
-    command = sys.executable, ANSIBLE / "library" / f"{module}.py"
+    command = sys.executable, "-c", LAUNCHER, ANSIBLE / "library" / f"{module}.py"
     request = json.dumps({"ANSIBLE_MODULE_ARGS": arguments})
     output = subprocess.run(command, input=request, capture_output=True, text=True, check=False)
     assert output.stdout, output.stderr
@@ -88,8 +104,8 @@ def test_directory_that_another_user_has_planted_is_rejected(tmp_path: Path, mod
     result = run_module("paxos_files", files=[{"path": f"{planted}/data", "state": "directory", "mode": "0700"}])
     assert result["msg"] == f"{planted} belongs to another user"
     assert victim.stat().st_mode & 0o777 == 0o755
-    facts = run_module("paxos_facts", name="lab", data_root=str(planted.parent), user_root="~/unused")["facts"]
-    assert facts["foreign_dirs"] == [str(planted)]
+    facts = run_module("paxos_facts", name="lab", data_root=str(planted.parent), user_root="~/unused")
+    assert facts["msg"].startswith(f"{planted} belongs to another user")
 
 
 @pytest.mark.requires(root=True)
@@ -104,11 +120,11 @@ def test_program_that_another_user_has_planted_is_not_run(tmp_path: Path, monkey
     facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
     monkeypatch.setattr(os, "geteuid", lambda: facts.pwd.getpwnam("nobody").pw_uid)
     with monkeypatch.context() as patch:  # The directory may appear just after the check.
-        patch.setattr(facts, "find_foreign_directories", lambda *_: [])
-        facts.inspect_host("lab", "", "", "", "", str(planted))
+        patch.setattr(facts, "check_protected", lambda *_: [])
+        facts.inspect_host("lab", "", "", "", "", str(planted), trusted_accounts=[], programs=[])
     assert not (tmp_path / "ran").exists()
     with pytest.raises(PermissionError, match=f"{planted} belongs to another user"):
-        facts.inspect_host("lab", "", "", "", "", str(planted))
+        facts.inspect_host("lab", "", "", "", "", str(planted), trusted_accounts=[], programs=[])
 
 
 def test_prometheus_without_targets_still_has_an_owner(tmp_path: Path) -> None:
@@ -187,6 +203,7 @@ def layout(tmp_path: Path, supervisor_wheel: str) -> Iterator[dict[str, Any]]:
         "control": control,
         "journal": [*control, "log"],
         "unit_dir": f"{base}/units",
+        "startup_dir": f"{base}/startup",
         "units": units,
     }
     subprocess.run([*control, "shutdown"], check=True)
@@ -194,7 +211,8 @@ def layout(tmp_path: Path, supervisor_wheel: str) -> Iterator[dict[str, Any]]:
 
 def start_daemon(layout: dict[str, Any], argv: list[str], **service: Any) -> dict[str, Any]:
     service |= {"name": "job", "description": "A job", "argv": argv}
-    run_module("paxos_files", files=[host_files.unit_file(service, {"layout": layout, "hostname": "host"})])
+    facts = {"layout": layout, "hostname": "host", "python_executable": sys.executable, "trusted_accounts": []}
+    run_module("paxos_files", files=[host_files.owner_check_file(facts), host_files.unit_file(service, facts)])
     return run_module("paxos_service", layout=layout, name="job.service", state="started", enabled=True)
 
 
@@ -280,6 +298,57 @@ def test_disabled_daemon_does_not_start_at_boot(layout: dict[str, Any], job: psu
     assert daemonctl(layout, "is-active") == "inactive"
 
 
+@pytest.mark.requires(root=True)
+@pytest.mark.parametrize("source", ["argument", "option", "environment"])
+def test_service_does_not_start_with_a_planted_directory(layout: dict[str, Any], tmp_path: Path, source: str) -> None:
+    (planted := tmp_path / "planted").mkdir()
+    os.chown(planted, 54321, 54321)
+    argument = {"argument": str(planted), "option": f"--config.file={planted}/file"}.get(source, "")
+    start_daemon(layout, ["echo", "has run", argument], environment={} if argument else {"DATA": str(planted)})
+    wait_until(lambda: daemonctl(layout, "is-active") == "inactive")
+    log = daemonctl(layout, "log")
+    assert f"{planted} belongs to another user" in log and "has run" not in log
+
+
+def test_supervisor_does_not_run_a_recreated_daemonctl(layout: dict[str, Any], job: psutil.Process) -> None:
+    base = Path(layout["unit_dir"]).parent
+    moved = base.rename(base.with_name("moved"))
+    try:
+        base.mkdir()
+        (base / "daemonctl").write_text("print('started the impostor')")
+        job.kill()
+        wait_until(lambda: len((moved / "run/job.log").read_text().splitlines()) > 1)
+    finally:
+        shutil.rmtree(base)
+        moved.rename(base)
+    assert "impostor" not in daemonctl(layout, "log")
+
+
+def test_every_unit_is_written_with_the_ownership_check() -> None:
+    for path in [*ANSIBLE.glob("roles/*/tasks/*"), *ANSIBLE.glob("roles/*/templates/*")]:
+        assert path.read_text().count("| owner_check_file") >= path.read_text().count("| unit_file("), path
+
+
+@pytest.mark.requires("ss")
+@pytest.mark.parametrize("is_ours", [True, False])
+def test_grafana_password_goes_only_to_its_account(is_ours: bool) -> None:
+    # Like Go, listen for IPv4 on an IPv6 socket if possible.
+    is_dual = socket.has_dualstack_ipv6()
+    address, family = ("::ffff:127.0.0.1", socket.AF_INET6) if is_dual else ("127.0.0.1", socket.AF_INET)
+    with (
+        socket.create_server((address, 0), family=family, dualstack_ipv6=is_dual) as server,
+        ThreadPoolExecutor() as threads,
+    ):
+        server.settimeout(120)
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/api"
+        account = pwd.getpwuid(os.getuid()).pw_name if is_ours else "daemon"
+        result = threads.submit(run_module, "paxos_grafana", url=url, account=account, password="secret")
+        with server.accept()[0] as connection:
+            if request := connection.recv(4096):
+                connection.sendall(b"HTTP/1.0 200 OK\r\n\r\n{}")
+    assert (b"Authorization" in request, result.result()["status"]) == (is_ours, 200 if is_ours else -1)
+
+
 def test_temporary_job_runs_once(layout: dict[str, Any]) -> None:
     start_daemon(layout, ["sh", "-c", "echo no disk; false"])
     wait_until(lambda: daemonctl(layout, "is-active") == "inactive")
@@ -302,5 +371,9 @@ def test_daemonctl_starts_only_named_units(layout: dict[str, Any], verb: str) ->
 
 
 def test_programs_for_the_hosts_use_no_syntax_newer_than_python_3_8() -> None:
-    for path in [*(ANSIBLE / "library").glob("*.py"), ANSIBLE / "roles/cluster/files/daemonctl"]:
+    for path in [
+        *(ANSIBLE / "library").glob("*.py"),
+        *MODULE_UTILS.glob("*.py"),
+        ANSIBLE / "roles/cluster/files/daemonctl",
+    ]:
         ast.parse(path.read_text(), feature_version=(3, 8))

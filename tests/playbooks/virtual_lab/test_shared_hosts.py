@@ -222,6 +222,18 @@ def test_users_cannot_read_each_others_keys_or_data(run: Run, owner: str, reader
     assert readable[reader] == ""
 
 
+@pytest.mark.usefixtures("ann")
+def test_service_refuses_a_directory_that_another_user_has_recreated(run: Run) -> None:
+    directory = "/var/tmp/paxos-monitoring-ann-lab-node1"
+    systemctl = "runuser -u ann -- env XDG_RUNTIME_DIR=/run/user/2001 systemctl --user"
+    restart = f"{systemctl} restart paxos-node-exporter@lab:node1"
+    run_as_root(run, "node1", f"mv {directory} {directory}.old; runuser -u bob mkdir {directory}")
+    try:
+        run_as_root(run, "node1", f"! {restart}")
+    finally:
+        run_as_root(run, "node1", f"mv -T {directory}.old {directory}; {restart}")
+
+
 def test_clusters_reject_each_others_clients(run: Run, ann: Group, bob: Group) -> None:
     identity = str(bob.directory / "secrets/operator.crt")
     with pytest.raises(AssertionError, match="certificate"):

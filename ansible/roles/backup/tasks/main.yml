@@ -1,4 +1,13 @@
 ---
+- name: Install the ownership check
+  paxos_files:
+    files: ["{{ cluster_machine.facts | owner_check_file }}"]
+
+- name: Check that no other user controls the job's directories
+  ansible.builtin.command:
+    argv: "{{ backup_service | owner_check(cluster_machine.facts) }}"
+  changed_when: false
+
 - name: Write the job's script, service and timer
   paxos_files:
     files:

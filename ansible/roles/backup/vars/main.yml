@@ -19,6 +19,7 @@ backup_service:
     PATH: "{{ cluster_bin }}:/usr/bin:/bin"
     PAXOS_CONFIG: "{{ cluster_client_config }}"
     METRICS_DIR: "{{ cluster_textfile_dir }}"
+  trusted_accounts: [prometheus] # owns the METRICS_DIR of the packaged node exporter
   settings: {Type: oneshot}
 backup_timer: "{{ cluster_layout.units[backup_job.name] | regex_replace('service$', 'timer') }}"
 backup_can_use_cron: "{{ 'crontab' in cluster_machine.facts.commands and backup_job.calendar in ['hourly', 'daily', 'weekly', 'monthly'] }}"

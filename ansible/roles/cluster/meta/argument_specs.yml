@@ -122,6 +122,10 @@ argument_specs:
         description: >-
           Directory on the hosts in which the cluster creates its data directories. The default is /var/lib with root, and the
           cluster's private directory otherwise. Choose it before the first deployment.
+      cluster_trusted_accounts:
+        type: list
+        elements: str
+        description: Other users and groups that may own, or write to, the parents of the cluster's directories and programs on the hosts.
       cluster_allow_network_storage:
         type: bool
         description: Whether a node's log may be on a network file system, where replicas fail together and fsync may be unreliable.

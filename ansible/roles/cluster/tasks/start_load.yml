@@ -23,6 +23,7 @@
         files:
           - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
           - {path: "{{ cluster_layout.run_dir }}/load.json", state: absent}
+          - "{{ cluster_machine.facts | owner_check_file }}"
           - "{{ cluster_load_service | unit_file(cluster_machine.facts) }}"
         prune: ["{{ cluster_layout.run_dir }}/load-*.prom"]
       vars:

@@ -16,6 +16,7 @@
         files:
           - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
           - {path: "{{ crash_test_agent[-1] }}", content: "{{ crash_test_host_config | to_json }}", mode: "0600"}
+          - "{{ cluster_machine.facts | owner_check_file }}"
           - "{{ crash_test_service | unit_file(cluster_machine.facts) }}"
       changed_when: false
 

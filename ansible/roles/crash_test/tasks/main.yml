@@ -35,6 +35,7 @@
           paxos_files:
             files:
               - {path: "{{ cluster_layout.run_dir }}", state: directory, mode: "0700"}
+              - "{{ cluster_machine.facts | owner_check_file }}"
               - "{{ crash_test_service | unit_file(cluster_machine.facts) }}"
           vars:
             crash_test_service:

@@ -23,12 +23,10 @@
       {{ cluster_response.msg if cluster_response.status | default(0) != 200 else '' }}
 
 - name: Check whether Grafana accepts the admin password
-  ansible.builtin.uri:
+  paxos_grafana:
     url: "{{ grafana_api_url }}/admin/stats"
-    url_username: admin
-    url_password: "{{ grafana_admin_password }}"
-    force_basic_auth: true
-    use_proxy: false
+    account: "{{ grafana_account }}"
+    password: "{{ grafana_admin_password }}"
     status_code: [200, 401, 403]
   register: grafana_login
 
@@ -36,7 +34,7 @@
 - name: Reset the Grafana admin password
   ansible.builtin.command:
     cmd: >-
-      {% if cluster_machine.facts.is_root %}runuser -u {{ cluster_layout.monitoring_account if grafana_is_standalone else 'grafana' }} --{% endif %}
+      {% if cluster_machine.facts.is_root %}runuser -u {{ grafana_account }} --{% endif %}
       {{ grafana_executable if grafana_is_standalone else grafana_home ~ '/bin/grafana' }} cli --homepath {{ grafana_home }}
       {% if not grafana_is_standalone %}--config {{ grafana_config_dir | quote }}/grafana.ini
       --configOverrides "cfg:default.paths.data=/var/lib/grafana cfg:default.paths.logs=/var/log/grafana"{% endif %}

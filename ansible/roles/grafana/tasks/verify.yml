@@ -1,16 +1,13 @@
 ---
-# The uri module masks url_password in its output.
 - name: Query the Grafana API as admin
   module_defaults:
-    ansible.builtin.uri:
-      url_username: admin
-      url_password: "{{ grafana_admin_password if grafana_has_service else '' }}"
-      force_basic_auth: true
-      use_proxy: false
+    paxos_grafana:
+      account: "{{ grafana_account }}"
+      password: "{{ grafana_admin_password if grafana_has_service else '' }}"
   block:
     # A rejected password is not retried, because Grafana locks the account after five failures.
     - name: Check that the data source reaches Prometheus
-      ansible.builtin.uri:
+      paxos_grafana:
         url: "{{ grafana_api_url }}/datasources/uid/paxos-prometheus/health"
       register: grafana_datasource
       until: grafana_datasource.status in [200, 401]
@@ -18,7 +15,7 @@
       delay: 2
 
     - name: Check that every dashboard is loaded
-      ansible.builtin.uri:
+      paxos_grafana:
         url: "{{ grafana_api_url }}/search?type=dash-db"
       register: grafana_search
       until: grafana_search.status == 200 and grafana_dashboard_uids is subset(grafana_search.json | map(attribute='uid'))

@@ -12,6 +12,7 @@ grafana_program:
   port: "{{ grafana_port }}"
 grafana_executable: "{{ grafana_binary or grafana_program | archive_dir(cluster_layout) ~ '/bin/grafana' }}"
 grafana_home: "{{ grafana_executable | dirname | dirname if grafana_is_standalone else '/usr/share/grafana' }}"
+grafana_account: "{{ cluster_layout.monitoring_account if grafana_is_standalone else 'grafana' }}"
 grafana_is_ours: "{{ grafana_is_managed or grafana_is_standalone }}"
 grafana_has_service: "{{ grafana_is_ours and not ansible_check_mode }}"
 grafana_unit: "{{ cluster_layout.units['paxos-grafana'] if grafana_is_standalone else 'grafana-server.service' }}"
@@ -35,8 +36,9 @@ grafana_standalone_environment:
   # Browsers send a host's cookies to all of its ports.
   GF_AUTH_LOGIN_COOKIE_NAME: grafana_session_{{ grafana_port }}
 grafana_override_file: /etc/systemd/system/grafana-server.service.d/paxos.conf
-# This is outside /etc/grafana, where every package upgrade resets owners and modes.
-grafana_environment_file: "{{ grafana_config_dir ~ '/environment' if grafana_is_standalone else '/etc/default/grafana-server-paxos' }}"
+# This is outside /etc/grafana, where every package upgrade resets owners and modes, and outside cluster_data_root, because
+# systemd reads it before the ownership check.
+grafana_environment_file: "{{ cluster_layout.startup_dir ~ '/grafana.env' if grafana_is_standalone else '/etc/default/grafana-server-paxos' }}"
 grafana_provisioning_files:
   datasource: "{{ grafana_config_dir }}/provisioning/datasources/paxos.yml"
   dashboards: "{{ grafana_config_dir }}/provisioning/dashboards/paxos.yml"

@@ -11,6 +11,7 @@
     files:
       - {path: "{{ cluster_layout.monitoring_dir }}", state: directory}
       - {path: "{{ cluster_layout.monitoring_dir }}/node-exporter", state: directory}
+      - "{{ cluster_machine.facts | owner_check_file }}"
       - "{{ node_exporter_service | unit_file(cluster_machine.facts) }}"
   vars:
     node_exporter_service:

@@ -26,6 +26,7 @@
       - {path: "{{ cluster_node_certs }}", state: directory, group: "{{ paxosnode_user }}", mode: "0750"}
       - {path: "{{ cluster_layout.state_dir }}", state: directory, owner: "{{ paxosnode_user }}", group: "{{ paxosnode_user }}", mode: "0750"}
     paxosnode_files:
+      - "{{ cluster_machine.facts | owner_check_file }}"
       - path: "{{ cluster_node_config }}"
         content: "{{ cluster_config_content }}"
         group: "{{ paxosnode_user }}"

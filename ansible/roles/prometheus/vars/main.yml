@@ -37,6 +37,7 @@ prometheus_service:
     {{ [prometheus_executable, '--config.file=' ~ prometheus_directory ~ '/prometheus.yml', '--storage.tsdb.path=' ~ prometheus_directory ~ '/data',
         '--log.level=warn'] + prometheus_flags }}
   settings: {ExecReload: /bin/sh -c "kill -HUP $$MAINPID"}
+  trusted_accounts: ["{{ prometheus_user }}"]
   system_settings: {User: "{{ prometheus_user }}"}
   is_permanent: true
 # The service follows membership changes. It needs paxosctl, which client hosts have.
@@ -45,6 +46,7 @@ prometheus_targets_service:
   description: Prometheus target discovery for Paxos-Twisted cluster {{ cluster_name }}
   argv: ["{{ cluster_bin }}/paxosctl", --config, "{{ cluster_client_config }}", prometheus-sd, "{{ prometheus_directory }}/targets/paxosnode.yml"]
   environment: {PAXOS_IDENTITY: "{{ prometheus_directory }}/certs/prometheus.crt"}
+  trusted_accounts: ["{{ prometheus_user }}"]
   system_settings: {User: "{{ prometheus_user }}", ProtectSystem: strict, ProtectHome: "yes", ReadWritePaths: "{{ prometheus_directory }}/targets"}
   is_permanent: true
 # The other cluster that the packaged service serves, or "".
