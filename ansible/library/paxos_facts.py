@@ -18,7 +18,11 @@ import sys
 from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule
-from ansible.module_utils.paxos_ownership import UntrustedPathError, check_protected
+
+try:
+    from ansible.module_utils.paxos_ownership import UntrustedPathError, check_protected
+except ImportError:  # The module is run from the checkout, without Ansible to bundle that file.
+    from paxos_twisted.common.ownership import UntrustedPathError, check_protected
 
 DOCUMENTATION = """
 module: paxos_facts

@@ -19,7 +19,6 @@ from typing import Any
 import psutil
 import pytest
 
-from paxos_twisted.common import ownership
 from tests.playbooks.test_inventory_checks import ANSIBLE, load_module
 
 pytestmark = [pytest.mark.ansible, pytest.mark.skipif(sys.platform != "linux", reason="the modules run on Linux")]
@@ -27,20 +26,10 @@ pytestmark = [pytest.mark.ansible, pytest.mark.skipif(sys.platform != "linux", r
 host_files = load_module(ANSIBLE / "filter_plugins" / "host_files.py")
 
 MODULE_UTILS = ANSIBLE / "roles/cluster/module_utils"
-LAUNCHER = (
-    f"import runpy, sys, ansible.module_utils as utils; utils.__path__.append({str(MODULE_UTILS)!r}); "
-    "runpy.run_path(sys.argv.pop(), run_name='__main__')"
-)
-
-
-@pytest.fixture(autouse=True)
-def module_utils(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Provide what Ansible would bundle with the modules."""
-    monkeypatch.setitem(sys.modules, "ansible.module_utils.paxos_ownership", ownership)
 
 
 def run_module(module: str, **arguments: Any) -> dict[str, Any]:
-    command = sys.executable, "-c", LAUNCHER, ANSIBLE / "library" / f"{module}.py"
+    command = sys.executable, ANSIBLE / "library" / f"{module}.py"
     request = json.dumps({"ANSIBLE_MODULE_ARGS": arguments})
     output = subprocess.run(command, input=request, capture_output=True, text=True, check=False)
     assert output.stdout, output.stderr
