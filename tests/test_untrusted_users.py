@@ -126,3 +126,9 @@ def test_planted_directory_on_the_controller_stops_the_playbooks(public: Path) -
     options = f"-i {public}/hosts -e preflight_strict=no -e cluster_build_dir={public}/build"
     output = shell(f"install -d -o 54321 build; cd {ANSIBLE}; ansible-playbook check_inventory.yml {options}")
     assert f"{public}/build {FOREIGN}" in " ".join(output.split())
+
+
+def test_wheels_do_not_keep_the_controllers_user_id(public: Path) -> None:
+    shell("mkdir wheelhouse; touch pip-1.whl; tar -cf wheelhouse/a.tar --owner 4711 --mode 666 pip-1.whl")
+    shell(f"sh {ANSIBLE}/roles/cluster/files/install.sh false {public}")
+    assert shell("stat -c '%u %a' pip.whl") == "0 644\n"

@@ -20,9 +20,9 @@ from typing import Any
 from ansible.module_utils.basic import AnsibleModule
 
 try:
-    from ansible.module_utils.paxos_ownership import UntrustedPathError, check_protected
+    from ansible.module_utils.paxos_ownership import UntrustedPathError, check_not_planted, check_protected
 except ImportError:  # The module is run from the checkout, without Ansible to bundle that file.
-    from paxos_twisted.common.ownership import UntrustedPathError, check_protected
+    from paxos_twisted.common.ownership import UntrustedPathError, check_not_planted, check_protected
 
 DOCUMENTATION = """
 module: paxos_facts
@@ -358,13 +358,15 @@ def inspect_host(
     user_root = re.sub("^~", lambda _: login.pw_dir, user_root)
     user_layout = plan_user_layout(name, login, user_root, install_dir, data_root)
     layout, other_layout = (system_layout, user_layout) if is_root else (user_layout, system_layout)
+    accounts = sorted({login.pw_name, layout["node_account"], layout["monitoring_account"], *trusted_accounts})
     if is_root and node_account:
         layout["node_account"] = node_account
-    accounts = sorted({login.pw_name, layout["node_account"], layout["monitoring_account"], *trusted_accounts})
+        accounts = sorted({node_account, *accounts})
     # The backup role checks its own directory, which a variable can override.
     paths = [path for key, path in layout.items() if key.endswith("_dir") and key != "backup_dir"]
-    for path in filter(os.path.isabs, [*paths, f"{layout['state_dir']}/data", sys.executable, *programs]):
+    for path in filter(os.path.isabs, [*paths, f"{layout['state_dir']}/data", *programs]):
         check_protected(path, accounts)
+    check_not_planted(sys.executable, accounts)
     other_mode_authorities = []
     with contextlib.suppress(UntrustedPathError):
         check_protected(other_layout["client_dir"], accounts)

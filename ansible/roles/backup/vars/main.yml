@@ -18,8 +18,8 @@ backup_service:
   environment:
     PATH: "{{ cluster_bin }}:/usr/bin:/bin"
     PAXOS_CONFIG: "{{ cluster_client_config }}"
-    METRICS_DIR: "{{ cluster_textfile_dir }}"
-  trusted_accounts: [prometheus] # owns the METRICS_DIR of the packaged node exporter
+    METRICS_DIR: "{{ cluster_textfile_dir if cluster_machine.facts.is_root or not cluster_textfile_dir.startswith('/var/lib/prometheus/') else '' }}"
+  trusted_accounts: [prometheus, node_exporter] # the usual owners of METRICS_DIR
   settings: {Type: oneshot}
 backup_timer: "{{ cluster_layout.units[backup_job.name] | regex_replace('service$', 'timer') }}"
 backup_can_use_cron: "{{ 'crontab' in cluster_machine.facts.commands and backup_job.calendar in ['hourly', 'daily', 'weekly', 'monthly'] }}"

@@ -8,7 +8,8 @@ shift 2
 
 cd "$directory"
 rm -rf bin lib # An interrupted installation may have left them.
-tar -xf wheelhouse/*.tar -C wheelhouse
+# The controller's user ID may be someone else's on this host.
+tar -xf wheelhouse/*.tar -C wheelhouse --no-same-owner --no-same-permissions
 # pip runs from its wheel, because some distributions install ensurepip only as a separate package.
 mv wheelhouse/pip-*.whl pip.whl
 "$python" -m venv --without-pip "$directory"

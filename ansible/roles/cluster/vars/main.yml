@@ -42,7 +42,8 @@ cluster_supervisor_lock: "{{ cluster_repository }}/requirements/supervisor.txt"
 cluster_supervisor_dir: >-
   {{ [playbook_dir, cluster_build_dir | expanduser, (lookup('ansible.builtin.file', cluster_supervisor_lock) | hash('sha256'))[:12]] | path_join }}
 # How cron runs daemonctl. If the host has cleaned a scratch directory, another user may have recreated it.
-cluster_cron_control: cd {{ cluster_layout.base_dir }} && test -O . && {{ cluster_layout.control[0] }} daemonctl
+cluster_cron_control: >-
+  cd {{ cluster_layout.base_dir }} && test -O . && test -O daemonctl && test ! -L daemonctl && {{ cluster_layout.control[0] }} -I daemonctl
 # The preflight checks cannot see a disk quota.
 cluster_install_error: >-
   The installation in {{ cluster_layout.install_dir }} failed; see the error above. If the disk or your quota is full,

@@ -14,6 +14,14 @@
          else lookup('ansible.builtin.password', grafana_admin_password_file, length=32, chars=['ascii_letters', 'digits']) }}
   when: not ansible_check_mode or grafana_admin_password_file is file
 
+# Another user may have created the file since the preflight checks.
+- name: Check the owner of the password file
+  ansible.builtin.fail:
+    msg: "On the controller, {{ grafana_path_problems | first }}; choose another grafana_admin_password_file."
+  vars:
+    grafana_path_problems: "{{ [grafana_admin_password_file] | planted_path_problems(playbook_dir) }}"
+  when: grafana_path_problems | length > 0
+
 - name: Write the Grafana unit or systemd override
   paxos_files:
     files: "{{ grafana_standalone_files if grafana_is_standalone else grafana_package_files }}"
