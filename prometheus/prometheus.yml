@@ -15,6 +15,7 @@ alerting:
         - files: [targets/alertmanager*.yml]
           refresh_interval: 10s
 
+# Any local user can listen on a target's port while it is free, so every job has limits. A scrape that exceeds one fails.
 scrape_configs:
   - job_name: paxosnode
     # For a plaintext cluster, remove the marked lines.
@@ -24,6 +25,10 @@ scrape_configs:
       ca_file: certs/ca.crt # TLS
       cert_file: certs/prometheus.crt # TLS
       key_file: certs/prometheus.key # TLS
+    follow_redirects: false
+    honor_timestamps: false
+    sample_limit: 20000
+    body_size_limit: 4MB
     file_sd_configs:
       - files: [targets/paxosnode*.yml]
         refresh_interval: 10s
@@ -33,14 +38,29 @@ scrape_configs:
 
   # Benchmarks that run with --metrics-port. These targets are down between runs, which triggers no alert.
   - job_name: bankclient
+    follow_redirects: false
+    honor_timestamps: false
+    sample_limit: 500 # a failover test with every scenario has about 350
+    body_size_limit: 128KB
     file_sd_configs:
       - files: [targets/bankclient*.yml]
         refresh_interval: 10s
+    metric_relabel_configs:
+      - {source_labels: [__name__], regex: '(bankclient|paxos_scenario)_\w+', action: keep}
+      # These targets have no node label that would override a forged one.
+      - {regex: node, action: labeldrop}
 
   # Node exporters, with the cluster and node labels of the node on the same host.
   - job_name: machine
     scrape_interval: 5s
     scrape_timeout: 4s
+    follow_redirects: false
+    honor_timestamps: false
+    sample_limit: 20000 # allows for hundreds of CPUs
+    body_size_limit: 4MB
     file_sd_configs:
       - files: [targets/machine*.yml]
         refresh_interval: 10s
+    metric_relabel_configs:
+      # Benchmarks and backups report through the textfile collector.
+      - {source_labels: [__name__], regex: '(node|bankclient)_\w+|paxos_backup_(verified_)?timestamp_seconds', action: keep}

@@ -157,7 +157,7 @@ def import_images(host: PodmanHost, python_image: str, prometheus_image: str, et
         COPY prometheus /usr/bin/
         RUN install -d -o 65534 /prometheus
         USER 65534
-        CMD ["prometheus", "--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]
+        ENTRYPOINT ["prometheus"]
     """)
     host.run(f"docker build --layers=false -t {prometheus_image} {extra}")
     shutil.copy(shutil.which("etcdctl"), extra)
