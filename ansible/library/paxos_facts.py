@@ -249,10 +249,16 @@ def list_listeners(our_pids: set[int]) -> list[dict[str, Any]]:
     """Return the listening TCP ports. The process is unknown if it belongs to another user or PID namespace."""
     listeners = {}
     for line in run("ss", "-Hlntp").splitlines():
-        port = int(line.split()[3].rpartition(":")[2])
+        host, _, port = line.split()[3].rpartition(":")
         owner = re.search(r'"(.*?)",pid=(\d+)', line)
         process, pid = (owner[1], int(owner[2])) if owner else ("", None)
-        listeners[port, pid] = {"port": port, "pid": pid, "process": process, "is_ours": pid in our_pids}
+        listeners[port, pid] = {
+            "host": host,
+            "port": int(port),
+            "pid": pid,
+            "process": process,
+            "is_ours": pid in our_pids,
+        }
     return list(listeners.values())
 
 

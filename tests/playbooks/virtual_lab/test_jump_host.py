@@ -85,6 +85,7 @@ def carol(run: Run, tmp_path_factory: pytest.TempPathFactory) -> Group:
         directory,
         ansible_ssh_common_args=f"-F {directory}/ssh_config -o ProxyJump=jump",
         ansible_port=2222,
+        cluster_monitoring_loopback=True,
         cluster_profile="lab",
         crash_test_report_dir=str(directory / "out"),
         **variables,
@@ -100,6 +101,14 @@ def summary(carol: Group) -> str:
 def fetch_json(url: str) -> Any:
     with urllib.request.urlopen(url, timeout=60) as response:
         return json.load(response)
+
+
+def test_monitoring_listens_only_on_loopback(run: Run, summary: str) -> None:
+    ports = re.findall(r"-L 127\.0\.0\.1:\d+:127\.0\.0\.1:(\d+)", summary)
+    assert len(ports) == 2
+    listeners = run_as_root(run, "node1", "ss -Hlnt")
+    for port in ports:
+        assert re.findall(rf"(\S+):{port}\b", listeners) == ["127.0.0.1"]
 
 
 def test_bank_demonstration_works_through_the_printed_tunnel(run: Run, carol: Group, summary: str) -> None:

@@ -14,6 +14,7 @@ cluster_session_ttl_slots: 10000000
 cluster_state_quota_mib: 512
 cluster_base_port: auto
 cluster_tunnel_port: "{{ 15000 | random(start=10000, step=20, seed=cluster_name ~ cluster_host.base_port) }}"
+cluster_monitoring_loopback: false
 cluster_security: tls
 cluster_cert_dir: "{{ cluster_repository }}/ansible/.secrets/{{ inventory_dir | basename }}-{{ cluster_name }}"
 cluster_source: "{{ cluster_repository }}"

@@ -13,12 +13,14 @@ crash_test_machines:
   power_on: "{{ crash_test_power_on_command }}"
   relay: "{{ hostvars[crash_test_relay_host].crash_test_services.relay if crash_test_relay_host else none }}"
   gateway: "{{ crash_test_gateway.argv if crash_test_gateway.command and not crash_test_tunnel.reaches_all_nodes else [] }}"
-  grafana_url: "{{ cluster_grafana_url | default(crash_test_tunnel.urls.grafana) }}"
+  grafana_url: "{{ cluster_grafana_url | default(crash_test_tunnel.urls.grafana if crash_test_gateway.command else crash_test_grafana_url) }}"
 crash_test_monitor: "{{ cluster_inventory_hosts[groups['monitoring'] | first] }}"
-crash_test_monitor_ports: "{{ hostvars[groups['monitoring'] | first].cluster_machine.facts.listeners | default([]) | map(attribute='port') }}"
+crash_test_grafana_hosts: >-
+  {{ hostvars[groups['monitoring'] | first].cluster_machine.facts.listeners | default([])
+     | selectattr('port', 'equalto', crash_test_monitor.grafana_port | int) | map(attribute='host') }}
 crash_test_grafana_url: >-
-  {{ 'http://' ~ crash_test_monitor.address | host_port(crash_test_monitor.grafana_port)
-     if crash_test_monitor.grafana_port | int in crash_test_monitor_ports else '' }}
+  {{ 'http://' ~ ('127.0.0.1' if '127.0.0.1' in crash_test_grafana_hosts else crash_test_monitor.address) | host_port(crash_test_monitor.grafana_port)
+     if crash_test_grafana_hosts else '' }}
 # The schema is `HostConfig` in lab/paxos_twisted_lab/machines/agent.py.
 crash_test_host_config:
   channel: "{{ crash_test_services.agent.channel }}"

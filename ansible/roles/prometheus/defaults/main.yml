@@ -4,7 +4,7 @@ prometheus_archive: https://github.com/prometheus/prometheus/releases/download/v
 prometheus_checksum: "{{ 'sha256:' ~ prometheus_archive | dirname ~ '/sha256sums.txt' if prometheus_archive is match('https://') else '' }}"
 prometheus_binary: ""
 prometheus_controller_port: "{{ cluster_host.controller_port }}"
-prometheus_listen_address: "0.0.0.0"
+prometheus_listen_address: "{{ '127.0.0.1' if cluster_monitoring_loopback | bool else '0.0.0.0' }}"
 prometheus_port: "{{ cluster_host.prometheus_port }}"
 prometheus_retention: 15d
 prometheus_retention_size: "{{ '8GB' if cluster_machine.facts.is_root else '512MB' }}"
