@@ -177,3 +177,13 @@ def test_init_rejects_a_changed_prefix(volumes: Path) -> None:
 def test_init_can_be_retried_after_an_invalid_option(tmp_path: Path) -> None:
     assert run_init(tmp_path, "--engine=raft").exit_code == 1
     assert run_init(tmp_path).exit_code == 0
+
+
+@pytest.mark.parametrize("name", ["prometheus", "grafana"])
+def test_image_and_release_archive_have_the_same_version(name: str) -> None:
+    url = read_yaml(ROOT / "ansible/roles" / name / "defaults/main.yml")[f"{name}_archive"]
+    assert set(re.findall(r"\d+\.\d+\.\d+", url)) == {SERVICES[name]["image"].rpartition(":")[2].removeprefix("v")}
+
+
+def test_prometheus_limits_its_disk_use() -> None:
+    assert any(flag.startswith("--storage.tsdb.retention.size=") for flag in SERVICES["prometheus"]["command"])

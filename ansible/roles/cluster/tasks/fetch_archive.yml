@@ -28,19 +28,34 @@
         mode: "0755"
       changed_when: false
 
-    - name: Fetch and verify the archive
-      ansible.builtin.get_url:
-        url: "{{ cluster_archive.source if '://' in cluster_archive.source else 'file://' ~ [playbook_dir, cluster_archive.source | expanduser] | path_join }}"
-        checksum: "{{ cluster_archive.checksum }}"
-        dest: "{{ cluster_archive_file }}"
-        mode: "0644"
-      changed_when: false
+    - name: Download the archive once
       # Hosts with the same architecture share an archive. Each attempt would add its own timeout.
       when: >-
         inventory_hostname == ansible_play_hosts | map('extract', hostvars) | selectattr('cluster_missing_archive', 'defined')
         | selectattr('cluster_missing_archive', 'equalto', cluster_archive_file) | map(attribute='inventory_hostname') | first
-      register: cluster_fetched
-      ignore_errors: true
+      block:
+        # get_url looks for the archive's name, but Grafana's file has a path from its build (Grafana issue 124709).
+        - name: Read the archive's own checksum file
+          ansible.builtin.uri:
+            url: "{{ cluster_archive.source }}.sha256"
+            return_content: true
+            timeout: 10
+          when: cluster_archive.checksum == 'sha256:' ~ cluster_archive.source ~ '.sha256'
+          register: cluster_checksum_file
+          failed_when: false # The next task tries again, and reports the error.
+
+        - name: Fetch and verify the archive
+          ansible.builtin.get_url:
+            url: >-
+              {{ cluster_archive.source if '://' in cluster_archive.source else 'file://' ~ [playbook_dir, cluster_archive.source | expanduser] | path_join }}
+            checksum: "{{ 'sha256:' ~ cluster_digests[0] if cluster_digests else cluster_archive.checksum }}"
+            dest: "{{ cluster_archive_file }}"
+            mode: "0644"
+          vars:
+            cluster_digests: "{{ cluster_checksum_file.content | default('') | regex_findall('^[0-9a-f]{64}') }}"
+          changed_when: false
+          register: cluster_fetched
+          ignore_errors: true
 
     - name: Explain how to do without the download
       ansible.builtin.fail:

@@ -1,6 +1,6 @@
 ---
 grafana_install_method: "{{ 'repo' if cluster_machine.facts.use_packages.grafana else 'standalone' }}"
-grafana_archive: https://dl.grafana.com/oss/release/grafana-12.0.2.linux-{{ cluster_go_architecture }}.tar.gz
+grafana_archive: https://dl.grafana.com/oss/release/grafana-12.4.17.linux-{{ cluster_go_architecture }}.tar.gz
 grafana_checksum: "{{ 'sha256:' ~ grafana_archive ~ '.sha256' if grafana_archive is match('https://') else '' }}"
 grafana_binary: ""
 grafana_package_file: ""

@@ -1,6 +1,6 @@
 ---
 prometheus_install_method: "{{ 'package' if cluster_machine.facts.use_packages.prometheus else 'standalone' }}"
-prometheus_archive: https://github.com/prometheus/prometheus/releases/download/v3.5.0/prometheus-3.5.0.linux-{{ cluster_go_architecture }}.tar.gz
+prometheus_archive: https://github.com/prometheus/prometheus/releases/download/v3.13.7/prometheus-3.13.7.linux-{{ cluster_go_architecture }}.tar.gz
 prometheus_checksum: "{{ 'sha256:' ~ prometheus_archive | dirname ~ '/sha256sums.txt' if prometheus_archive is match('https://') else '' }}"
 prometheus_binary: ""
 prometheus_controller_port: "{{ cluster_host.controller_port }}"
