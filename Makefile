@@ -35,7 +35,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock hooks demo test lint sim mutants golden soak endurance power-loss disk-faults bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
+.PHONY: help setup lock audit hooks demo test lint sim mutants golden soak endurance power-loss disk-faults bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -46,6 +46,9 @@ setup: $(DEV) $(VENV)/.ansible $(VENV)/.lab $(VENV)/.tools ## install everything
 
 lock: $(VENV)/.tools ## regenerate requirements/*.txt from pyproject.toml (to upgrade: make lock LOCK=--upgrade)
 	@PATH="$(abspath $(BIN)):$$PATH" requirements/lock.sh $(LOCK)
+
+audit: $(VENV)/.audit ## check the locked Python packages for known vulnerabilities (needs internet access)
+	@$(BIN)/pip-audit --strict --disable-pip --no-deps --requirement requirements/constraints.txt
 
 hooks: $(DEV) $(VENV)/.tools ## install the Git pre-commit hook
 	@$(BIN)/pre-commit install
@@ -72,7 +75,7 @@ $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@touch $@
 
 # The development tools are not precompiled, because most of their modules are never imported.
-$(addprefix $(VENV)/.,dev etcd tools ansible lab docs bench compat): $(VENV)/.%: requirements/%.txt $(READY)
+$(addprefix $(VENV)/.,dev etcd audit tools ansible lab docs bench compat): $(VENV)/.%: requirements/%.txt $(READY)
 	@echo "Installing $< ..."
 	@$(INSTALL_LOCKED) $(if $(filter dev docs lab,$*),--no-compile) -r $<
 	@touch $@

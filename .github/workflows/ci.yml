@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_dispatch: # for upgrade.yml
 
 permissions:
   contents: read
