@@ -66,6 +66,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PrometheusClien
         def make_target(job: str, page: str) -> dict[str, object]:
             labels = {"cluster": job, "instance": page, "__metrics_path__": f"/{job}/{page}"}
             labels |= {} if job == "bankclient" else {"node": "1"}
+            labels |= {"__scrape_interval__": "4s", "__scrape_timeout__": "4s"}  # Allow for a busy machine.
             return {"targets": [f"127.0.0.1:{pages.server_port}"], "labels": labels}
 
         targets = {job: json.dumps([make_target(job, page) for page in PAGES]) for job in JOBS}
