@@ -223,7 +223,8 @@ def get_role(engine: Engine, node: NodeId) -> str:
 def render_player(data: Any) -> str:
     """Render the player with `data` embedded as JSON."""
     template = resources.files(__package__).joinpath("player.html").read_text(encoding="utf-8")
-    return template.replace("{}", msgspec.json.encode(data).decode().replace("</", "<\\/"), 1)
+    # Both "</script" and "<!--" change where an HTML parser ends the element.
+    return template.replace("{}", msgspec.json.encode(data).decode().replace("<", "\\u003c"), 1)
 
 
 def _transpose(rows: Sequence[Sequence[int]], width: int) -> list[list[int]]:

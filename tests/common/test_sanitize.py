@@ -34,6 +34,7 @@ from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.config.config import make_config
 from paxos_twisted.observability.applied_log import AppliedLog, read_applied
 from paxos_twisted.observability.logs import LogFormatter, make_log_observer
+from paxos_twisted.observability.recording import render_player
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.server.web.http import json_response as json_page
 from paxos_twisted.server.web.http import text_response as http_sentence
@@ -272,3 +273,9 @@ def test_history_checker_output_is_escaped(tmp_path: Path) -> None:
     assert result.exit_code == 3, result.output
     assert "owned" in result.output
     assert_escaped(result.output)
+
+
+def test_player_embeds_data_without_markup() -> None:
+    data = {"<!--<script>": "\\</script>"}
+    embedded = render_player(data).partition('id="recording">')[2].partition("<")[0]
+    assert json.loads(embedded) == data
