@@ -223,7 +223,9 @@ def _issue_certificate(
     ca_certificate, ca_key, trust_domain = authority
     private_key = ec.generate_private_key(ec.SECP256R1())
     uri = f"spiffe://{trust_domain}/{uri_path}"
-    builder = _make_builder(_make_x509_name(name), ca_certificate.subject, private_key.public_key(), uri, hosts, days)
+    # Without a DNS name, OpenSSL matches host names against the common name. No host name contains a space.
+    subject = _make_x509_name(name if hosts else f"{USER} {name}")
+    builder = _make_builder(subject, ca_certificate.subject, private_key.public_key(), uri, hosts, days)
     builder = builder.add_extension(x509.BasicConstraints(False, None), True)
     builder = builder.add_extension(_make_key_usage(signs_certificates=False), True)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]

@@ -1,6 +1,8 @@
 """Tests for third-party CAs and the rotation of credentials."""
 
 import datetime as dt
+import ssl
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -164,3 +166,21 @@ def test_rotation_survives_change_of_working_directory(tmp_path: Path, monkeypat
     monkeypatch.chdir(tmp_path.parent)
     write_token(tmp_path, "app:new")
     assert client.token == "app:new"
+
+
+@pytest.mark.parametrize("host", ["db1.example.org", "paxosnode"])
+def test_user_named_after_a_host_does_not_pass_as_its_server(tmp_path: Path, host: str) -> None:
+    issue_certificates(tmp_path, "demo", {1: [host]}, [host])
+
+    def connect(name: str) -> None:
+        to_client, to_server, context = ssl.MemoryBIO(), ssl.MemoryBIO(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(tmp_path / f"{name}.crt", tmp_path / f"{name}.key")
+        client = ssl.create_default_context(cafile=tmp_path / "ca.crt").wrap_bio(to_client, to_server, False, host)
+        for endpoint in client, context.wrap_bio(to_server, to_client, server_side=True):
+            with suppress(ssl.SSLWantReadError):
+                endpoint.do_handshake()
+        client.do_handshake()
+
+    connect("node-1")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connect(host)
