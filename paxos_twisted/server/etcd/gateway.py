@@ -338,6 +338,9 @@ class GatewaySession:
         is_upgrade = method and method.streaming and metadata.get(b"upgrade", b"").lower() == b"websocket"
         if len(request.headers) > HEADERS_MAX:
             self._reject(f"more than {HEADERS_MAX} headers", 431)
+        elif {b"content-length", b"transfer-encoding"} <= dict(request.headers).keys():
+            # A proxy may disagree about where the request ends (RFC 9112, section 6.1).
+            self._reject("the request has both Content-Length and Transfer-Encoding", 400)
         elif request.method != b"POST" and ((method and not is_upgrade) or request.method not in (b"GET", b"HEAD")):
             writer.write_error(Code.UNIMPLEMENTED, "Method Not Allowed", 405)
         elif path == "/version":

@@ -659,3 +659,12 @@ def test_stalled_stream_is_not_evicted_for_another_connections_limit(
     hoarder = GrpcClient(node, wire.set_stream_window(0) + ranges)
     node.run_until(lambda: hoarder.is_closed)
     assert not bystander.is_closed
+
+
+def test_request_with_two_lengths_closes_the_connection(node: InProcessNode) -> None:
+    smuggled = b"GET /version HTTP/1.1\r\nHost: node\r\n\r\n"
+    client = RawClient(node, make_post("/version", b"0\r\n\r\n" + smuggled, "Transfer-Encoding: chunked\r\n"))
+    node.run_until(lambda: client.output)
+    assert client.output.startswith(b"HTTP/1.1 400")
+    assert client.is_closed
+    assert client.output.count(b"HTTP/1.1") == 1
