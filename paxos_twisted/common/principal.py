@@ -11,7 +11,16 @@ USER: Final = "user"
 
 
 class AuthenticationError(Exception):
-    """The remote end could not be authenticated as the expected principal."""
+    """The remote end could not be authenticated as the expected principal.
+
+    Args:
+        message: The text for the remote end.
+        user: The existing user whom a rejected token names. Only the log may reveal that this user exists.
+    """
+
+    def __init__(self, message: str, user: str = "") -> None:
+        super().__init__(message)
+        self.log_text = f"{message} (user {user})" if user else message
 
 
 class Principal(NamedTuple):

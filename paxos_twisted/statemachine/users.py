@@ -167,6 +167,10 @@ class UserTable:
         """Return the latest user ID for `name`, or 0 for the operator and for unknown names."""
         return self._ids_by_name.get(name, 0)
 
+    def is_known(self, name: str) -> bool:
+        """Return whether `name` is or was a user. Any other name may be a misplaced secret, and must not be logged."""
+        return name == OPERATOR or name in self._ids_by_name
+
     def get_name(self, user_id: int) -> str:
         """Return the name of an existing user."""
         return self.table[user_id].name if user_id else OPERATOR

@@ -79,7 +79,7 @@ def test_learner_is_promoted_and_removed_node_redirects_clients(tmp_path: Path) 
         change_user("token", token_hash=hash_token("ann:1"), expires_ms=1 << 50)
         assert api_as_ann(NODE_3).post("audit", {}), "a learner must authenticate users"
         change_user("revoke")
-        with pytest.raises(NodeRejectedError, match="invalid or revoked password or token for ann"):
+        with pytest.raises(NodeRejectedError, match="invalid or revoked password or token"):
             api_as_ann(NODE_3).post("audit", {})
         change_user("token", token_hash=hash_token("ann:1"), expires_ms=1 << 50)
 

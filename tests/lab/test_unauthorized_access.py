@@ -213,7 +213,7 @@ def test_user_permissions_are_enforced(cluster: LocalCluster) -> None:
         AdminClient(node.id, node.http, 30, Identity(cluster.config.cert_dir / "ann.crt")).post("watch", {})
     ctl("user", "revoke-credentials", "ann")
     assert "the certificate of ann has been revoked" in run_as_ann("deposit", 18, 5)
-    assert "invalid or revoked password or token for ann" in run(*deposit_command, env=token_env).stderr
+    assert "invalid or revoked password or token" in run(*deposit_command, env=token_env).stderr
     ctl("user", "delete", "ann")
     assert "ann" not in ctl("user", "list")
 

@@ -14,7 +14,6 @@ from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.limits import FAILED_LOGINS_MAX, USERS_MAX
 from paxos_twisted.common.principal import AuthenticationError, Principal
-from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.security.identity import ANONYMOUS, Identity, format_date
 from paxos_twisted.statemachine.users import UserTable, hash_token
 
@@ -66,6 +65,7 @@ class Authenticator:
         if not token:
             raise AuthenticationError("authentication requires a certificate for this cluster or a token")
         name = token.partition(":")[0][:64]
+        known_name = name if users.is_known(name) else ""
         if self._clock.seconds() - self._window_start_s >= LOCKOUT_WINDOW_S:
             self._window_start_s = self._clock.seconds()
             self._failed_attempts.clear()
@@ -76,15 +76,14 @@ class Authenticator:
             and (hash(token) not in guesses if credential is None else credential.is_password)
             and len(guesses) >= FAILED_LOGINS_MAX
         ):
-            raise AuthenticationError(
-                f"too many failed login attempts for {escape_control_chars(name)}; try again in a minute"
-            )
+            raise AuthenticationError("too many failed login attempts; try again in a minute", known_name)
         if credential is None:
             if not is_recheck:
                 guesses.add(hash(token))
-            raise AuthenticationError(f"invalid or revoked password or token for {escape_control_chars(name)}")
+            hint = "" if ":" in token else "; a token has the form NAME:SECRET"
+            raise AuthenticationError(f"invalid or revoked password or token{hint}", known_name)
         if not credential.is_password and credential.expires_ms <= now_ms:
             raise AuthenticationError(
-                f"token for {escape_control_chars(name)} expired on {format_date(credential.expires_ms / 1000)}"
+                f"token for {users.get_name(credential.user_id)} expired on {format_date(credential.expires_ms / 1000)}"
             )
         return credential.user_id

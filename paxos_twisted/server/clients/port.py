@@ -192,17 +192,20 @@ class ClientPort:
 
     def _deny(self, connection: FrameConnection, token: str, is_current: bool) -> None:
         """Reject credentials that have failed once. Clients retry after "full", but not after "certificate"."""
+        log_text = ""
         try:
             self.authenticator.authenticate(connection.principal, token)
             rejection = HandshakeRejected("full", "the node has only just learned of these credentials; try again")
         except AuthenticationError as error:
-            rejection = HandshakeRejected("certificate", str(error))
+            rejection, log_text = HandshakeRejected("certificate", str(error)), error.log_text
             if not is_current:
                 rejection = HandshakeRejected("full", f"{error}, according to a node that is not ready")
-        self._reject(connection, rejection)
+        self._reject(connection, rejection, log_text)
 
-    def _reject(self, connection: FrameConnection, rejection: HandshakeRejected) -> None:
-        self.connections.record_rejection("client", rejection.reason, f"{connection.address}: {rejection.text}")
+    def _reject(self, connection: FrameConnection, rejection: HandshakeRejected, log_text: str = "") -> None:
+        self.connections.record_rejection(
+            "client", rejection.reason, f"{connection.address}: {log_text or rejection.text}"
+        )
         connection.finish(self.codec.encode(rejection))
 
     def admit_pending(self) -> None:
@@ -256,7 +259,9 @@ class ClientPort:
                     raise AuthenticationError("permission for an active subscription was revoked")
             except AuthenticationError as error:
                 stream.is_closed = True
-                self.connections.record_rejection("client", "certificate", f"{stream.connection.address}: {error}")
+                self.connections.record_rejection(
+                    "client", "certificate", f"{stream.connection.address}: {error.log_text}"
+                )
                 stream.connection.finish()
         self._broadcast_members(self._members.addresses)
         self.on_users_changed()

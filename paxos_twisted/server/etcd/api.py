@@ -99,9 +99,16 @@ class EtcdApi:
             for call in list(self._long_calls):
                 failures.fail_call(call, failures.STOPPED)
             self._attach_state()
+            self._on_users_changed()
         components.driver.applied_hooks.append(lambda _slot, _commands: self._watches.push())
         components.clients.on_leader_elected = self._submitter.retry
-        components.clients.on_users_changed = partial(components.driver.call_guarded, "subscription", self._recheck)
+        components.clients.on_users_changed = partial(
+            components.driver.call_guarded, "subscription", self._on_users_changed
+        )
+
+    def _on_users_changed(self) -> None:
+        self._recheck()
+        self._authenticator.close_revoked_connections()
 
     def on_tick(self, components: NodeComponents) -> None:
         """Retry requests, keep watches prompt, and check that long-lived calls may continue."""

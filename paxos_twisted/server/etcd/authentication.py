@@ -12,6 +12,7 @@ from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.calls import Call, Code
+from paxos_twisted.server.etcd.connection import EtcdConnection
 
 
 class _Login(NamedTuple):
@@ -20,6 +21,10 @@ class _Login(NamedTuple):
     token: bytes
     user_id: int
     generation: object
+
+
+def _decode_token(header: bytes) -> str:
+    return header.removeprefix(b"Bearer ").decode(errors="replace")
 
 
 class CallAuthenticator:
@@ -33,6 +38,16 @@ class CallAuthenticator:
     def invalidate(self) -> None:
         """Discard the cached logins, because users have changed or tokens may have expired."""
         self._generation = object()
+
+    def close_revoked_connections(self) -> None:
+        """Close the connections whose certificate or, if they have none, last accepted token is no longer valid."""
+        for connection in list(self._connections.active):
+            if isinstance(connection, EtcdConnection) and connection.is_authenticated:
+                token = _decode_token(connection.context.token) if connection.context else ""
+                try:
+                    self._authenticator.authenticate(connection.principal, token, is_recheck=True)
+                except AuthenticationError as error:
+                    connection.reject("certificate", error.log_text)
 
     def identify(self, call: Call, *, is_recheck: bool = False) -> int:
         """Return the ID of a call's user.
@@ -53,7 +68,7 @@ class CallAuthenticator:
             if login.generation is self._generation:
                 return login.user_id
             is_recheck = True
-        text = token.removeprefix(b"Bearer ").decode(errors="replace")
+        text = _decode_token(token)
         failure = failures.INVALID_TOKEN if text else failures.NO_CREDENTIALS
         user_id = self._verify(call, text, failure, is_recheck=is_recheck)
         caller.context = _Login(token, user_id, self._generation)
@@ -68,7 +83,8 @@ class CallAuthenticator:
         if call.caller.principal is None:
             raise failures.make_error(failures.AUTH_DISABLED)
         token = f"{name}:{password.removeprefix(f'{name}:')}"
-        self._verify(call, token, failures.LOGIN_FAILED, is_recheck=False)
+        user_id = self._verify(call, token, failures.LOGIN_FAILED, is_recheck=False)
+        call.caller.context = _Login(token.encode(), user_id, self._generation)
         return token
 
     def _verify(self, call: Call, token: str, token_failure: Failure, *, is_recheck: bool) -> int:
@@ -83,7 +99,7 @@ class CallAuthenticator:
             failure = failure or Failure(Code.UNAUTHENTICATED, f"etcdserver: {error}")
             if failure is not failures.NO_CREDENTIALS and not call.is_synchronized:
                 raise failures.make_tentative(failure) from None
-            self._connections.record_rejection("client", "certificate", f"{caller.address}: {error}")
+            self._connections.record_rejection("client", "certificate", f"{caller.address}: {error.log_text}")
             raise failures.make_error(failure) from None
         caller.set_authenticated(user_id)
         return user_id

@@ -252,14 +252,12 @@ def test_token_and_password_authentication_with_lockout_and_revocation() -> None
     assert [log_in("ann:a"), log_in("ann:password")] == ["user 1"] * 2
     assert log_in("ann:old") == "token for ann expired on 1 January 1970"
     for _ in range(3 * FAILED_LOGINS_MAX):
-        assert log_in("ann:0") == "invalid or revoked password or token for ann"
+        assert log_in("ann:0") == "invalid or revoked password or token"
     assert log_in("ann:password") == "user 1", "retries of one credential count as one guess"
     password_client = server.accept_client(ANONYMOUS, token="ann:password")
     for guess in range(FAILED_LOGINS_MAX):
-        assert log_in(f"ann:{guess}") == "invalid or revoked password or token for ann"
-    assert (
-        log_in("ann:password") == log_in("ann:new") == "too many failed login attempts for ann; try again in a minute"
-    )
+        assert log_in(f"ann:{guess}") == "invalid or revoked password or token"
+    assert log_in("ann:password") == log_in("ann:new") == "too many failed login attempts; try again in a minute"
     assert log_in("ann:a") == "user 1", "tokens are exempt from the lockout"
     for index in range(USERS_MAX):  # Trying many user names must not reset the counter.
         with suppress(AuthenticationError):
@@ -272,7 +270,7 @@ def test_token_and_password_authentication_with_lockout_and_revocation() -> None
     token_client = server.accept_client(ANONYMOUS, token="ann:a")
     users.apply(UserChange("", 3, "revoke", "ann"))
     assert token_client.is_half_closed
-    assert log_in("ann:a") == log_in("ann:password") == "invalid or revoked password or token for ann"
+    assert log_in("ann:a") == log_in("ann:password") == "invalid or revoked password or token"
 
 
 # Requests and replies

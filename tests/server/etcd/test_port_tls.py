@@ -15,11 +15,16 @@ from typing import Any
 import pytest
 
 from paxos_twisted.common.limits import LINGER_S
+from paxos_twisted.common.principal import USER, Principal
 from paxos_twisted.config.certificates import ensure_certificates
+from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.security.ca import issue_certificates
+from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.etcd.gateway import GatewaySession
+from paxos_twisted.server.etcd.schema import pb
+from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted.transport import cpu_budget
-from tests.server.etcd.wire import InProcessNode, make_post
+from tests.server.etcd.wire import GrpcClient, InProcessNode, RawClient, make_call, make_post
 from tests.server.fuzz import TOKEN, add_test_user
 
 pytestmark = pytest.mark.integration
@@ -147,3 +152,24 @@ def test_closing_connection_delivers_the_rest_of_its_response(node: InProcessNod
             return start + stream.read()
 
     assert run_client(node, client).count(value) == 1
+
+
+@pytest.mark.parametrize("kind", ["revoke", "delete"])
+def test_revocation_closes_only_the_connections_of_that_user(node: InProcessNode, kind: Any) -> None:
+    users, name, token = node.service.replica.components.clients.users, kind, f"{kind}:secret"
+    users.apply(UserChange("", 1, "set", name))
+    users.apply(UserChange("", 1, "token", name, token_hash=hash_token(token), expires_ms=1 << 50))
+    login = make_call(1, "Authenticate", pb.AuthenticateRequest(name=name, password=token))
+    revoked = [
+        GrpcClient(node, principal=Principal("", USER, name, issued_ms=1)),
+        GrpcClient(node, login, ANONYMOUS),
+        GrpcClient(node, make_call(1, "Status", b"", [("token", token)]), ANONYMOUS),
+        RawClient(node, make_post("/v3/maintenance/status", b"", f"Authorization: Bearer {token}\r\n"), ANONYMOUS),
+    ]
+    clients = [*revoked, GrpcClient(node, make_call(1, "Status", b"", [("token", TOKEN)]), ANONYMOUS)]
+    node.run_until(lambda: all(client.protocol.is_authenticated for client in clients))
+    users.apply(UserChange("", 2, "set", name, permissions=("observe",)))
+    assert not any(client.is_closed for client in clients)
+    users.apply(UserChange("", 3, kind, name))
+    assert [client for client in clients if client.is_closed] == revoked
+    node.disconnect_all()
