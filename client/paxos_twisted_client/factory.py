@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeV
 
 from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.sanitize import redact_tokens
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.security.identity import Identity, load_client_identity
 from paxos_twisted_client.adapters.blocking import BlockingRunner
@@ -209,7 +210,7 @@ def connect(
     try:
         target, identity = _load_target(config, application, options)
     except ValueError as error:
-        raise ConfigurationError(str(error)) from None
+        raise ConfigurationError(redact_tokens(str(error))) from None
     return Connection(target, identity, Timeouts(request_s=timeout_s), forward=options.get("forward", False))
 
 

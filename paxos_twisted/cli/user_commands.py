@@ -47,7 +47,7 @@ def _prompt_password_token(config: Config, name: str) -> str:
     identity = load_caller_identity(config)
     if not isinstance(identity, Identity):
         fail(str(identity or "passwords are not used when TLS is disabled (security: plaintext)"))
-    password = click.prompt(f"New password for {name}", hide_input=True, confirmation_prompt=True, err=True)
+    password = click.prompt("New password", hide_input=True, confirmation_prompt=True, err=True)
     if len(password) < PASSWORD_CHARACTERS_MIN:
         fail(f"the password must have at least {PASSWORD_CHARACTERS_MIN} characters")
     return derive_token(identity.credentials.principal.cluster, name, password)
@@ -91,11 +91,13 @@ def add_user(options: GlobalOptions, name: str, permissions: tuple[str, ...]) ->
     _change_user(options, options.config(), "set", name, {"permissions": permissions})
 
 
-@user_group.command("passwd")
+@user_group.command("passwd", context_settings={"allow_extra_args": True})
 @click.argument("name")
 @pass_options
 def set_password(options: GlobalOptions, name: str) -> None:
     """Set a user's password, for use with a client's --user option."""
+    if click.get_current_context().args:  # Click's own error would quote them.
+        raise click.UsageError("expected only a user name; the command prompts for the password")
     config = options.config()
     _change_user(options, config, "password", name, {"token_hash": hash_token(_prompt_password_token(config, name))})
 

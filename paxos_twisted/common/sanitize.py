@@ -3,6 +3,8 @@
 Keys, chat messages, names, replies from peers and HTTP servers, and exceptions that quote them can contain terminal
 control sequences, bidirectional overrides, newlines or invisible characters. All such text must pass through
 `escape_control_chars`.
+
+Input that a node rejects may be a misplaced credential, so its errors and log messages do not quote it at all.
 """
 
 import html
@@ -17,6 +19,33 @@ _INVISIBLE_CHARS: Final = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\
 
 _CSI_SEQUENCE: Final = re.compile("(\x1b\\[[0-?]*[ -/]*[@-~])")
 """Control sequence for colors or cursor movement [ECMA-48, 5.4]."""
+
+_TOKEN_SECRET: Final = re.compile(r"(?<![\w-])[\w-]{42}[AEIMQUYcgkosw048](?![\w-])", re.ASCII)
+"""The part of a token after the user name: 256 bits in URL-safe base64."""
+
+_QUOTATION_START: Final = re.compile(r"""(?<!\w)(?:bytearray\()?b?['"`]""")
+_SCHEMA_ERROR_PREFIXES: Final = ("Expected `", "Object missing required field `")
+"""The msgspec errors that quote only the schema."""
+_SCHEMA_PATH: Final = re.compile(r" - at `\$[\w.\[\]]*`$")
+
+
+def describe_parse_error(error: Exception) -> str:
+    """Return a parser's error message up to its first quotation, and the location in the schema if it has one."""
+    text = str(error)
+    if text.startswith(_SCHEMA_ERROR_PREFIXES) or not (quotation := _QUOTATION_START.search(text)):
+        return text
+    path = _SCHEMA_PATH.search(text)
+    if path and path.start() < quotation.start():
+        return text
+    return (text[: quotation.start()].rstrip(": ") or type(error).__name__) + (path[0] if path else "")
+
+
+def redact_tokens(text: str) -> str:
+    """Replace everything that has the form of a token's secret.
+
+    This is a fallback for text that must be quoted, such as a file name. It cannot recognize a password.
+    """
+    return _TOKEN_SECRET.sub(lambda match: match[0] if match[0] == match[0].lower() else "REDACTED", text)
 
 
 def escape_control_chars(text: str, keep: str = "") -> str:
@@ -62,7 +91,7 @@ def escape_terminal_output(text: str) -> str:
 
 def quote_value(value: object) -> str:
     """Format a value for an error message as single-line JSON of at most 60 characters."""
-    text = escape_control_chars(json.dumps(value, default=str, ensure_ascii=False))
+    text = escape_control_chars(redact_tokens(json.dumps(value, default=str, ensure_ascii=False)))
     return text if len(text) <= 60 else text[:57] + "..."
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final, TextIO
 
-from paxos_twisted.common.sanitize import escape_terminal_output
+from paxos_twisted.common.sanitize import escape_terminal_output, redact_tokens
 
 EXIT_OUTPUT_FAILED: Final = 5
 """Exit code when the operation completed but its output could not be written."""
@@ -103,10 +103,14 @@ def _reserve_standard_fds() -> None:
 
 
 class _SanitizingWriter(io.TextIOWrapper):
-    """Text stream that escapes stray control characters. The REPL writes bytes and does its own escaping."""
+    """Text stream that escapes stray control characters, and redacts tokens on stderr.
+
+    The REPL writes bytes and does its own escaping.
+    """
 
     def write(self, text: str) -> int:
-        super().write(escape_terminal_output(text))
+        is_stderr = isinstance(getattr(self.buffer, "raw", None), _StderrFile)
+        super().write(escape_terminal_output(redact_tokens(text) if is_stderr else text))
         return len(text)
 
 

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from paxos_twisted.common.limits import LOG_KEYS_MAX, LOG_TEXT_CHARACTERS_MAX
-from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.sanitize import escape_control_chars, redact_tokens
 from paxos_twisted.common.types import LOG_LEVELS
 
 BURST: Final = 10
@@ -121,7 +121,7 @@ class LogFormatter:
         for name, value in event.items():
             # Include only caller-supplied fields with scalar values.
             if not name.startswith("log_") and name not in line and isinstance(value, (str, int, float)):
-                line[name] = value[:LOG_TEXT_CHARACTERS_MAX] if isinstance(value, str) else value
+                line[name] = redact_tokens(value[:LOG_TEXT_CHARACTERS_MAX]) if isinstance(value, str) else value
         for name in ("isError", "system", "format"):  # Added by Twisted's legacy logging API.
             line.pop(name, None)
         return json.dumps(line) + "\n"
@@ -160,11 +160,11 @@ def _get_level(event: LogEvent) -> str:
 
 
 def _get_text(event: LogEvent) -> tuple[str, str]:
-    """Return the event's message and traceback ("" if none), each truncated to the length limit."""
+    """Return the event's message and traceback ("" if none), each truncated and without tokens."""
     text = str(event.get("log_text") or formatEvent(event))
     failure = event.get("log_failure")
     trace = failure.getTraceback() if isinstance(failure, Failure) else ""
-    return _truncate(text), _truncate(trace)
+    return redact_tokens(_truncate(text)), redact_tokens(_truncate(trace))
 
 
 def _truncate(text: str) -> str:

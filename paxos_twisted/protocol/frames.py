@@ -85,8 +85,9 @@ class FrameReader:
             if not 0 < length <= self.bytes_max:
                 if data.startswith(TLS_PREFIX, start):
                     raise FrameError("received a TLS handshake, but TLS is disabled (security: plaintext)")
-                preview = data[start : start + 30].decode(errors="replace")  # Helps identify the other protocol.
-                raise FrameError(f"invalid frame of {length} bytes ({preview!r}); expected 1 to {self.bytes_max}")
+                if ord(" ") <= data[start] <= ord("~"):  # The length would reveal four characters.
+                    raise FrameError("invalid frame: received text, such as an HTTP request; check the port number")
+                raise FrameError(f"invalid frame of {length} bytes; expected 1 to {self.bytes_max}")
             frame_end = start + HEADER_BYTES + length
             if frame_end > end:
                 self._needed_bytes = HEADER_BYTES + length

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from paxos_twisted.common.sanitize import describe_parse_error
 from paxos_twisted.protocol.frames import FrameError, FrameReader
 from paxos_twisted.protocol.handshake import ClientHello
 
@@ -57,7 +58,7 @@ class JsonLineReader(FrameReader):
             try:
                 payload = msgspec.msgpack.encode(self.decode(line))
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, OverflowError) as error:
-                raise FrameError(f"invalid or unexpected JSON message: {error}") from None
+                raise FrameError(f"invalid or unexpected JSON message: {describe_parse_error(error)}") from None
             yield payload
         self._check_length(self._partial_line)
 

@@ -38,6 +38,7 @@ from paxos_twisted.security.identity import (
     SERIAL_RANDOM_BITS,
     USER_NAME_PATTERN,
     IdentityError,
+    check_user_name,
     load_credentials,
     parse_trust_anchors,
 )
@@ -108,8 +109,7 @@ def issue_certificates(
     subjects = {f"{NODE}-{node}": (NODE, str(node), [SHARED_NODE_HOSTNAME, *hosts]) for node, hosts in nodes.items()}
     existing_users = {file.stem for file in directory.glob("*.crt") if USER_NAME_PATTERN.fullmatch(file.stem)}
     for user in sorted({*users, *existing_users}):
-        if not USER_NAME_PATTERN.fullmatch(user):
-            raise IdentityError(f"invalid user name {user!r}; use lowercase letters and digits")
+        check_user_name(user)
         subjects[user] = USER, user, []
     anchors = parse_trust_anchors(cert_file, cert_file.read_bytes())
     issuers = [x509.load_pem_x509_certificate(anchor.pem) for anchor in anchors]

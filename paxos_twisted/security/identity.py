@@ -159,6 +159,12 @@ ISSUE_HINT: Final = (
 )
 
 
+def check_user_name(name: str) -> None:
+    """Raise `IdentityError` if `name` is invalid. It is not quoted, because other tools accept NAME:PASSWORD."""
+    if not USER_NAME_PATTERN.fullmatch(name):
+        raise IdentityError("invalid user name; use lowercase letters and digits, without a password or token")
+
+
 def parse_principal(certificate: Certificate) -> Principal | None:
     """Return the principal in a certificate's SPIFFE URI, or None if it has no valid one."""
     uris = certificate.uris
@@ -428,7 +434,12 @@ def load_client_identity(directory: Path, path: str | None = None) -> Identity:
     """
     path = path or os.environ.get("PAXOS_IDENTITY")
     if not path and (token := os.environ.get("PAXOS_TOKEN")):
-        return make_token_identity(directory, token)
+        return make_token_identity(directory, _parse_token(token, "PAXOS_TOKEN"))
+    if path and not path.endswith((".crt", TOKEN_SUFFIX)) and not os.access(path, os.F_OK):
+        raise IdentityError(  # The value may be the credential itself.
+            "the identity (--identity or PAXOS_IDENTITY) is not the path of a certificate or token file; "
+            "to pass a token's value, set PAXOS_TOKEN"
+        )
     return Identity(Path(path) if path else _find_default_credentials(directory))
 
 
@@ -445,11 +456,14 @@ def _read_token(file: Path) -> str:
     try:
         if (mode := stat.S_IMODE(file.stat().st_mode)) & 0o027:
             raise IdentityError(f"{file} is accessible to other users (mode {mode:04o}); run: chmod 600 {file}")
-        token = file.read_text("ascii", "replace").strip()
+        return _parse_token(file.read_text("ascii", "replace"), str(file))
     except OSError as error:
         raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
-    if not re.fullmatch(r"[!-9;-~]{1,63}:[!-~]{1,192}", token):
-        raise IdentityError(f"{file} does not contain a token; create one with `paxosctl user token`")
+
+
+def _parse_token(text: str, source: str) -> str:
+    if not re.fullmatch(rf"{USER_NAME_PATTERN.pattern}:[!-~]{{1,192}}", token := text.strip()):
+        raise IdentityError(f"{source} does not contain a token; create one with `paxosctl user token`")
     return token
 
 

@@ -4,7 +4,7 @@ import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.principal import NODE, Principal
-from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.sanitize import describe_parse_error, escape_control_chars
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import describe_mismatch
 from paxos_twisted.protocol.command import ApplicationVersion
@@ -81,7 +81,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
                 f"certificate mismatch: {escape_control_chars(str(principal))} claims to be node {hello.sender}",
             )
         if hello.cluster != self.cluster:
-            return _cluster_mismatch(hello.cluster, self)
+            return _cluster_mismatch(self)
         if hello.receiver != self.node:
             detail = f"node {hello.sender} expected node {hello.receiver} at this address, but found node {self.node}"
             return HandshakeRejected("node", detail)
@@ -120,9 +120,9 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
         if hello.version != PROTOCOL_VERSION:
             return _version_mismatch(hello.version, self.node)
         if hello.cluster != self.cluster:
-            return _cluster_mismatch(hello.cluster, self)
+            return _cluster_mismatch(self)
         if hello.application != self.application:
-            detail = f"node {self.node} runs the application {self.application!r}, not {hello.application!r}"
+            detail = f"node {self.node} runs the application {self.application!r}, not the requested one"
             return HandshakeRejected("application", detail)
         return None
 
@@ -136,8 +136,9 @@ def decode_hello(payload: bytes) -> Hello:
     try:
         return _hello_decoder.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        detail = describe_parse_error(error)
         raise HandshakeError(
-            f"the first frame must be a handshake for protocol version {PROTOCOL_VERSION}: {error}"
+            f"the first frame must be a handshake for protocol version {PROTOCOL_VERSION}: {detail}"
         ) from None
 
 
@@ -150,7 +151,7 @@ def decode_peer_reply(payload: bytes, peer: NodeId, local_node: LocalNode) -> Pe
     try:
         reply = _peer_reply_decoder.decode(payload)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise HandshakeError(f"invalid handshake reply from node {peer}: {error}") from None
+        raise HandshakeError(f"invalid handshake reply from node {peer}: {describe_parse_error(error)}") from None
     if isinstance(reply, PeerWelcome):
         if reply.version != local_node.format_version:
             return _format_mismatch(reply.version, peer, local_node)
@@ -174,7 +175,7 @@ def _format_mismatch(remote_version: int, peer: NodeId, local_node: LocalNode) -
     return HandshakeRejected("version", f"{detail}; {hint}")
 
 
-def _cluster_mismatch(remote_cluster: str, local_node: LocalNode) -> HandshakeRejected:
+def _cluster_mismatch(local_node: LocalNode) -> HandshakeRejected:
     return HandshakeRejected(
-        "cluster", f"node {local_node.node} belongs to cluster {local_node.cluster!r}, not {remote_cluster!r}"
+        "cluster", f"node {local_node.node} belongs to cluster {local_node.cluster!r}, not the requested one"
     )

@@ -6,6 +6,7 @@ import re
 import types
 import typing
 import unicodedata
+from base64 import urlsafe_b64encode
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -279,3 +280,11 @@ def test_player_embeds_data_without_markup() -> None:
     data = {"<!--<script>": "\\</script>"}
     embedded = render_player(data).partition('id="recording">')[2].partition("<")[0]
     assert json.loads(embedded) == data
+
+
+@given(st.binary(min_size=31, max_size=31), st.booleans())
+def test_log_redacts_tokens_but_not_hashes(key: bytes, as_json: bool) -> None:
+    secret = urlsafe_b64encode(b"\0" + key).decode().rstrip("=")
+    line = LogFormatter(1, as_json=as_json).format({"log_format": "{text}", "text": f"ann:{secret} {key.hex()}"})
+    assert f"ann:REDACTED {key.hex()}" in line
+    assert secret not in line

@@ -154,7 +154,7 @@ def test_framing_error_is_reported_to_handler(data: bytes) -> None:
     harness = ConnectionHarness()
     harness.connection.dataReceived(encode_frame(b"good") + data)
     assert harness.handler.frames == [b"good"]
-    assert "; expected 1 to 1048576" in harness.handler.events[-1]
+    assert "invalid frame" in harness.handler.events[-1]
 
 
 def test_finish_all_waits_for_every_connection() -> None:

@@ -754,7 +754,7 @@ def test_admin_actions_execute_and_validate_parameters(cluster: InProcessCluster
 
     with pytest.raises(FaultError, match="unknown node 9"):
         make_admin_api(cluster, leader).fault({"rules": ["9->1 loss=1"]})
-    with pytest.raises(ValueError, match="unexpected parameters: 'now'"):
+    with pytest.raises(ValueError, match="unexpected parameters"):
         make_admin_api(cluster, leader).snapshot({"now": True})
 
 

@@ -16,7 +16,13 @@ from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.click_support import output_options
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, find_config
 from paxos_twisted.protocol.client import ANY_STALENESS
-from paxos_twisted.security.identity import Identity, IdentityError, load_client_identity, make_token_identity
+from paxos_twisted.security.identity import (
+    Identity,
+    IdentityError,
+    check_user_name,
+    load_client_identity,
+    make_token_identity,
+)
 from paxos_twisted_client.cluster_file import ClusterFileError, ClusterTarget, read_cluster_file
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import ADDRESSES_MAX
@@ -80,10 +86,11 @@ def prompt_for_identity(certs: Path, user: str) -> Identity:
     """Prompt for a user's password and derive a token identity from it.
 
     Raises:
-        IdentityError: The CA certificate cannot be loaded from `certs`.
+        IdentityError: The name is invalid, or the CA certificate cannot be loaded from `certs`.
     """
     from paxos_twisted.security.password import derive_token  # noqa: PLC0415 - keeps startup fast
 
+    check_user_name(user)
     cluster = make_token_identity(certs, user).credentials.principal.cluster
     return make_token_identity(certs, derive_token(cluster, user, click.prompt("Password", hide_input=True, err=True)))
 

@@ -10,6 +10,7 @@ from paxos_twisted.common.limits import (
     NATIVE_COMMAND_BYTES_MAX,
     SUBSCRIPTION_BUFFER_BYTES,
 )
+from paxos_twisted.common.sanitize import describe_parse_error
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.protocol.client import (
     REMOVED_BATCH_MESSAGE,
@@ -268,7 +269,9 @@ class ClientProtocol:
         """Reject a frame's unknown operations and return its other calls. Anything else is a protocol error."""
         unknown, remainder = self._codec.remove_unknown_operations(payload)
         if not unknown:
-            self.fail(f"invalid request for application {self._codec.application_name!r}: {error}")
+            self.fail(
+                f"invalid request for application {self._codec.application_name!r}: {describe_parse_error(error)}"
+            )
             return None
         for call in unknown:
             self.send(make_rejection_reply(call.client, call.seq, Rejection("unsupported")))
@@ -310,12 +313,12 @@ class ClientProtocol:
     def _deny_subscription(self, topic: str, is_current: bool) -> None:
         assert self._subscriptions is not None
         if is_current and not self._subscriptions.can_subscribe(self.user_id, topic):
-            self.fail(format_subscription_denial(topic))
+            self._close_with_error(format_subscription_denial(topic), "permission denied: cannot subscribe")
         else:
             self.connection.finish()  # The client reconnects and tries again.
 
-    def _close_with_error(self, detail: str) -> None:
-        self._connections.record_rejection("client", "frame", f"{self.connection.address}: {detail}")
+    def _close_with_error(self, detail: str, log_text: str = "") -> None:
+        self._connections.record_rejection("client", "frame", f"{self.connection.address}: {log_text or detail}")
         self.connection.finish(self._codec.encode(ProtocolError(detail)))
 
     def _update_flow_control(self) -> None:

@@ -33,9 +33,8 @@ _ALTERNATIVES: Final = {
 
 def describe_unimplemented(path: str) -> str:
     """Return the error message for an unsupported gRPC or JSON gateway path."""
-    path = path[:100]
-    matches = (advice for part, advice in _ALTERNATIVES.items() if part in path.lower())
-    return f"Paxos-Twisted does not implement {path}; {next(matches, 'see its etcd compatibility table')}"
+    matches = (advice for part, advice in _ALTERNATIVES.items() if part in path[:100].lower())
+    return f"Paxos-Twisted does not implement this method; {next(matches, 'see its etcd compatibility table')}"
 
 
 def make_internal(detail: str) -> Failure:

@@ -17,6 +17,7 @@ from wsproto.events import AcceptConnection, BytesMessage, CloseConnection, Ping
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import RemoteProtocolError
 
+from paxos_twisted.common.sanitize import describe_parse_error
 from paxos_twisted.server.etcd.calls import ETCD_VERSION, Call, Code, LazyMessage
 from paxos_twisted.server.etcd.connection import EtcdConnection
 from paxos_twisted.server.etcd.json_codec import decode_request, encode_in_steps, encode_response, find_value_end
@@ -309,7 +310,7 @@ class GatewaySession:
         try:
             event = http.next_event()
         except h11.RemoteProtocolError as error:
-            self._reject(str(error)[:100], error.error_status_hint)
+            self._reject(describe_parse_error(error), error.error_status_hint)
             return False
         if event is h11.NEED_DATA:
             if not (data := self._connection.read_input()):
@@ -364,7 +365,7 @@ class GatewaySession:
         try:
             socket = self._writer = _WebSocket(self._http, self._connection, request)
         except (RemoteProtocolError, h11.ProtocolError, UnicodeError) as error:
-            self._reject(f"invalid WebSocket handshake: {error}"[:100], 400)
+            self._reject(f"invalid WebSocket handshake: {describe_parse_error(error)}", 400)
             return
         metadata.setdefault(b"authorization", socket.token)
         self._call = _JsonCall(self._context, self._connection, method, metadata, socket)

@@ -15,6 +15,7 @@ from urllib.parse import quote
 import ngh2
 from hpack import HPACKError
 
+from paxos_twisted.common.sanitize import describe_parse_error
 from paxos_twisted.server.etcd.authority import AuthorityFilter
 from paxos_twisted.server.etcd.calls import Call, Code, LazyMessage, RpcError
 from paxos_twisted.server.etcd.connection import EtcdConnection
@@ -237,7 +238,7 @@ class Http2Session:
             self._http.receive_data(data)
             self._handle_events()
         except (ngh2.NGH2Error, HPACKError) as error:
-            connection.reject("frame", f"HTTP/2 error: {error}")
+            connection.reject("frame", f"HTTP/2 error: {describe_parse_error(error)}")
         connection.schedule_write()
         return bool(connection.backlog)
 
@@ -271,7 +272,7 @@ class Http2Session:
                 call.receive(b"", True)
             elif type(event) is ngh2.ConnectionClosed:
                 if event.error_code and event.debug_data != _GO_FAREWELL:
-                    connection.reject("frame", f"HTTP/2 error {event.error_code}: {event.debug_data[:100]!r}")
+                    connection.reject("frame", f"HTTP/2 error {event.error_code}")
                 connection.finish()
 
     def _start_call(self, event: ngh2.RequestReceived) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 
+from paxos_twisted.common.sanitize import describe_parse_error
 from paxos_twisted.server.etcd.calls import Code, LazyMessage, RpcError
 from paxos_twisted.server.etcd.schema import Message
 
@@ -34,8 +35,14 @@ def decode_request(message_type: Any, data: bytes | bytearray) -> Message:
         fields = json.loads(data.strip() or b"{}", parse_int=_parse_int)
         _check_fields(message_type.DESCRIPTOR, fields)
         return json_format.ParseDict(fields, message_type(), ignore_unknown_fields=True)
-    except (ValueError, TypeError, OverflowError, RecursionError, json_format.ParseError) as error:
-        raise RpcError(Code.INVALID_ARGUMENT, f"invalid JSON request: {error}") from None
+    except json_format.ParseError as error:  # Its message includes values without quotation marks.
+        field = re.match(r"(?:Failed to parse (\w+) field: )+", str(error))
+        detail = f"{field[1] if field else 'a field'} has an invalid value"
+    except json.JSONDecodeError as error:  # Its message quotes only the expected syntax.
+        detail = str(error)
+    except (ValueError, TypeError, OverflowError, RecursionError) as error:
+        detail = describe_parse_error(error)
+    raise RpcError(Code.INVALID_ARGUMENT, f"invalid JSON request: {detail}")
 
 
 def find_value_end(data: bytearray) -> int | None:

@@ -60,7 +60,7 @@ BODY_TIMEOUT_S: Final = 30.0
 """Time for a client to send the request of a unary call."""
 
 ERROR_CHARACTERS_MAX: Final = 400
-"""Maximum length of a status message, which may quote the client's input."""
+"""Maximum length of a status message."""
 
 STOPPED_MESSAGE: Final = "etcdserver: server stopped"
 

@@ -22,6 +22,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.limits import FAULT_RULES_MAX, NODE_ID_MAX
+from paxos_twisted.common.sanitize import describe_parse_error
 from paxos_twisted.common.types import NodeId
 
 NodeSelector = Annotated[NodeId, Meta(ge=1, le=NODE_ID_MAX)] | Literal["*"]
@@ -181,7 +182,7 @@ def parse_fault_request(
     try:
         request = msgspec.convert(body, FaultRequest)
     except (msgspec.ValidationError, RecursionError) as error:
-        raise FaultError(f"invalid fault request: {error}") from error
+        raise FaultError(f"invalid fault request: {describe_parse_error(error)}") from error
     rules = tuple(rule if isinstance(rule, FaultRule) else parse_rule(rule) for rule in request.rules)
     check_rules(rules, members, kinds)
     return request.seed, rules
@@ -191,18 +192,17 @@ def check_rules(rules: Sequence[FaultRule], members: Collection[NodeId], kinds: 
     """Check that each rule specifies a fault and refers to existing nodes and message types.
 
     Raises:
-        FaultError: A rule is invalid. The message names the first such rule.
+        FaultError: A rule is invalid.
     """
     for rule in rules:
+        if not all(kind in kinds for kind in rule.kinds):  # The only free text is checked before the rule is quoted.
+            raise FaultError(f"a rule has an unknown message type; types are {_format_list(kinds)}")
         text = format_rule(rule)
         for selector in (rule.src, rule.dst):
             if selector != "*" and selector not in members:
                 raise FaultError(f"rule {text!r}: unknown node {selector}; nodes are {_format_list(members)}")
         if rule.src == rule.dst != "*":
             raise FaultError(f"rule {text!r}: source and destination must differ")
-        for kind in rule.kinds:
-            if kind not in kinds:
-                raise FaultError(f"rule {text!r}: unknown message type {kind!r}; types are {_format_list(kinds)}")
         if rule.is_noop():
             raise FaultError(f"rule {text!r} has no effect; add one of {', '.join(_FAULT_KEYWORDS)}")
 
@@ -237,8 +237,9 @@ def parse_rule(text: str) -> FaultRule:
     """
     match = _RULE_PATTERN.fullmatch(text.strip())
     if match is None:
-        raise FaultError(f"rule {text!r} is malformed; expected a form such as '1->2 loss=0.2' or '1<->* partition'")
+        raise FaultError("a rule is malformed; expected a form such as '1->2 loss=0.2' or '1<->* partition'")
     source, arrow, target, tokens = match.groups()
+    link = source + arrow + target
     fields: dict[str, Any] = {"src": _parse_selector(source), "dst": _parse_selector(target), "both": arrow == "<->"}
     for token in tokens.split():
         name, equals, value = token.partition("=")
@@ -247,15 +248,15 @@ def parse_rule(text: str) -> FaultRule:
         elif name == "kinds" and value:
             fields["kinds"] = tuple(value.split(","))
         elif name in _DURATION_FIELDS:
-            fields[_DURATION_FIELDS[name]] = _parse_milliseconds(text, token, value)
+            fields[_DURATION_FIELDS[name]] = _parse_milliseconds(link, name, value)
         elif name in ("loss", "duplicate", "reorder"):
-            fields[name] = _parse_probability(text, token, value)
+            fields[name] = _parse_probability(link, name, value)
         else:
-            raise FaultError(f"rule {text!r}: unknown option {token!r}; expected kinds=, {', '.join(_FAULT_KEYWORDS)}")
+            raise FaultError(f"rule {link}: unknown option; expected kinds=, {', '.join(_FAULT_KEYWORDS)}")
     try:
         return msgspec.convert(fields, FaultRule)
     except msgspec.ValidationError as error:
-        raise FaultError(f"rule {text!r}: {error}") from error
+        raise FaultError(f"rule {link}: {describe_parse_error(error)}") from error
 
 
 def format_rule(rule: FaultRule) -> str:
@@ -276,20 +277,20 @@ def _parse_selector(text: str) -> int | str:
     return text if text == "*" else int(text)
 
 
-def _parse_milliseconds(rule: str, token: str, value: str) -> int:
+def _parse_milliseconds(link: str, name: str, value: str) -> int:
     match = _DURATION_PATTERN.fullmatch(value)
     if match is None:
-        raise FaultError(f"rule {rule!r}: {token!r} needs a duration with a unit, such as 20ms or 2s")
+        raise FaultError(f"rule {link}: {name} needs a duration with a unit, such as 20ms or 2s")
     return int(match[1]) * (1000 if match[2] == "s" else 1)
 
 
-def _parse_probability(rule: str, token: str, value: str) -> float:
+def _parse_probability(link: str, name: str, value: str) -> float:
     try:
         probability = float(value)
     except ValueError:
         probability = -1.0
     if not 0.0 <= probability <= 1.0:  # Also rejects NaN.
-        raise FaultError(f"rule {rule!r}: {token!r} needs a probability from 0 to 1")
+        raise FaultError(f"rule {link}: {name} needs a probability from 0 to 1")
     return probability
 
 

@@ -29,6 +29,7 @@ from paxos_twisted.common.limits import (
     SESSION_TTL_SLOTS_MAX,
     STATE_QUOTA_MIB_MAX,
 )
+from paxos_twisted.common.sanitize import describe_parse_error
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.config.validation import check_session_ttl
@@ -42,7 +43,7 @@ from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.reconfiguration import Reconfigurator, may_be_outdated
-from paxos_twisted.security.identity import USER_NAME_PATTERN as USER_NAMES
+from paxos_twisted.security.identity import check_user_name
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.epoch_host import pause_clients
 from paxos_twisted.server.peers.faults import FaultLayer, format_rule, parse_fault_request
@@ -66,11 +67,11 @@ BACKUP_BARRIER_TIMEOUT_S: Final = 10.0
 """Maximum time to wait for the command that precedes an EPaxos backup. It is shorter than the download timeout."""
 
 USER_CHANGE_ERRORS: Final = {
-    "unknown": "user {name} does not exist",
+    "unknown": "the user does not exist",
     "operator": "the operator's permissions cannot be changed",
     "full": "the maximum number of users has been reached",
 }
-"""Error message templates, by the outcome of a rejected user change."""
+"""Error messages, by the outcome of a rejected user change."""
 
 
 class AdminApi:
@@ -128,10 +129,9 @@ class AdminApi:
         Raises:
             AdminRequestError: The node has no state, or cannot confirm that its state is correct, complete and current.
         """
-        allow_stale, include_engine_state = (
-            params.pop("stale", False) is True,
-            params.pop("include_engine_state", False) is True,
-        )
+        allow_stale, include_engine_state = params.pop("stale", False), params.pop("include_engine_state", False)
+        if type(allow_stale) is not bool or type(include_engine_state) is not bool:
+            raise ValueError("stale and include_engine_state must be true or false")
         learner = _pop_learner_id(params)
         driver = self._require_running(params, allow_stale=allow_stale).driver
         result: Deferred[HttpResponse] = Deferred()
@@ -255,16 +255,18 @@ class AdminApi:
         epoch = params.pop("epoch", None)
         new_members = _parse_members(params.pop("members", None))
         format_version = params.pop("format", None)
-        version = msgspec.convert(params.pop("application_version", None), ApplicationVersion | None)
+        version = _convert("application_version", params.pop("application_version", None), ApplicationVersion | None)
         components = self._require_running(params)
         driver = components.driver
-        if type(format_version) is not int or not driver.state.application.format <= format_version <= LATEST_FORMAT:
+        if type(format_version) is not int:
+            raise ValueError("format must be an integer")
+        if not driver.state.application.format <= format_version <= LATEST_FORMAT:
             raise AdminRequestError(f"node {driver.node} cannot switch to format {format_version}")
         if version is not None and (
             version not in driver.state.installed_versions.supported
             or version.number <= driver.state.application_version.number
         ):
-            raise AdminRequestError(f"node {driver.node} cannot switch to application {version}")
+            raise AdminRequestError(f"node {driver.node} cannot switch to application version {version.number}")
         if epoch != driver.state.epoch:
             raise AdminRequestError(
                 f"membership changed concurrently (now epoch {driver.state.epoch}); review it and retry"
@@ -374,7 +376,7 @@ class AdminApi:
 
         def make_response(outcome: UserChangeOutcome) -> dict[str, Any]:
             if outcome != "done":
-                raise ValueError(USER_CHANGE_ERRORS[outcome].format(name=change.name))
+                raise ValueError(USER_CHANGE_ERRORS[outcome])
             return {"done": change.name}
 
         self._add_proposal_timeout(result, driver.node, lambda: users.pending_changes.pop(change.nonce, None))
@@ -415,7 +417,7 @@ class AdminApi:
 
     def _require_running(self, params: dict[str, Any], *, allow_stale: bool = False) -> NodeComponents:
         if params:
-            raise ValueError(f"unexpected parameters: {', '.join(map(repr, sorted(params)))}")
+            raise ValueError("the request has unexpected parameters")
         components = self._get_components()
         if components is None or self._inputs.is_stopped:
             raise AdminRequestError("the node is not running")
@@ -436,16 +438,23 @@ def _pop_learner_id(params: dict[str, Any]) -> NodeId:
     return NodeId(learner)
 
 
+def _convert(label: str, value: object, expected_type: Any) -> Any:
+    try:
+        return msgspec.convert(value, expected_type)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"{label}: {describe_parse_error(error)}") from None
+
+
 def _parse_members(value: object) -> tuple[MemberInfo, ...]:
     """Validate a member list. An invalid list that was decided would prevent every node from starting."""
-    try:
-        members = msgspec.convert(value, list[MemberStatus])
-        for member in members:
+    members = _convert("members", value, list[MemberStatus])
+    for member in members:
+        try:
             parse_address(member.address)
             parse_address(member.http or member.address)
             parse_address(member.etcd or member.address)
-    except ValueError as error:
-        raise ValueError(f"members: {error}") from error
+        except ValueError:
+            raise ValueError(f"members: node {member.node} has an invalid address; expected host:port") from None
     if (
         not 1
         <= len({member.node for member in members if 1 <= member.node <= NODE_ID_MAX})
@@ -466,11 +475,11 @@ class _SettingsChangeRequest(msgspec.Struct, forbid_unknown_fields=True):
 def _parse_settings_change(params: dict[str, Any], alpha: int) -> SettingsChange:
     if not params:
         raise ValueError("state_quota_mib or session_ttl_slots is required")
+    request = _convert("settings", params, _SettingsChangeRequest)
     try:
-        request = msgspec.convert(params, _SettingsChangeRequest)
         if request.session_ttl_slots:
             check_session_ttl(request.session_ttl_slots, alpha)
-    except (msgspec.ValidationError, ValueError) as error:
+    except ValueError as error:
         raise ValueError(f"settings: {error}") from error
     return SettingsChange(secrets.token_hex(8), request.state_quota_mib * 2**20, request.session_ttl_slots)
 
@@ -495,15 +504,12 @@ class _UserChangeRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def _parse_user_change(params: dict[str, Any], cluster_clock: ClusterClock, members: Sequence[NodeId]) -> UserChange:
-    try:
-        request = msgspec.convert(params, _UserChangeRequest)
-    except msgspec.ValidationError as error:
-        raise ValueError(f"users: {error}") from error
+    request = _convert("users", params, _UserChangeRequest)
     if request.kind == "revoke" and (node := re.fullmatch("node-([1-9][0-9]{0,2})", request.name)):
         if int(node[1]) in members:
             raise ValueError(f"node {node[1]} is still a member; first run `paxosctl member replace {node[1]} NEW`")
-    elif not USER_NAMES.fullmatch(request.name):
-        raise ValueError(f"invalid user name {request.name!r}; use lowercase letters and digits")
+    else:
+        check_user_name(request.name)
     if not cluster_clock.is_ready:
         raise AdminRequestError("the node has just started and has not determined the cluster time yet")
     now_ms = time.time_ns() // 1_000_000

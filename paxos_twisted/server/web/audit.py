@@ -16,6 +16,8 @@ AUDIT_FILE: Final = "audit.json"
 
 ENTRIES_MAX: Final = 1000
 
+ACCEPTED_OUTCOMES: Final = ("done", "unknown")
+
 log = Logger()
 
 
@@ -34,7 +36,7 @@ class AuditEntry(msgspec.Struct, frozen=True):
     @property
     def was_accepted(self) -> bool:
         """Whether the request has taken effect or may still do so."""
-        return self.outcome in ("done", "unknown")
+        return self.outcome in ACCEPTED_OUTCOMES
 
 
 class AuditLog:

@@ -2,17 +2,19 @@
 
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
 from twisted.logger import Logger
 
+from paxos_twisted.admin.admin_client import MemberStatus
 from paxos_twisted.common.principal import NODE, OPERATOR, USER, AuthenticationError, Principal
-from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.sanitize import escape_control_chars, redact_tokens
+from paxos_twisted.protocol.command import ApplicationVersion, UserChange
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.security.identity import ANONYMOUS, PROMETHEUS_USER
 from paxos_twisted.server.assemble import NodeComponents
-from paxos_twisted.server.web.audit import AuditEntry, AuditLog
+from paxos_twisted.server.web.audit import ACCEPTED_OUTCOMES, AuditEntry, AuditLog
 from paxos_twisted.server.web.http import READ_ACTION, AdminRequestError, CatchUp
 from paxos_twisted.statemachine.users import UserTable
 
@@ -43,6 +45,8 @@ ARCHIVE_GRACE_MS: Final = 60_000
 
 OMITTED_PARAMS: Final = ("token_hash", "issued_ms", "caller_ms")
 """Parameters to omit from the audit log, because they are secret or uninformative."""
+
+USER_CHANGE_KINDS: Final = get_args(get_type_hints(UserChange)["kind"])
 
 AUDIT_TEXT_LENGTH_MAX: Final = 300
 """Maximum length of text in an audit entry. The node's log has the full text of accepted requests."""
@@ -84,7 +88,7 @@ class Authorizer:
             self.check(principal, token, action)
         except (AuthenticationError, AdminRequestError) as error:
             if isinstance(error, AuthenticationError):
-                components.clients.connections.record_rejection("http", "certificate", str(error))
+                components.clients.connections.record_rejection("http", "certificate", error.log_text)
             if is_final:
                 raise
             raise AdminRequestError(f"{error}, according to a node that is not ready", 503) from error
@@ -106,7 +110,7 @@ class Authorizer:
                 return
             raise AdminRequestError("the node is recovering its log and cannot authenticate users yet", 503)
         clients, metadata = components.clients, components.driver.status.metadata
-        users = clients.users if metadata.initial_members or clients.users.has_users else self._learner_users()
+        users = self._get_users()
         if is_scrape and not users.get_user_id(PROMETHEUS_USER):
             return
         user_id = clients.authenticator.authenticate(principal, token, users=users)
@@ -122,6 +126,31 @@ class Authorizer:
                 f"node {components.driver.node} is no longer a member; request data from a current member"
             )
 
+    def _get_users(self) -> UserTable:
+        components = self._get_components()
+        if components and (components.driver.status.metadata.initial_members or components.clients.users.has_users):
+            return components.clients.users
+        return self._learner_users()
+
+    def _select_params(self, params: dict[str, Any], outcome: str) -> dict[str, Any]:
+        """Return the parameters that the node has validated or recognizes. Any others may be misplaced secrets."""
+        selected = {}  # The kind and the name come first, so that they survive truncation.
+        if params.get("kind") in USER_CHANGE_KINDS:
+            selected["kind"] = params["kind"]
+        if "name" in params and (outcome in ACCEPTED_OUTCOMES or self._get_users().is_known(str(params["name"]))):
+            selected["name"] = params["name"]
+        if outcome in ACCEPTED_OUTCOMES:
+            selected |= {name: value for name, value in params.items() if value and name not in OMITTED_PARAMS}
+        # The actions ignore unknown fields in these two parameters.
+        if "application_version" in selected:
+            selected["application_version"] = msgspec.convert(selected["application_version"], ApplicationVersion)
+        if "members" in selected:
+            selected["members"] = [
+                {name: value for name, value in member.items() if name in MemberStatus.__struct_fields__}
+                for member in selected["members"]
+            ]
+        return selected
+
     def record(
         self, principal: Principal | None, token: str, address: str, action: str, params: dict[str, Any], outcome: str
     ) -> None:
@@ -132,19 +161,18 @@ class Authorizer:
             previous, self._last_prepare = self._last_prepare, (principal, address, params, outcome)
             if previous == self._last_prepare:
                 return
-        # Put these first so that they survive truncation.
-        param_names = sorted(params, key=lambda name: name not in ("kind", "name"))
-        logged_params = {name: params[name] for name in param_names if params[name] and name not in OMITTED_PARAMS}
+        logged_params = self._select_params(params, outcome)
         description = " ".join(
             (action, *(f"{name}={msgspec.json.encode(logged_params[name]).decode()}" for name in logged_params))
         )
         if principal is ANONYMOUS and token:
             name = token.partition(":")[0]
+            name = name if self._get_users().is_known(name) else "an unnamed token"
         elif principal is not None and principal.kind == USER:
             name = principal.name
         else:
             name = str(principal or "anonymous")
-        description, name = escape_control_chars(description), escape_control_chars(name)[:64]
+        description, name = escape_control_chars(redact_tokens(description)), escape_control_chars(name)[:64]
         summary = (
             description if len(description) <= AUDIT_TEXT_LENGTH_MAX else f"{description[: AUDIT_TEXT_LENGTH_MAX - 1]}…"
         )

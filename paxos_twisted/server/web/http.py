@@ -33,7 +33,7 @@ from paxos_twisted.common.limits import (
     HTTP_RESPONSE_TIMEOUT_S,
 )
 from paxos_twisted.common.principal import AuthenticationError, Principal
-from paxos_twisted.common.sanitize import escape_control_chars, escape_html, escape_json
+from paxos_twisted.common.sanitize import describe_parse_error, escape_control_chars, escape_html, escape_json
 from paxos_twisted.observability.metric_types import render_exposition
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
@@ -77,7 +77,8 @@ AdminAction = Callable[[dict[str, Any]], Any]
 """Handler for `POST /admin/<name>`.
 
 It takes the JSON body (`{}` if empty) and returns a JSON-serializable value, an `HttpResponse`, or a Deferred of
-either. It raises `ValueError` for an invalid body (400) and `AdminRequestError` for other rejections.
+either. It raises `ValueError` for an invalid body (400) and `AdminRequestError` for other rejections. Their
+messages are logged, and must not quote the body.
 """
 
 CatchUp = Callable[[Availability], Deferred[bool]]
@@ -152,11 +153,11 @@ class HttpEndpoint(Resource):
 
     def _dispatch(self, request: Request) -> "HttpResponse | Deferred[HttpResponse]":
         if request.postpath:
-            return _not_found(request)
+            return _not_found()
         method = request.method.decode("latin-1")
         if method not in self.methods:
             return text_response(
-                405, f"{_format_path(request)} supports only {self.methods[0]}", ("Allow", ", ".join(self.methods))
+                405, f"this endpoint supports only {self.methods[0]}", ("Allow", ", ".join(self.methods))
             )
         return self.handler(request)
 
@@ -171,7 +172,7 @@ class _NotFoundResource(Resource):
     isLeaf = True
 
     def render(self, request: Request) -> bytes:
-        return _prepare_response(request, _not_found(request))
+        return _prepare_response(request, _not_found())
 
 
 class _DirectoryResource(Resource):
@@ -181,7 +182,7 @@ class _DirectoryResource(Resource):
         return _NotFoundResource()
 
     def render(self, request: Request) -> bytes:
-        return _prepare_response(request, _not_found(request))
+        return _prepare_response(request, _not_found())
 
 
 class _LimitedRequest(Request):
@@ -645,7 +646,7 @@ class _AdminHandler:
         try:
             params = msgspec.json.decode(body, type=dict[str, Any]) if body.strip() else {}
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            return text_response(400, f"the body is not a JSON object: {error}")
+            return text_response(400, f"the body is not a JSON object: {describe_parse_error(error)}")
         audit_params = dict(params)  # Actions consume `params`.
 
         def record(outcome: str) -> None:
@@ -683,14 +684,8 @@ def _read_clocks() -> dict[str, int]:
     return {"unix_ns": time.time_ns(), "monotonic_ns": time.monotonic_ns()}
 
 
-def _not_found(request: Request) -> HttpResponse:
-    return text_response(404, f"not found: {_format_path(request)}; see / for a list of endpoints")
-
-
-def _format_path(request: Request) -> str:
-    """Return the request path, truncated and escaped for use in an error message."""
-    path = request.path.decode("latin-1")
-    return escape_control_chars(path[:100])
+def _not_found() -> HttpResponse:
+    return text_response(404, "not found; see / for a list of endpoints")
 
 
 def _prepare_response(request: Request, response: HttpResponse) -> bytes:

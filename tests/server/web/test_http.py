@@ -256,7 +256,7 @@ def test_head_returns_only_headers(node: FakeNode, path: str) -> None:
 def test_unknown_path_returns_404(node: FakeNode, method: str, path: str) -> None:
     response = node.fetch(method, path, **JSON_HEADERS)
     assert response.code == 404
-    assert response.body.startswith("not found: /")
+    assert response.body.startswith("not found;")
     assert response.body.count("\n") == 1
 
 
@@ -272,7 +272,7 @@ def test_unknown_path_returns_404(node: FakeNode, method: str, path: str) -> Non
 def test_wrong_method_returns_405(node: FakeNode, method: str, path: str, allowed: str) -> None:
     response = node.fetch(method, path, **JSON_HEADERS)
     assert (response.code, response.headers["allow"]) == (405, allowed.lower())
-    assert response.body == f"{path} supports only {allowed.split(',', maxsplit=1)[0]}\n"
+    assert response.body == f"this endpoint supports only {allowed.split(',', maxsplit=1)[0]}\n"
     assert node.admin_requests == []
 
 
