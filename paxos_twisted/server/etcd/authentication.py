@@ -4,7 +4,7 @@
 token works on every node until it expires or is revoked. As in etcd, a token takes precedence over a certificate.
 """
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from paxos_twisted.apps.etcd.operations import Failure
 from paxos_twisted.common.principal import AuthenticationError
@@ -13,6 +13,9 @@ from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.calls import Call, Code
 from paxos_twisted.server.etcd.connection import EtcdConnection
+
+REVOCATION_GRACE_S: Final = 5.0
+"""Time for which a revoked connection drains, so that its client receives the results of earlier writes."""
 
 
 class _Login(NamedTuple):
@@ -42,12 +45,17 @@ class CallAuthenticator:
     def close_revoked_connections(self) -> None:
         """Close the connections whose certificate or, if they have none, last accepted token is no longer valid."""
         for connection in list(self._connections.active):
-            if isinstance(connection, EtcdConnection) and connection.is_authenticated:
+            if isinstance(connection, EtcdConnection) and connection.is_authenticated and connection.is_open:
                 token = _decode_token(connection.context.token) if connection.context else ""
                 try:
                     self._authenticator.authenticate(connection.principal, token, is_recheck=True)
                 except AuthenticationError as error:
-                    connection.reject("certificate", error.log_text)
+                    self._connections.record_rejection(
+                        "client", "certificate", f"{connection.address}: {error.log_text}"
+                    )
+                    assert connection.session is not None
+                    connection.session.drain()
+                    self._connections.clock.callLater(REVOCATION_GRACE_S, connection.finish)
 
     def identify(self, call: Call, *, is_recheck: bool = False) -> int:
         """Return the ID of a call's user.

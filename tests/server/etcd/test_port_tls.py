@@ -155,7 +155,10 @@ def test_closing_connection_delivers_the_rest_of_its_response(node: InProcessNod
 
 
 @pytest.mark.parametrize("kind", ["revoke", "delete"])
-def test_revocation_closes_only_the_connections_of_that_user(node: InProcessNode, kind: Any) -> None:
+def test_revocation_closes_only_the_connections_of_that_user(
+    node: InProcessNode, kind: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos_twisted.server.etcd.authentication.REVOCATION_GRACE_S", 0)
     users, name, token = node.service.replica.components.clients.users, kind, f"{kind}:secret"
     users.apply(UserChange("", 1, "set", name))
     users.apply(UserChange("", 1, "token", name, token_hash=hash_token(token), expires_ms=1 << 50))
@@ -169,7 +172,9 @@ def test_revocation_closes_only_the_connections_of_that_user(node: InProcessNode
     clients = [*revoked, GrpcClient(node, make_call(1, "Status", b"", [("token", TOKEN)]), ANONYMOUS)]
     node.run_until(lambda: all(client.protocol.is_authenticated for client in clients))
     users.apply(UserChange("", 2, "set", name, permissions=("observe",)))
+    node.run_turn()
     assert not any(client.is_closed for client in clients)
     users.apply(UserChange("", 3, kind, name))
-    assert [client for client in clients if client.is_closed] == revoked
+    node.run_until(lambda: all(client.is_closed for client in revoked))
+    assert not clients[-1].is_closed
     node.disconnect_all()
