@@ -128,7 +128,7 @@ def test_call_may_arrive_one_byte_at_a_time(node: InProcessNode) -> None:
         ("Put", b"\0\xff\xff\xff\xff", Code.RESOURCE_EXHAUSTED, "larger than max (4294967295 vs. 2097152)"),
         ("Watch", MIB.to_bytes(5), Code.RESOURCE_EXHAUSTED, "larger than max"),
         ("Watch", b"\0\0", Code.INTERNAL, "ended within"),
-        ("/100%", b"", Code.UNIMPLEMENTED, "/100%25"),
+        ("/100%", b"", Code.UNIMPLEMENTED, "does not implement"),
     ],
 )
 def test_bad_call_fails_alone(node: InProcessNode, name: str, body: bytes, code: Code, text: str) -> None:
