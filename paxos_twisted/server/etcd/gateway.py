@@ -42,7 +42,6 @@ BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX * 4 // 3
 _METHODS: Final = {path: method for method in METHODS.values() for path in method.json_paths}
 _HTTP_STATUS: Final = {
     Code.OK: 200,
-    Code.CANCELED: 408,
     Code.INVALID_ARGUMENT: 400,
     Code.DEADLINE_EXCEEDED: 504,
     Code.NOT_FOUND: 404,

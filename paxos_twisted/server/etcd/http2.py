@@ -1,12 +1,13 @@
 """gRPC over HTTP/2. This is the only module that uses ngh2, the binding of libnghttp2.
 
-libnghttp2 limits header sizes, CONTINUATION frames, stream resets and unsent acknowledgments. Floods of legal frames
+libnghttp2 limits header sizes, CONTINUATION frames and unsent acknowledgments. Floods of legal frames
 are bounded by the port's scheduler, and buffers by the node's memory limit.
 
 See https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md.
 """
 
 import string
+import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
@@ -40,6 +41,10 @@ from paxos_twisted.server.framing import WRITE_CHUNK_BYTES
 STREAMS_MAX: Final = 2048
 """Maximum number of concurrent calls on a connection. Clients queue further calls."""
 
+RESET_BURST_MAX: Final = 2 * STREAMS_MAX
+RESETS_PER_S: Final = 1000
+"""The token bucket for stream resets (CVE-2023-44487). A client may cancel all of its calls at once."""
+
 UNAUTHENTICATED_MEMORY_BYTES_MAX: Final = 128 * 1024
 """Maximum memory for the calls of an unauthenticated connection. Compressed headers can expand a thousandfold."""
 
@@ -56,7 +61,9 @@ PREFIX_BYTES: Final = 5
 
 _CONFIGURATION: Final = ngh2.Configuration(
     auto_window_update=False,
-    stream_reset_rate_limit=(2 * STREAMS_MAX, 1000),  # A client may cancel all of its calls at once.
+    # At this limit, libnghttp2 would queue a GOAWAY frame without an event, and still deliver the streams that the
+    # frame excludes. After its other GOAWAY frames, it ignores all input.
+    stream_reset_rate_limit=(2**63, 0),
     max_inbound_header_list_size=HEADER_BYTES_MAX,
     max_inbound_header_count=HEADERS_MAX,
 )
@@ -208,6 +215,9 @@ class Http2Session:
         self._blocked_calls: dict[int, _GrpcCall] = {}
         self._rejected_streams: set[int] = set()
         self._is_draining = False
+        self._last_accepted_stream_id = 0
+        self._reset_tokens: float = RESET_BURST_MAX
+        self._last_reset_at = time.monotonic()
         self._filter: AuthorityFilter | None = AuthorityFilter()
         self._http = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         self._http.initiate_connection(_SETTINGS)
@@ -268,12 +278,21 @@ class Http2Session:
                 if call.unacknowledged_bytes:
                     with suppress(ngh2.ConnectionStateError):
                         http.acknowledge_received_data(call.unacknowledged_bytes, event.stream_id)
+            elif type(event) is ngh2.StreamReset:
+                self._count_reset()
             elif type(event) is ngh2.TrailersReceived and (call := calls.get(event.stream_id)):
                 call.receive(b"", True)
             elif type(event) is ngh2.ConnectionClosed:
                 if event.error_code and event.debug_data != _GO_FAREWELL:
                     connection.reject("frame", f"HTTP/2 error {event.error_code}")
                 connection.finish()
+
+    def _count_reset(self) -> None:
+        now = time.monotonic()
+        self._reset_tokens = min(RESET_BURST_MAX, self._reset_tokens + RESETS_PER_S * (now - self._last_reset_at)) - 1
+        self._last_reset_at = now
+        if self._reset_tokens < 0:
+            self._send_goaway(ngh2.ErrorCode.ENHANCE_YOUR_CALM)
 
     def _start_call(self, event: ngh2.RequestReceived) -> None:
         stream_id, headers = event.stream_id, dict(event.headers)
@@ -282,6 +301,7 @@ class Http2Session:
             # 6.8 and 8.7). libnghttp2 accepts new streams until it has written the frame, and then closes them.
             self._rejected_streams.add(stream_id)
             return
+        self._last_accepted_stream_id = stream_id
         method = _METHODS.get(headers.get(b":path", b""))
         is_grpc = headers.get(b"content-type") in _CONTENT_TYPES and headers.get(b":method") == b"POST"
         if method is None or not is_grpc:
@@ -321,12 +341,12 @@ class Http2Session:
                 if http.queued_body_size(stream_id) <= STREAM_BUFFER_BYTES // 2:
                     self._context.scheduler.run_later(self._blocked_calls.pop(stream_id).unblock)
 
-    def _send_goaway(self) -> None:
-        """Queue the GOAWAY frame, once. A second one could name a stream that the first has excluded."""
+    def _send_goaway(self, error_code: int = 0) -> None:
+        """Stop accepting calls, and name the last accepted one. libnghttp2 may already have opened later streams."""
         if not self._is_draining:
             self._is_draining = True
             with suppress(ngh2.NGH2Error):
-                self._http.send_goaway()
+                self._http.send_goaway(error_code, last_stream_id=self._last_accepted_stream_id)
 
     def drain(self) -> None:
         self._send_goaway()

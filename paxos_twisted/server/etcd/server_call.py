@@ -377,7 +377,8 @@ class ServerCall:
             total = 0
             for size in map(len, self._encode_in_steps(message)):
                 if (total := total + size) > RESPONSE_BYTES_MAX:
-                    raise RpcError(Code.RESOURCE_EXHAUSTED, "grpc: trying to send message larger than max")
+                    # grpc-go's `RESOURCE_EXHAUSTED` would tell the client that a write was not applied.
+                    raise RpcError(Code.INTERNAL, "etcdserver: the request was executed, but its response is too large")
                 yield
             self._metrics.sent += 1
             self._begin_message(total, b"")

@@ -13,11 +13,15 @@ import pytest
 from google.protobuf import json_format
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.server.etcd.calls import Code
 from paxos_twisted.server.etcd.schema import METHODS, Message, pb
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 METHODS_BY_NAME = {method.name: method for method in METHODS.values()}
+
+UNKNOWN_OUTCOME_CODES = (Code.CANCELED, Code.UNKNOWN, Code.DEADLINE_EXCEEDED, Code.INTERNAL, Code.UNAVAILABLE)
+"""The errors after which a write may have been applied, according to docs/guarantees.md."""
 
 
 class Client:

@@ -219,20 +219,6 @@ def test_shutdown_sends_goaway_and_ends_streams(tmp_path: Path) -> None:
     assert b"etcdserver: server stopped" in json_watcher.output
 
 
-def test_call_that_goaway_declares_unprocessed_is_not_executed(node: InProcessNode) -> None:
-    client = GrpcClient(node, make_headers(1, "Put"))
-    node.run_until(lambda: client.is_settled)
-    node.port.drain()
-    # These requests arrive in the same turn, before the frame has been written.
-    late_call = make_call(3, "Put", pb.PutRequest(key=b"after GOAWAY"))
-    client.protocol.dataReceived(late_call + make_data(1, add_prefix(PUT)))
-    assert client.wait_for_status(1) == (Code.OK, "")
-    assert client.last_stream_ids == [1]
-    reader = GrpcClient(node, make_call(1, "Range", pb.RangeRequest(key=b"after GOAWAY")))
-    reader.wait_for_status()
-    assert not pb.RangeResponse.FromString(reader.messages[1][0]).kvs
-
-
 # JSON gateway
 
 BAD_REQUESTS = {

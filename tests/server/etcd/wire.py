@@ -165,6 +165,7 @@ class GrpcClient(RawClient):
         self.frame_kinds: defaultdict[int, set[int]] = defaultdict(set)
         self.last_stream_ids: list[int] = []
         """The last processed stream, according to each GOAWAY frame."""
+        self.reset_codes: dict[int, int] = {}
         self._bodies: defaultdict[int, bytearray] = defaultdict(bytearray)
         self._buffer = bytearray()
         self._decoder = hpack.Decoder()
@@ -180,6 +181,8 @@ class GrpcClient(RawClient):
                 self.headers[stream].update(self._decoder.decode(payload))
             elif kind == GOAWAY:
                 self.last_stream_ids.append(int.from_bytes(payload[:4]))
+            elif kind == RST_STREAM:
+                self.reset_codes[stream] = int.from_bytes(payload)
             elif kind == DATA:
                 body = self._bodies[stream]
                 body += payload
