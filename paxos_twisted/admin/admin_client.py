@@ -50,8 +50,10 @@ Value = TypeVar("Value")
 class NodeError(Exception):
     """An admin request failed. Control characters in the message are escaped."""
 
-    def __init__(self, message: str) -> None:
+    def __init__(self, message: str, *, may_be_applied: bool = False) -> None:
         super().__init__(escape_control_chars(message))
+        self.may_be_applied = may_be_applied
+        """Whether the request may have taken effect, or may still do so."""
 
 
 class NodeUnreachableError(NodeError):
@@ -70,7 +72,7 @@ class NodeRejectedError(NodeError):
     """The node responded with an HTTP error status."""
 
     def __init__(self, message: str, code: int) -> None:
-        super().__init__(message)
+        super().__init__(message, may_be_applied=code >= 500 and code != 503)
         self.code = code
         """The HTTP status code."""
 
@@ -409,8 +411,10 @@ class AdminClient:
         if isinstance(self._identity, Identity) and self._identity.token:
             headers["Authorization"] = f"Bearer {self._identity.token}"
         connection = http_client.HTTPConnection(address.host, address.port, timeout=self.timeout_s)
+        is_sent = False
         try:
             connection.sock = self._connect(address)
+            is_sent = True
             connection.request(method, path, body, headers)
             response = connection.getresponse()
             if response.status >= 300:
@@ -420,7 +424,9 @@ class AdminClient:
                 raise NodeRejectedError(message, response.status)
             yield response
         except TimeoutError as error:
-            raise NodeUnreachableError(f"{address}: timed out after {self.timeout_s:g} s") from error
+            raise NodeUnreachableError(
+                f"{address}: timed out after {self.timeout_s:g} s", may_be_applied=is_sent
+            ) from error
         except ConnectionRefusedError as error:
             if local := self._tunnel.get(address):
                 raise NodeUnreachableError(
@@ -430,13 +436,17 @@ class AdminClient:
         except ssl.SSLError as error:
             if address in self._tunnel and isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
                 # SSH accepts a connection before it knows whether the node does.
-                raise NodeUnreachableError(f"{address}: the tunnel closed the connection") from error
-            raise NodeTlsError(f"{address}: {describe_tls_error(error.reason or str(error))}") from error
+                raise NodeUnreachableError(
+                    f"{address}: the tunnel closed the connection", may_be_applied=is_sent
+                ) from error
+            raise NodeTlsError(
+                f"{address}: {describe_tls_error(error.reason or str(error))}", may_be_applied=is_sent
+            ) from error
         except AuthenticationError as error:
             raise NodeTlsError(f"{address}: {error}") from error
         except (OSError, http_client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
-            raise NodeUnreachableError(f"{address}: {reason}") from error
+            raise NodeUnreachableError(f"{address}: {reason}", may_be_applied=is_sent) from error
         finally:
             connection.close()
 

@@ -211,6 +211,7 @@ def exit_with_results(
 def post_to_any_node(apis: list[AdminClient], action: str, request: dict[str, Any]) -> Any:
     """Try each node until one accepts an admin request, which must be idempotent."""
     deadline = time.monotonic() + RETRY_TIMEOUT_S
+    is_in_doubt = False
     while True:
         errors = []
         for api in apis:
@@ -218,7 +219,10 @@ def post_to_any_node(apis: list[AdminClient], action: str, request: dict[str, An
                 return api.post(action, request)
             except NodeError as error:
                 if isinstance(error, NodeRejectedError) and error.code < 409:  # The error is permanent.
+                    if is_in_doubt:
+                        fail(f"{error}; an earlier attempt may have been applied", EXIT_UNKNOWN)
                     fail(str(error))
+                is_in_doubt |= error.may_be_applied and bool(request)  # An empty request only reads.
                 errors.append(f"node {api.node}: {error}")
         if time.monotonic() >= deadline:
             fail("; ".join(errors), EXIT_UNKNOWN)

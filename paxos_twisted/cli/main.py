@@ -190,7 +190,7 @@ def _report_leader(options: GlobalOptions, *, move: bool) -> None:
         try:
             apis[leader_id].post("handover", {})
         except NodeError as error:
-            fail(f"node {leader_id}: {error}")
+            fail(f"node {leader_id}: {error}", EXIT_UNKNOWN if error.may_be_applied else EXIT_FAILED)
         statuses, leader_id = _wait_for_new_leader(apis, previous)
     node_status = statuses[leader_id]
     assert isinstance(node_status, NodeStatus)

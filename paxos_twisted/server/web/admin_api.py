@@ -411,7 +411,7 @@ class AdminApi:
     ) -> None:
         def on_timeout(*_: object) -> NoReturn:
             stop_waiting()
-            raise ProposalTimeoutError(f"proposal timed out on node {node} and may still be decided; retry", 503)
+            raise ProposalTimeoutError(f"proposal timed out on node {node} and may still be decided; retry", 504)
 
         result.addTimeout(timeout_s, cast(Any, self._clock), on_timeout)
 

@@ -8,6 +8,7 @@ from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED
 from paxos_twisted.apps.etcd.operations import Put, PutResult
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.common.limits import COMMAND_BYTES_MAX, LIMITS
+from paxos_twisted.protocol.client import RequestRejected
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.submission import LOGGED, REQUEST_TIMEOUT_S, Submitter
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -66,6 +67,17 @@ def test_expired_session_is_replaced_without_repeating_a_write(node: Node) -> No
     node.put()
     node.decide()
     assert node.results == [failures.TIMED_OUT, PutResult(3)]
+
+
+@pytest.mark.parametrize("is_in_doubt", [False, True])
+def test_full_disk_is_reported_only_if_no_attempt_was_applied(node: Node, is_in_doubt: bool) -> None:
+    node.put()
+    if is_in_doubt:
+        node.apply_silently(node.take_proposals())
+        node.server.clients.pending.abort_all("leader changed")
+    (command,) = node.take_proposals()
+    node.server.clients.pending.reply(command.client, RequestRejected(command.client, command.seq, "disk-full", ""))
+    assert node.results == [failures.TIMED_OUT if is_in_doubt else failures.NO_SPACE]
 
 
 def test_burst_beyond_the_session_window_waits(node: Node) -> None:

@@ -209,7 +209,7 @@ def test_epaxos_backup_times_out_without_quorum() -> None:
     outcomes = request_backup(driver, clock)
     cluster.run(100)
     clock.advance(3600)
-    assert [type(outcome) for outcome in outcomes] == [ProposalTimeoutError]
+    assert [(type(outcome), outcome.code) for outcome in outcomes] == [(ProposalTimeoutError, 504)]
     assert not driver.state.settings.pending_changes
 
 

@@ -496,6 +496,17 @@ def test_pipelined_requests_are_ignored(node: FakeNode) -> None:
     protocol.connectionLost(Failure(ConnectionDone()))
 
 
+@pytest.mark.parametrize("body", [b"", b"{}"])
+def test_further_input_cannot_fail_a_pending_admin_request(node: FakeNode, body: bytes) -> None:
+    node.result = Deferred()
+    protocol, transport = node.connect()
+    request = build_request("POST", "/admin/snapshot", body, Content_Type="application/json")
+    protocol.dataReceived(request * 2 + b"malformed\r\n" * 1000)
+    node.result.callback({})
+    assert (parse_response(transport.value()).code, len(node.admin_requests)) == (200, 1)
+    protocol.connectionLost(Failure(ConnectionDone()))
+
+
 def test_rendering_uses_at_most_a_tenth_of_the_time() -> None:
     clock = Clock()
     render_times: list[float] = []
