@@ -2,12 +2,13 @@
 
 import json
 import ssl
+import subprocess
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import pytest
 
@@ -24,6 +25,19 @@ def require_pinned(name: str) -> Path:
     if not (PINNED_DIR / name).exists():
         pytest.skip(f"requires {name}; install Go and run `make .venv/peers/{name}`")
     return PINNED_DIR / name
+
+
+@contextmanager
+def run_robustness(*args: object, stdout: IO[str] | None = None) -> Iterator[None]:
+    """Run the clients of `upstream/robustness` during the block."""
+    command = [str(require_pinned("robustness")), *map(str, args)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=stdout) as process:
+        try:
+            yield
+            process.communicate(timeout=2 * TIMEOUT_S)
+        finally:
+            process.kill()
+    assert process.returncode == 0
 
 
 @contextmanager

@@ -8,8 +8,8 @@ import json
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP
 from typing import Final
@@ -20,8 +20,24 @@ from benchmarks.clusters import run_system
 from benchmarks.systems.etcd import Etcd
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import LocalCluster
-from tests.compat.faults import SLOTS_PER_PHASE, kill, partition, pause, resize, wait_for_writes
-from tests.compat.helpers import TIMEOUT_S, fetch_json, list_endpoints, require_pinned, run_etcd_application
+from tests.compat.faults import (
+    SLOTS_PER_PHASE,
+    kill,
+    partition,
+    pause,
+    resize,
+    stop_with_backlog,
+    transfer_leadership,
+    wait_for_writes,
+)
+from tests.compat.helpers import (
+    TIMEOUT_S,
+    fetch_json,
+    list_endpoints,
+    require_pinned,
+    run_etcd_application,
+    run_robustness,
+)
 from tests.compat.persisted_requests import Json, LogReader
 
 pytestmark = pytest.mark.stage("compat")
@@ -31,25 +47,12 @@ SKIPPED: Final = ""
 ALL_PASSED: Final = dict.fromkeys(("assumptions", "linearization", "watch", "serializable"), "Success")
 
 
-@contextmanager
-def record_traffic(history: Path, workload: str, endpoints: list[str]) -> Iterator[None]:
-    """Run clients during the block, and then save their reports in the directory `history`."""
-    command = [str(require_pinned("robustness")), "record", str(history), workload, *endpoints]
-    with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
-        try:
-            yield
-            process.communicate(timeout=2 * TIMEOUT_S)
-        finally:
-            process.kill()
-    assert process.returncode == 0
-
-
 def record_cluster(directory: Path, workload: str, *faults: Callable[[LocalCluster, NodeId], None]) -> Path:
     """Apply each fault to the leader and to a follower of a new cluster, and return the directory of the history."""
     history = directory / "history"
     with run_etcd_application(directory, "security: plaintext\n") as cluster:
         log = LogReader(cluster)
-        with record_traffic(history, workload, list_endpoints(cluster, "").split(",")):
+        with run_robustness("record", history, workload, *list_endpoints(cluster, "").split(",")):
             wait_for_writes(cluster)
             for fault in faults:
                 for targets_leader in (True, False):
@@ -60,6 +63,11 @@ def record_cluster(directory: Path, workload: str, *faults: Callable[[LocalClust
                     log.catch_up()
         log.catch_up()
     (history / "requests.json").write_text(json.dumps(log.requests))
+    # Every put has a unique value. The validator would overlook a repeated transaction whose comparison fails.
+    counts = Counter(map(json.dumps, log.requests))
+    assert not [request for request, count in counts.items() if count > 1 and "put-operation" in request], (
+        "applied twice"
+    )
     return history
 
 
@@ -102,6 +110,11 @@ def test_history_under_faults_is_valid(tmp_path: Path, workload: str) -> None:
     assert_valid(record_cluster(tmp_path, workload, kill, pause, partition, resize))
 
 
+@pytest.mark.parametrize("workload", WORKLOADS)
+def test_history_under_graceful_stops_and_transfers_is_valid(tmp_path: Path, workload: str) -> None:
+    assert_valid(record_cluster(tmp_path, workload, transfer_leadership, *[stop_with_backlog] * 3))
+
+
 def wait_for_etcd_writes(endpoint: str) -> None:
     def read_applied() -> int:
         return int(fetch_json(f"{endpoint}/v3/maintenance/status", {})["raftAppliedIndex"])
@@ -119,7 +132,7 @@ def test_history_of_real_etcd_is_valid(tmp_path: Path, workload: str) -> None:
     etcd, history = Etcd(tls=False), tmp_path / "history"
     with run_system(etcd, tmp_path) as directory:
         endpoints = {node: f"http://{host}:{port}" for node, (host, port) in etcd.addresses().items()}
-        with record_traffic(history, workload, list(endpoints.values())):
+        with run_robustness("record", history, workload, *endpoints.values()):
             wait_for_etcd_writes(endpoints[1])
             for signal in (SIGKILL, SIGSTOP):
                 leader = etcd.leader()

@@ -2,6 +2,7 @@
 //
 //	robustness record DIR etcd|kubernetes ENDPOINT...   record a new cluster's history in DIR until standard input closes
 //	robustness validate DIR [ETCD_DATA_DIR...]          write the result of each check to DIR/results.json
+//	robustness write CERT_DIR ENDPOINT...               put new keys over gRPC and JSON until standard input closes
 //
 // The validator takes the persisted requests from etcd's data directories or, without them, from DIR/requests.json.
 package main
@@ -44,8 +45,10 @@ func main() {
 		record(args[1], workloads[args[2]], args[3:])
 	case len(args) > 1 && args[0] == "validate":
 		validateHistory(args[1], args[2:])
+	case len(args) > 2 && args[0] == "write":
+		writeNewKeys(args[1], args[2:])
 	default:
-		log.Fatal("usage: robustness record DIR etcd|kubernetes ENDPOINT... | validate DIR [ETCD_DATA_DIR...]")
+		log.Fatal("usage: robustness record DIR etcd|kubernetes ENDPOINT... | validate DIR [ETCD_DATA_DIR...] | write CERT_DIR ENDPOINT...")
 	}
 }
 
@@ -77,7 +80,9 @@ func record(directory string, workload traffic.Traffic, endpoints []string) {
 func sendTraffic(ctx context.Context, workload traffic.Traffic, endpoints []string, clients *client.ClientSet) {
 	var loops sync.WaitGroup
 	profile, finish := traffic.KeyValueMedium, make(chan struct{})
-	limiter := rate.NewLimiter(rate.Limit(profile.MaximalQPS), profile.MemberClientCount)
+	// Only a client that knows all nodes can resend a request to another one. Upstream has just two of those.
+	profile.MemberClientCount, profile.ClusterClientCount = len(endpoints), 7
+	limiter := rate.NewLimiter(rate.Limit(profile.MaximalQPS), profile.ClusterClientCount)
 	keys, objects := traffic.NewKeyStore(keyCount, "key"), traffic.NewKubernetesStorage()
 	check(traffic.SimulateKeyValueTraffic(ctx, &loops, &profile, endpoints, clients, workload, traffic.RunTrafficLoopParam{
 		QPSLimiter: limiter, KeyStore: keys, Storage: objects, Finish: finish,
