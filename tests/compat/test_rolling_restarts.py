@@ -122,7 +122,10 @@ def write_with_go(cluster: LocalCluster, results: dict[str, Result]) -> Iterator
         results.update({key: (int(code), int(revision)) for key, code, revision in map(str.split, output)})
 
 
-def test_writes_are_applied_once_and_reported_correctly(cluster: LocalCluster) -> None:
+def test_writes_are_applied_once_and_reported_correctly(
+    cluster: LocalCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("ERROR", "urllib3")  # It logs every refused connection.
     results: dict[str, Result] = {}
     with write_with_go(cluster, results), write_with_python(cluster, results):
         for restart, node in zip(range(RESTARTS), itertools.cycle(cluster.members)):
