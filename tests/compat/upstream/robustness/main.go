@@ -81,7 +81,8 @@ func sendTraffic(ctx context.Context, workload traffic.Traffic, endpoints []stri
 	var loops sync.WaitGroup
 	profile, finish := traffic.KeyValueMedium, make(chan struct{})
 	// Only a client that knows all nodes can resend a request to another one. Upstream has just two of those.
-	profile.MemberClientCount, profile.ClusterClientCount = len(endpoints), 7
+	// The total stays at eight, because the search grows exponentially with it.
+	profile.MemberClientCount, profile.ClusterClientCount = 3, 5
 	limiter := rate.NewLimiter(rate.Limit(profile.MaximalQPS), profile.ClusterClientCount)
 	keys, objects := traffic.NewKeyStore(keyCount, "key"), traffic.NewKubernetesStorage()
 	check(traffic.SimulateKeyValueTraffic(ctx, &loops, &profile, endpoints, clients, workload, traffic.RunTrafficLoopParam{
