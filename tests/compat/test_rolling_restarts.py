@@ -122,6 +122,8 @@ def write_with_go(cluster: LocalCluster, results: dict[str, Result]) -> Iterator
         results.update({key: (int(code), int(revision)) for key, code, revision in map(str.split, output)})
 
 
+# The ssl module does not close a socket that is reset just before it is wrapped.
+@pytest.mark.filterwarnings("ignore:unclosed <ssl.SSLSocket:ResourceWarning")
 def test_writes_are_applied_once_and_reported_correctly(
     cluster: LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
