@@ -44,6 +44,8 @@ def parse_address(value: object) -> Address:
     """
     if not isinstance(value, str):
         raise ValueError(f"{quote_value(value)} is not an address; expected host:port")
+    if "@" in value:
+        raise ValueError("an address cannot contain credentials; expected host:port")
     if value.startswith("["):
         host, bracket, port = value[1:].rpartition("]")
         if not bracket or not _is_ip(host, 6):

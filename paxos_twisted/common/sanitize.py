@@ -20,7 +20,9 @@ _INVISIBLE_CHARS: Final = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\
 _CSI_SEQUENCE: Final = re.compile("(\x1b\\[[0-?]*[ -/]*[@-~])")
 """Control sequence for colors or cursor movement [ECMA-48, 5.4]."""
 
-_TOKEN_SECRET: Final = re.compile(r"(?<![\w-])[\w-]{42}[AEIMQUYcgkosw048](?![\w-])", re.ASCII)
+_TOKEN_SECRET: Final = re.compile(
+    r"(?:(?<![\w-])|(?<=%3[Aa])|(?<=\\[nrt]))[\w-]{42}[AEIMQUYcgkosw048](?![\w-])", re.ASCII
+)
 """The part of a token after the user name: 256 bits in URL-safe base64."""
 
 _QUOTATION_START: Final = re.compile(r"""(?<!\w)(?:bytearray\()?b?['"`]""")

@@ -29,7 +29,14 @@ from paxos_twisted.apps.kv.state_machine import Delete
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.check_history import check_history_command
 from paxos_twisted.cli.main import cli
-from paxos_twisted.common.sanitize import escape_control_chars, escape_html, escape_terminal_output, quote_value
+from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.sanitize import (
+    escape_control_chars,
+    escape_html,
+    escape_terminal_output,
+    quote_value,
+    redact_tokens,
+)
 from paxos_twisted.common.stdio import _SanitizingWriter
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.config.config import make_config
@@ -288,3 +295,13 @@ def test_log_redacts_tokens_but_not_hashes(key: bytes, as_json: bool) -> None:
     line = LogFormatter(1, as_json=as_json).format({"log_format": "{text}", "text": f"ann:{secret} {key.hex()}"})
     assert f"ann:REDACTED {key.hex()}" in line
     assert secret not in line
+
+
+@pytest.mark.parametrize("prefix", ["ann%3A", "ann\\n"])
+def test_token_is_redacted_after_an_escape(prefix: str) -> None:
+    assert redact_tokens(prefix + "aB" * 21 + "A") == prefix + "REDACTED"
+
+
+def test_address_with_credentials_is_not_quoted() -> None:
+    with pytest.raises(ValueError, match=r"^an address cannot contain credentials; expected host:port$"):
+        parse_address("https://ann:hunter2@host:1")

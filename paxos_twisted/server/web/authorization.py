@@ -137,10 +137,13 @@ class Authorizer:
         selected = {}  # The kind and the name come first, so that they survive truncation.
         if params.get("kind") in USER_CHANGE_KINDS:
             selected["kind"] = params["kind"]
-        if "name" in params and (outcome in ACCEPTED_OUTCOMES or self._get_users().is_known(str(params["name"]))):
+        is_name_valid = outcome == "done" or (outcome in ACCEPTED_OUTCOMES and params.get("kind") == "set")
+        if "name" in params and (is_name_valid or self._get_users().is_known(str(params["name"]))):
             selected["name"] = params["name"]
         if outcome in ACCEPTED_OUTCOMES:
-            selected |= {name: value for name, value in params.items() if value and name not in OMITTED_PARAMS}
+            selected |= {
+                name: value for name, value in params.items() if value and name not in ("name", *OMITTED_PARAMS)
+            }
         # The actions ignore unknown fields in these two parameters.
         if "application_version" in selected:
             selected["application_version"] = msgspec.convert(selected["application_version"], ApplicationVersion)

@@ -153,3 +153,8 @@ def test_disconnecting_does_not_hide_a_denial_from_the_audit_log() -> None:
         node.clock.pump([0.1] * 30)
     assert not [event for event in events if "log_failure" in event]
     node.audit_log.add.assert_called_once()
+
+
+def test_unknown_user_name_is_not_audited_after_a_timeout(tmp_path: Path) -> None:
+    authorizer = Authorizer(lambda: None, AuditLog(tmp_path), UserTable)
+    assert authorizer._select_params({"kind": "delete", "name": "hunter2"}, "unknown") == {"kind": "delete"}
