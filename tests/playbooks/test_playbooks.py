@@ -279,4 +279,5 @@ def test_requests_to_the_cluster_bypass_the_proxy() -> None:
         return find_proxied_urls(list(node.values()))
 
     paths = [*ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/tasks/*.yml")]
-    assert find_proxied_urls([read_yaml(path) for path in paths]) == ["{{ grafana_repo_key }}"]
+    downloads = ["{{ cluster_archive.source }}.sha256", "{{ grafana_repo_key }}"]
+    assert sorted(find_proxied_urls([read_yaml(path) for path in paths])) == downloads

@@ -134,7 +134,7 @@ def test_foreign_listener_is_reported() -> None:
     assert harness.link.connect_error == ""
     (rejection,) = harness.server.links.rejections()
     assert "the remote endpoint is not a paxosnode" in rejection
-    assert "SSH-2.0-OpenSSH_9.2" in rejection
+    assert "received text" in rejection and "check the port number" in rejection
     transport.disconnect()
     harness.advance(REDIAL_MAX_S)
     harness.connect().disconnect()
