@@ -29,6 +29,7 @@ scrape_configs:
     honor_timestamps: false
     sample_limit: 20000
     body_size_limit: 4MB
+    label_limit: 64
     file_sd_configs:
       - files: [targets/paxosnode*.yml]
         refresh_interval: 10s
@@ -42,6 +43,7 @@ scrape_configs:
     honor_timestamps: false
     sample_limit: 500 # a failover test with every scenario has about 350
     body_size_limit: 128KB
+    label_limit: 16
     file_sd_configs:
       - files: [targets/bankclient*.yml]
         refresh_interval: 10s
@@ -58,6 +60,7 @@ scrape_configs:
     honor_timestamps: false
     sample_limit: 20000 # allows for hundreds of CPUs
     body_size_limit: 4MB
+    label_limit: 64
     file_sd_configs:
       - files: [targets/machine*.yml]
         refresh_interval: 10s

@@ -42,6 +42,7 @@ PAGES = {
     "timestamp": f"bankclient_clients 1 {int(time.time() + 86_400) * 1000}\n",
     "samples": "".join(f'bankclient_clients{{n="{n}"}} 1\n' for n in range(20_001)),
     "bytes": f'bankclient_clients{{n="{"x" * 2**22}"}} 1\n',
+    "wide": "bankclient_clients{" + ",".join(f'l{n}="x"' for n in range(64)) + "} 1\n",
     "redirect": "",
 }
 
@@ -123,7 +124,10 @@ def test_target_cannot_choose_timestamps(server: PrometheusClient, job: str) -> 
 
 
 @pytest.mark.parametrize("job", JOBS)
-@pytest.mark.parametrize(("page", "error"), [("samples", "sample limit"), ("bytes", "size limit"), ("redirect", "302")])
+@pytest.mark.parametrize(
+    ("page", "error"),
+    [("samples", "sample limit"), ("bytes", "size limit"), ("wide", "label_limit"), ("redirect", "302")],
+)
 def test_scrape_is_rejected(server: PrometheusClient, job: str, page: str, error: str) -> None:
     def is_rejected() -> bool:
         assert not server.query(f'count(bankclient_clients{{job="{job}", instance="{page}"}})')
