@@ -153,7 +153,7 @@ def test_only_unexecuted_writes_fail_authentication(node: InProcessNode) -> None
     driver.change_users(UserChange("3", 1, "revoke", "a", ()), outcomes.append)
     client.protocol.dataReceived(make_data(1, add_prefix(PUT)))  # The token is revoked while this write is pending.
     is_acknowledged = client.wait_for_status(1) == (Code.OK, "")
-    client.unsent += make_call(3, "Put", PUT, token) + make_call(5, "Put", PUT)
+    client = GrpcClient(node, make_call(3, "Put", PUT, token) + make_call(5, "Put", PUT), ANONYMOUS)
     assert client.wait_for_status(3) == (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
     assert client.wait_for_status(5) == (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
     assert count_puts(node) == is_acknowledged
