@@ -1,6 +1,6 @@
 """The handlers of the etcd API, which route each call and end the long-lived calls that may not continue."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain, islice
@@ -35,6 +35,9 @@ from paxos_twisted.server.etcd.watches import WatchHub, WatchStream
 
 RECHECK_INTERVAL_S: Final = 1.0
 """Interval at which tokens are checked for expiry, and the retention of the history is updated."""
+
+SWEEP_STEPS_PER_TICK: Final = 512
+"""Number of calls that this periodic work visits per tick. With over 12,800 watch streams, the interval grows."""
 
 PROGRESS_INTERVAL_S: Final = 5.0
 """Interval of the notifications for idle watchers with `progress_notify`. kubeadm configures etcd with this value."""
@@ -87,6 +90,7 @@ class EtcdApi:
         self._watches = WatchHub(
             self._history, self._users, self._responses, clients.connections.clock, self._check_local_state
         )
+        self._sweep: Iterator[None] = iter(())
 
     # Node events
 
@@ -125,12 +129,13 @@ class EtcdApi:
         freshness = self._freshness
         freshness.update(now)
         previous, self._last_status = self._last_status, (freshness.is_ready, freshness.outage)
-        if previous != self._last_status or now - self._rechecked_at >= RECHECK_INTERVAL_S:
-            self._rechecked_at = now
+        if previous != self._last_status:
             self._recheck()
-            self._watches.update_retention()
             for stream in list(self._health_streams):
                 stream.on_writable()
+        if not list(islice(self._sweep, SWEEP_STEPS_PER_TICK)) and now - self._rechecked_at >= RECHECK_INTERVAL_S:
+            self._rechecked_at = now
+            self._sweep = chain(self._recheck_in_steps(), self._watches.update_retention())
         if freshness.is_ready and now - self._progress_sent_at >= PROGRESS_INTERVAL_S:
             self._progress_sent_at = now
             self._watches.notify_progress()
@@ -317,8 +322,13 @@ class EtcdApi:
 
     def _recheck(self) -> None:
         """End the calls that would be rejected now. After a user change, this runs before any later write applies."""
+        for _ in self._recheck_in_steps():
+            pass
+
+    def _recheck_in_steps(self) -> Iterator[None]:
         self._authenticator.invalidate()
-        for call, authorization in list(self._long_calls.items()):
+        for call, authorization in self._long_calls.copy().items():
+            yield
             if call.is_closed:
                 continue
             try:

@@ -42,7 +42,7 @@ class HistoryReader:
         self._retained: OrderedDict[int, Change] = OrderedDict()
         self._index = HistoryIndex()
         self._first = self._end = 0  # The positions between these are retained without a gap.
-        self._needed_from = store.end_position
+        self._needed_from = self._next_needed_from = store.end_position
         self._holds: dict[Call, int] = {}
         store.on_freed = self._retain
 
@@ -55,18 +55,24 @@ class HistoryReader:
         return self._first if self._first < start <= self._end else start
 
     def keep_from(self, position: int) -> None:
-        """Retain the changes from a position until the next `update_retention`."""
+        """Retain the changes from a position until an update that starts later has finished."""
         self._needed_from = min(self._needed_from, position)
+        self._next_needed_from = min(self._next_needed_from, position)
 
     def hold(self, call: Call, position: int) -> None:
         """Retain the changes from a position while a call is sending its current paced response."""
         self._holds[call] = position
         self.keep_from(position)
 
-    def update_retention(self, watched_from: int) -> None:
-        """Determine which changes are still needed, given the oldest position of any watcher that is reading."""
+    def start_update(self, position: int) -> None:
+        """Start to determine which changes before a position are still needed. Readers answer with `keep_from`."""
+        self._next_needed_from = position
+
+    def finish_update(self) -> None:
+        """Stop retaining the changes that no reader has asked for since `start_update`."""
         self._holds = {call: position for call, position in self._holds.items() if call.is_sending}
-        self._needed_from = min([watched_from, *(at for call, at in self._holds.items() if not call.is_stalled)])
+        held = (position for call, position in self._holds.items() if not call.is_stalled)
+        self._needed_from = min([self._next_needed_from, *held])
         for call in [call for call, position in self._holds.items() if position < self.start_position]:
             failures.fail_call(call, failures.OVERTAKEN)  # It would keep old values in memory.
 

@@ -611,10 +611,15 @@ class WatchHub:
         for stream in list(self._streams):
             stream.notify_progress()
 
-    def update_retention(self) -> None:
-        """Retain the history that the clients that are reading still need."""
-        positions = [at for stream in self._streams if not stream.call.is_stalled for at in stream.list_positions()]
-        self.dispatcher.history.update_retention(min([self.dispatcher.position, *positions]))
+    def update_retention(self) -> Iterator[None]:
+        """Retain the history that the clients that are reading still need. Each step visits one stream."""
+        history = self.dispatcher.history
+        history.start_update(self.dispatcher.position)
+        for stream in list(self._streams):
+            if not stream.call.is_stalled:
+                history.keep_from(min(stream.list_positions(), default=self.dispatcher.position))
+            yield
+        history.finish_update()
 
     def push(self) -> None:
         """Deliver new events, continuing in later reactor turns if there are too many."""

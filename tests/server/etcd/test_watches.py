@@ -173,15 +173,28 @@ def test_compaction_spares_a_reading_watcher_within_the_capacity(
     client.watch(b"k", prev_kv=True)
     client.is_blocked = True
     node.apply(ops.Put(b"k", b"2"), ops.DeleteRange(b"k"), ops.Put(b"other"))
-    node.hub.update_retention()
+    list(node.hub.update_retention())
     node.apply(ops.Compact(5), ops.Sweep(0))
     node.history.on_tick()
     client.unblock()
     assert [event.prev_kv.value for response in client.responses for event in response.events] == values
     assert client.responses[-1].canceled == (not values)
-    node.hub.update_retention()
+    list(node.hub.update_retention())
     node.history.on_tick()
     assert node.history.start_position == node.store.start_position
+
+
+def test_retention_update_spares_a_watcher_that_is_created_meanwhile(node: Node) -> None:
+    node.apply(ops.Put(b"k"), ops.Put(b"k"))
+    client = Client(node)
+    client.is_blocked = True
+    next(update := node.hub.update_retention())
+    client.watch(b"k", start_revision=2)
+    list(update)
+    node.apply(ops.Compact(3), ops.Sweep(0))
+    node.history.on_tick()
+    client.unblock()
+    assert client.list_events(0) == [(2, b"k"), (3, b"k")]
 
 
 def test_progress_waits_for_a_blocked_stream(node: Node) -> None:
@@ -214,7 +227,7 @@ def test_compaction_cancels_only_stalled_watchers_that_missed_events(node: Node)
     client.watch(b"quiet")
     client.is_blocked = client.is_stalled = True
     node.apply(ops.Put(b"k"), ops.Put(b"k"))
-    node.hub.update_retention()
+    list(node.hub.update_retention())
     node.apply(ops.Compact(3), ops.Sweep(0), ops.Put(b"quiet"))
     client.unblock()
     assert [(reply.watch_id, reply.compact_revision) for reply in client.responses if reply.canceled] == [(0, 3)]
@@ -363,7 +376,7 @@ def test_compaction_and_progress_wait_for_catch_up(node: Node) -> None:
     client = Client(node)
     client.watch(b"old", start_revision=1)
     client.request_progress()
-    node.hub.update_retention()
+    list(node.hub.update_retention())
     node.apply(ops.Compact(501), ops.Sweep(0))
     node.settle()
     assert (len(client.list_events()), client.responses[-1].watch_id) == (500, -1)
