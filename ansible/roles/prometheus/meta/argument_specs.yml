@@ -31,7 +31,7 @@ argument_specs:
         description: How long to keep samples.
       prometheus_retention_size:
         type: str
-        description: Size above which the oldest samples are deleted. The last three hours are always kept.
+        description: Size above which the oldest samples are deleted. A packaged server always keeps the last three hours.
       prometheus_extra_scrape_configs:
         type: list
         elements: dict

@@ -33,9 +33,10 @@ prometheus_alertmanager_state: "{{ prometheus_alertmanager_inspection.stdout | f
 prometheus_service:
   name: paxos-prometheus
   description: Prometheus for Paxos-Twisted cluster {{ cluster_name }}
+  # The size limit can delete only finished blocks, which by default leaves three hours unlimited. See docs/decisions.md.
   argv: >-
     {{ [prometheus_executable, '--config.file=' ~ prometheus_directory ~ '/prometheus.yml', '--storage.tsdb.path=' ~ prometheus_directory ~ '/data',
-        '--log.level=warn'] + prometheus_flags }}
+        '--log.level=warn', '--storage.tsdb.min-block-duration=5m'] + prometheus_flags }}
   settings: {ExecReload: /bin/sh -c "kill -HUP $$MAINPID"}
   trusted_accounts: ["{{ prometheus_user }}"]
   system_settings: {User: "{{ prometheus_user }}"}
