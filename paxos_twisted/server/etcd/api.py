@@ -131,8 +131,6 @@ class EtcdApi:
         previous, self._last_status = self._last_status, (freshness.is_ready, freshness.outage)
         if previous != self._last_status:
             self._recheck()
-            for stream in list(self._health_streams):
-                stream.on_writable()
         if not list(islice(self._sweep, SWEEP_STEPS_PER_TICK)) and now - self._rechecked_at >= RECHECK_INTERVAL_S:
             self._rechecked_at = now
             self._sweep = chain(self._recheck_in_steps(), self._watches.update_retention())
@@ -338,6 +336,10 @@ class EtcdApi:
                 # The access may have been restored since. Only a new call can get a denial from current state.
                 suffix = "" if error.code is Code.UNAVAILABLE else "; repeat the call"
                 call.finish(Code.UNAVAILABLE, error.message + suffix)
+        for stream in list(self._health_streams):
+            yield
+            if stream in self._health_streams:
+                stream.on_writable()
 
     def _reauthorize(self, call: Call, authorization: _Authorization) -> None:
         user_id = self._authenticator.identify(call, is_recheck=True)
