@@ -15,7 +15,7 @@ from wsproto.events import CloseConnection, Ping, Pong, TextMessage
 
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server import connection_limits
-from paxos_twisted.server.etcd import connection, http2, pacer, server_call
+from paxos_twisted.server.etcd import api, connection, http2, pacer, server_call
 from paxos_twisted.server.etcd.authority import AuthorityFilter
 from paxos_twisted.server.etcd.calls import Code, RpcError
 from paxos_twisted.server.etcd.json_codec import encode_response
@@ -299,6 +299,28 @@ def test_health_checks_follow_readiness_without_credentials(node: InProcessNode)
         patch.setattr(node.service.replica.components.driver.reads, "is_fresh", lambda _: False)
         assert probe(2) == [pb.ServingStatus.NOT_SERVING, 200, 503]
     assert probe(3) == [pb.ServingStatus.SERVING, 200, 200]
+
+
+def test_periodic_check_corrects_health_streams_over_several_ticks(
+    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stream can report a status that no tick observes, so no change of status corrects it."""
+    handlers, streams = node.port.context.handlers, (1, 3, 5)
+    monkeypatch.setattr(api, "SWEEP_STEPS_PER_TICK", 1)
+    monkeypatch.setattr(handlers._freshness, "update", lambda now: None)
+    client = GrpcClient(node, b"".join(make_call(stream, "HealthWatch", b"") for stream in streams), ANONYMOUS)
+    node.run_until(lambda: all(client.messages[stream] for stream in streams))
+    with monkeypatch.context() as patch:
+        patch.setattr(handlers._freshness, "is_ready", not handlers._freshness.is_ready)
+        for health in handlers._health_streams:
+            health.on_writable()
+
+    def count_corrected() -> int:
+        return sum(client.messages[stream][2:] == client.messages[stream][:1] for stream in streams)
+
+    node.run_until(count_corrected)
+    assert count_corrected() < len(streams)
+    node.run_until(lambda: count_corrected() == len(streams))
 
 
 def test_goaway_of_a_go_client_is_not_a_rejection(node: InProcessNode) -> None:
