@@ -4,7 +4,7 @@
 #
 #   ansible-playbook upgrade.yml
 #   ansible-playbook upgrade.yml -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
-#   ansible-playbook upgrade.yml -e upgrade_finalize=yes             activate the new format and application versions for good
+#   ansible-playbook upgrade.yml -e upgrade_finalize=yes             activate the new format and application versions permanently
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml

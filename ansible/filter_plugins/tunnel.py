@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 CONNECT_TIMEOUT_S = 2.5
-"""It allows for one lost SYN."""
+"""Connection timeout, which allows for one lost SYN."""
 
 SERVICES = ("grafana", "prometheus")
 """The services that get the first local ports. Two ports for each node follow."""

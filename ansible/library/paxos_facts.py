@@ -63,7 +63,7 @@ MONITORING_SERVICES = {
 """The unit that runs each monitoring service unless the service comes from a package."""
 
 DEFAULT_CLIENT_DIR = "/etc/paxos-twisted"
-"""Where clients look for their configuration. It is a link to the directory of the host's first cluster."""
+"""Default configuration directory of clients. It is a link to the directory of the host's first cluster."""
 
 ACCOUNT_LENGTH_MAX = 32
 UNIT_PROPERTIES = "LoadState,ActiveState,MainPID,UnitFileState,Result,StatusText"

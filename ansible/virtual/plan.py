@@ -25,7 +25,7 @@ STATE_DIR = Path("/var/lib/paxos-lab")
 RUN_DIR = Path("/run/paxos-lab")
 
 DATA_MOUNT = "/var/lib/paxosnode-virtual"
-"""Where each machine mounts its data disk. The cluster in inventories/virtual keeps its data there."""
+"""Mount point of each machine's data disk. The cluster in inventories/virtual keeps its data there."""
 SHARED_MOUNT = "/srv/shared"
 """A directory that all machines share, as they would over NFS."""
 

@@ -3,7 +3,7 @@
 The result has these keys:
 
     argv     A command that runs its last argument on the host. It shares Ansible's connection, so it needs no password.
-    command  An equivalent for people, which opens its own connection. It is empty unless the connection is SSH.
+    command  A human-readable equivalent, which opens its own connection. It is empty unless the connection is SSH.
     uid      The ID of the user who logs in.
     address  With the option `callback_port`: the controller's address if the host can connect to that port, or "".
 """
