@@ -1,18 +1,19 @@
 """The check that a lagging node catches up over slow links, without wasting their bandwidth or deposing the leader."""
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.settings import ElectionMode
+from paxos_twisted.consensus.state_transfer import SnapshotRequest
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.invariants import InvariantError
 
 BYTES_PER_BYTE_MAX: Final = 2
-"""The most that a node may be sent per byte decided or installed. A catch-up reply can overlap a peer's proposals.
+"""The most that a node may be sent per byte decided or downloaded. A catch-up reply can overlap a peer's proposals.
 
 An EPaxos replica that votes late can be sent the commands with each of its three proposal messages.
 """
@@ -41,6 +42,14 @@ def check_catch_up(cluster: SimCluster) -> None:
         nonlocal decided_bytes
         decided_bytes += len(msgspec.msgpack.encode(commands))
 
+    downloaders: set[NodeId] = set()
+
+    def record_downloader(src: NodeId, _: NodeId, message: object) -> int:
+        if isinstance(message, SnapshotRequest):
+            downloaders.add(src)
+        return 0
+
+    cluster.network.filter = record_downloader
     cluster.nodes[others[0]].run_admin_request(lambda driver: driver.applied_hooks.append(count_decided))
     cluster.kill(lagging)
     sent_before = {node: _count_sent_bytes(cluster, node) for node in others}
@@ -58,7 +67,7 @@ def check_catch_up(cluster: SimCluster) -> None:
     cluster.run_until(lambda: cluster.invariants.has_converged(live), timeout_ms, f"node {lagging} catches up")
     if cluster.membership.epoch == epoch:
         for node, sent_bytes in sent_before.items():
-            needed_bytes = decided_bytes + _measure_snapshot(cluster, node)
+            needed_bytes = decided_bytes + _measure_snapshot(cluster, node, downloaders)
             copies = (
                 BYTES_PER_BYTE_MAX if node == lagging else max(BYTES_PER_BYTE_MAX, len(cluster.adapter.proposal_kinds))
             )
@@ -78,7 +87,10 @@ def _count_sent_bytes(cluster: SimCluster, node: NodeId) -> int:
     return sum(link.path.data_bytes for (_, dst), link in cluster.network.links.items() if dst == node and link.path)
 
 
-def _measure_snapshot(cluster: SimCluster, node: NodeId) -> int:
-    """Return the size of the snapshot that `node` has installed since it started, or 0."""
-    driver = cluster.nodes[node].driver
-    return driver.snapshots.latest_bytes if driver is not None and driver.state.slots_from_snapshot else 0
+def _measure_snapshot(cluster: SimCluster, node: NodeId, downloaders: Container[NodeId]) -> int:
+    """Return the size of the largest snapshot that `node` may have downloaded.
+
+    It need not have installed it, because another peer's log can supply the missing commands first.
+    """
+    drivers = [peer.driver for peer in cluster.nodes.values() if peer.driver is not None]
+    return max(driver.snapshots.latest_bytes for driver in drivers) if node in downloaders else 0
