@@ -189,7 +189,7 @@ class BaseReplica:
 
     # Proposals
 
-    def prefer_receivers(self, peers: tuple[NodeId, ...]) -> None:
+    def prefer_receivers(self, peers: tuple[NodeId, ...], *, may_share_votes: bool) -> None:
         """Do nothing. This matters only to a leader that withholds proposals from some peers."""
 
     def reject_batch(self, batch: Batch) -> None:

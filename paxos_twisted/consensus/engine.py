@@ -415,11 +415,13 @@ class Engine(Protocol):
         """
         ...
 
-    def prefer_receivers(self, peers: tuple[NodeId, ...]) -> None:
+    def prefer_receivers(self, peers: tuple[NodeId, ...], *, may_share_votes: bool) -> None:
         """Do not withhold the next proposal from certain peers, if this node leads.
 
         Args:
-            peers: The followers whose clients will wait for it.
+            peers: The followers whose clients will wait for it. They replace those of the previous call.
+            may_share_votes: Whether they may learn a decision before the leader does. Reads then wait for that
+                decision, so this must be False if the followers may soon be unable to vote.
         """
         ...
 

@@ -59,7 +59,7 @@ class LeaderClaim(NamedTuple):
 
     rnd: Round
     slot: Slot
-    """An upper bound on the slots decided in earlier rounds or acknowledged by this node."""
+    """An upper bound on the slots decided in earlier rounds or acknowledged by any node in this round."""
     voters: tuple[NodeId, ...]
     """The peers that can confirm the claim."""
     required_acks: int

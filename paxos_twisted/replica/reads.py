@@ -5,7 +5,8 @@ A read passes through these stages::
     batched ──> read index requested ──> waiting for that slot to be applied ──> executed
 
 Reads that arrive while a request is in flight share the next one. They cannot use the current one, because a new leader
-may have been elected and acknowledged writes since it was sent. See `paxos_twisted.consensus.read_index`.
+may have been elected and acknowledged writes since it was sent. On a long link, the next request does not wait for the
+reply, and each reply also completes all earlier requests. See `paxos_twisted.consensus.read_index`.
 
 A client may allow bounded staleness. The last completed request bounds this replica's staleness, so such reads keep
 working for a while without a quorum.
@@ -33,6 +34,12 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 RETRANSMIT_TIMEOUT_MS = 40
 """Time, beyond a round trip, after which a request is resent. Leadership confirmations then go to all voters."""
+
+REQUESTS_MAX = 16
+"""Maximum number of requests in flight. They are spread over two round trips."""
+
+REQUEST_INTERVAL_MS_MIN = 5
+"""Minimum time between overlapping requests. On a LAN, batching saves more time than overlapping would."""
 
 REFRESH_INTERVAL_MS = 250
 """Interval at which an idle node refreshes its read index, to serve bounded-staleness reads locally."""
@@ -65,14 +72,23 @@ class ReadBatch(Protocol):
 class PendingReadIndex:
     """One read index request, shared by the local reads and peer requests that arrived before it was sent."""
 
-    __slots__ = ("peer_requests", "reads", "request_id", "sent_ms")
+    __slots__ = ("claim", "confirmations", "leader", "peer_requests", "reads", "request_id", "resend_at_ms", "sent_ms")
 
     def __init__(self) -> None:
         self.reads: list[ReadBatch] = []
         self.peer_requests: dict[NodeId, int] = {}
         """The request ID of each peer that is waiting for the read index."""
         self.request_id = 0
-        self.sent_ms = 0
+        self.sent_ms = self.resend_at_ms = 0
+        self.leader = NO_NODE
+        self.claim: LeaderClaim | None = None
+        """The claim being confirmed, or None if the request went to the leader."""
+        self.confirmations: list[NodeId] = []
+
+    def merge(self, earlier: "PendingReadIndex") -> None:
+        """Take over an earlier request, for which this one's read index is also valid."""
+        self.reads[:0] = earlier.reads
+        self.peer_requests = earlier.peer_requests | self.peer_requests
 
 
 class ReadCoordinator:
@@ -116,11 +132,7 @@ class ReadCoordinator:
         self._wall_time_ms = wall_time_ms
         self._read_status = read_status
         self._next_request = PendingReadIndex()  # Collects newly arrived reads.
-        self._in_flight: PendingReadIndex | None = None
-        self._claim: LeaderClaim | None = None  # The claim being confirmed, or None if the request went to the leader.
-        self._leader = NO_NODE
-        self._resend_at_ms = 0
-        self._confirmations: list[NodeId] = []
+        self._in_flight: list[PendingReadIndex] = []  # Oldest first.
         self._preferred_voters: tuple[NodeId, ...] = ()  # Voters that confirmed the last request are tried first.
         self._last_request_id = last_request_id
         self._awaiting_apply: deque[tuple[Slot, PendingReadIndex]] = deque()  # (read index, request)
@@ -149,22 +161,22 @@ class ReadCoordinator:
             case ReadIndex():
                 self._on_read_index(message)
             case _:
-                request = self._in_flight
-                if request is not None and self._claim is None and message.request_id == request.request_id:
-                    self._complete_request(message.slot)
+                if (request := self._find_request(message.request_id)) is not None and request.claim is None:
+                    self._complete_request(request, message.slot)
 
     def on_tick(self) -> None:
         """Retry an overdue request, or refresh the read index if none is in flight."""
         now_ms = self._clock()
-        request = self._in_flight
-        if request is not None and now_ms >= self._resend_at_ms:
-            self._preferred_voters = ()
-            if self._engine.leader == self._leader and _claim_key(self._engine.leader_claim) == _claim_key(self._claim):
-                self._send()  # Keep the request ID, so that a slow reply to the first attempt still counts.
+        if not self._in_flight:
+            if not self._is_fresh_after(max(now_ms - REFRESH_INTERVAL_MS, self._last_barrier_ms)):
+                self._start_request()
+        elif now_ms >= self._in_flight[0].resend_at_ms:
+            self._preferred_voters, engine, latest = (), self._engine, self._in_flight[-1]
+            if engine.leader == latest.leader and _claim_key(engine.leader_claim) == _claim_key(latest.claim):
+                self._send(latest)  # Keep the request ID, so that a slow reply to the first attempt still counts.
+                self._in_flight[0].resend_at_ms = latest.resend_at_ms
             else:
-                self._restart_request(request)
-        elif request is None and not self._is_fresh_after(max(now_ms - REFRESH_INTERVAL_MS, self._last_barrier_ms)):
-            self._start_request()
+                self._restart_requests()
 
     def start_barrier(self) -> Callable[[], bool]:
         """Refresh the read index soon, and return a test of whether all writes acknowledged so far are applied."""
@@ -173,9 +185,9 @@ class ReadCoordinator:
 
     def flush(self, max_cost: int) -> int:
         """Start the next request, execute ready reads up to about `max_cost`, and return their cost."""
-        if self._in_flight is not None and self._engine.leader not in (self._leader, NO_NODE):
-            self._restart_request(self._in_flight)
-        if self._in_flight is None and (self._next_request.reads or self._next_request.peer_requests):
+        if self._in_flight and self._engine.leader not in (self._in_flight[0].leader, NO_NODE):
+            self._restart_requests()
+        if (self._next_request.reads or self._next_request.peer_requests) and self._may_start_request():
             self._start_request()
         awaiting_apply, applied, ready = self._awaiting_apply, self._state.applied, self._ready
         while awaiting_apply and awaiting_apply[0][0] <= applied:
@@ -189,12 +201,9 @@ class ReadCoordinator:
 
     def abort_pending(self) -> None:
         """Redirect all pending reads."""
-        requests = [self._in_flight, *(request for _, request in self._awaiting_apply)]
-        self._next_request.reads += [
-            *self._ready,
-            *(batch for pending in requests if pending is not None for batch in pending.reads),
-        ]
-        self._in_flight = None
+        requests = [*self._in_flight, *(request for _, request in self._awaiting_apply)]
+        self._next_request.reads += [*self._ready, *(batch for pending in requests for batch in pending.reads)]
+        self._in_flight.clear()
         self._awaiting_apply.clear()
         self._ready.clear()
         self._redirect_queued()
@@ -231,6 +240,12 @@ class ReadCoordinator:
         batch.send_results(results)
         return batch.cost + application.extra_cost - initial_cost
 
+    def _may_start_request(self) -> bool:
+        if not self._in_flight:
+            return True
+        interval_ms = max(2 * self._engine.links.quorum_round_trip_ms() // REQUESTS_MAX, REQUEST_INTERVAL_MS_MIN)
+        return len(self._in_flight) < REQUESTS_MAX and self._clock() - self._in_flight[-1].sent_ms >= interval_ms
+
     def _start_request(self) -> None:
         """Close the current batch and request a read index for it."""
         claim, leader = self._engine.leader_claim, self._engine.leader
@@ -240,44 +255,43 @@ class ReadCoordinator:
         request, self._next_request = self._next_request, PendingReadIndex()
         self._last_request_id += 1
         request.request_id, request.sent_ms = self._last_request_id, self._clock()
-        self._in_flight, self._claim, self._leader = request, claim, leader
-        self._confirmations.clear()
+        request.claim, request.leader = claim, leader
+        self._in_flight.append(request)
         if claim is not None and not claim.required_acks:
-            self._complete_request(claim.slot)
+            self._complete_request(request, claim.slot)
         else:
-            self._send()
+            self._send(request)
 
-    def _restart_request(self, request: PendingReadIndex) -> None:
-        """Replace the in-flight request after a change of leadership."""
-        self._in_flight, self._preferred_voters = None, ()
-        self._next_request.reads[:0] = request.reads
-        self._next_request.peer_requests = request.peer_requests | self._next_request.peer_requests
+    def _restart_requests(self) -> None:
+        """Replace the in-flight requests after a change of leadership."""
+        while self._in_flight:
+            self._next_request.merge(self._in_flight.pop())
+        self._preferred_voters = ()
         self._start_request()
 
-    def _send(self) -> None:
-        claim = self._claim
+    def _send(self, request: PendingReadIndex) -> None:
+        message: ReadIndex | ConfirmLeader
+        receivers, claim = self._preferred_voters, request.claim
         if claim is None:
-            self._send_to((self._leader,), ReadIndex(self._node, self._engine.round, self._last_request_id))
-            return
-        use_preferred = len(self._preferred_voters) == claim.required_acks and set(self._preferred_voters) <= set(
-            claim.voters
-        )
-        receivers = self._preferred_voters if use_preferred else claim.voters
-        self._send_to(receivers, ConfirmLeader(self._node, claim.rnd, self._last_request_id))
+            receivers, message = (request.leader,), ReadIndex(self._node, self._engine.round, request.request_id)
+        else:
+            message = ConfirmLeader(self._node, claim.rnd, request.request_id)
+            if len(receivers) != claim.required_acks or not set(receivers) <= set(claim.voters):
+                receivers = claim.voters
+        request.resend_at_ms = self._clock() + RETRANSMIT_TIMEOUT_MS + self._engine.links.round_trip_ms(receivers)
+        self._network.send(receivers, message)
 
-    def _send_to(self, receivers: tuple[NodeId, ...], request: ReadIndex | ConfirmLeader) -> None:
-        self._resend_at_ms = self._clock() + RETRANSMIT_TIMEOUT_MS + self._engine.links.round_trip_ms(receivers)
-        self._network.send(receivers, request)
+    def _find_request(self, request_id: int) -> PendingReadIndex | None:
+        return next((request for request in self._in_flight if request.request_id == request_id), None)
 
     def _on_confirm_leader_reply(self, message: ConfirmLeaderReply) -> None:
-        claim, request = self._claim, self._in_flight
-        if claim is None or request is None or message.request_id != request.request_id:
+        if (request := self._find_request(message.request_id)) is None or (claim := request.claim) is None:
             return
-        if message.sender in claim.voters and message.sender not in self._confirmations:
-            self._confirmations.append(message.sender)
-            if len(self._confirmations) == claim.required_acks:
-                self._preferred_voters = tuple(self._confirmations)
-                self._complete_request(claim.slot)
+        if message.sender in claim.voters and message.sender not in request.confirmations:
+            request.confirmations.append(message.sender)
+            if len(request.confirmations) == claim.required_acks:
+                self._preferred_voters = tuple(request.confirmations)
+                self._complete_request(request, claim.slot)
 
     def _on_read_index(self, message: ReadIndex) -> None:
         """Handle a follower's request, which also counts as its leadership confirmation for that request."""
@@ -290,10 +304,12 @@ class ReadCoordinator:
         else:
             self._next_request.peer_requests[message.sender] = message.request_id
 
-    def _complete_request(self, slot: Slot) -> None:
-        """Complete the in-flight request. Every write acknowledged before it was sent is at or below `slot`."""
-        request, self._in_flight, self._claim = self._in_flight, None, None
-        assert request is not None
+    def _complete_request(self, request: PendingReadIndex, slot: Slot) -> None:
+        """Complete a request and all earlier ones. Every write acknowledged before it is at or below `slot`."""
+        index = self._in_flight.index(request)
+        for earlier in reversed(self._in_flight[:index]):
+            request.merge(earlier)
+        del self._in_flight[: index + 1]
         self.round_trip_ms = self._clock() - request.sent_ms
         for peer, request_id in request.peer_requests.items():
             self._network.send((peer,), ReadIndexReply(self._node, request_id, slot))

@@ -149,7 +149,10 @@ class MultiPaxos(LogReplica):
         self._round_hint: Round = NO_ROUND
         self._is_initial_leader = False
         self._started_empty = restored.acceptor.rnd == NO_ROUND and restored.adu == NO_SLOT
-        self._announced_adus: dict[NodeId, Slot] = {}  # The last `adu` that this leader has sent to each peer.
+        self._announced_adus: dict[NodeId, Slot] = {}  # The last `adu` that each peer has from this leader.
+        self._vote_receivers: tuple[NodeId, ...] = ()  # See `_share_votes`.
+        self._own_votes = range(0)  # This leader's latest consecutive slots with a durable vote in its round.
+        self._shared_votes: dict[NodeId, Slot] = {}  # The last slot for which it has sent its vote to each peer.
         self._last_reported_gap = NO_SLOT
         self._reports_needed_from_ms: int | None = 0  # See `_measure_lag`.
         self._answered_heartbeats_ms: dict[NodeId, int] = {}  # The send time of each peer's last answered heartbeat.
@@ -321,6 +324,7 @@ class MultiPaxos(LogReplica):
         self._progress_ms = 0
         self._is_stalled, self._skipped_peers = False, frozenset()
         self._send_times.clear()
+        self._own_votes, self._shared_votes = range(0), {}
         bound_to, rnd = proposer.bound_to, proposer.crnd
         self.outbox.output.events.append(Phase1Ended(rnd, Phase1Outcome.QUORUM, bound_to, proposer.noops_bound))
         self._is_reproposing = bound_to > self.adu
@@ -397,9 +401,9 @@ class MultiPaxos(LogReplica):
                 acceptor.unwritten_votes.clear()
                 if self._unapplied_bytes_bound > self.limits.unapplied_bytes:
                     self._unapplied_bytes_bound = self.unapplied_bytes
-            if is_local:
-                outbox.when_durable(self._on_learn, learn)
-            else:
+            if is_local or self.quorum_size == 2:  # See `_share_votes`.
+                outbox.when_durable(self._on_own_vote, learn)
+            if not is_local:
                 outbox.send((accept.sender,), Learn(self.node, learn.slot, learn.rnd, None, learn.count))
         if not is_local:
             self.deferred_accepts.append(accept)
@@ -425,11 +429,13 @@ class MultiPaxos(LogReplica):
         for accept in accepts:
             self._send_accept(deferred_peers, accept)
 
-    def prefer_receivers(self, peers: tuple[NodeId, ...]) -> None:
-        """Include `peers` in the thrifty quorum."""
-        deferred_peers, accepts = self.thrifty_sender.include(peers, self.adu)
-        for accept in accepts:
-            self._send_accept(deferred_peers, accept)
+    def prefer_receivers(self, peers: tuple[NodeId, ...], *, may_share_votes: bool) -> None:
+        """Include `peers` in the thrifty quorum, and let them learn decisions from this leader's votes."""
+        self._vote_receivers = peers if may_share_votes else ()
+        if peers:
+            deferred_peers, accepts = self.thrifty_sender.include(peers, self.adu)
+            for accept in accepts:
+                self._send_accept(deferred_peers, accept)
 
     def _select_skipped_peers(self) -> frozenset[NodeId]:
         """Return the peers whose links cannot keep up with the Accepts, if the others form a quorum.
@@ -469,11 +475,36 @@ class MultiPaxos(LogReplica):
 
     # Learning [Paxos Made Simple, 2.3]
 
+    def _on_own_vote(self, learn: Learn) -> None:
+        """Count a local vote that has become durable."""
+        self._on_learn(learn)
+        if self.quorum_size == 2 and self.role == Role.LEADER and learn.rnd == self.proposer.crnd:
+            votes, stop = self._own_votes, learn.slot + learn.count
+            if stop > votes.stop:
+                self._own_votes = range(votes.start if votes.start <= learn.slot <= votes.stop else learn.slot, stop)
+                if stop > self.adu + 1:
+                    self._share_votes()
+
+    def _share_votes(self) -> None:
+        """Send this leader's votes to the waiting followers, for which they complete a quorum of two [rule 84].
+
+        Such a follower may acknowledge a slot before the leader knows that it is decided, so `leader_claim` covers it.
+        """
+        votes = self._own_votes
+        for peer in self._vote_receivers:
+            if peer not in self._skipped_peers:
+                slot = max(votes.start, self._announced_adus[peer] + 1)
+                self._shared_votes[peer] = votes.stop - 1
+                self.outbox.send_now((peer,), Learn(self.node, slot, self.proposer.crnd, None, votes.stop - slot))
+
     def _on_learn(self, learn: Learn) -> None:
         self._yield_to_round(learn.rnd)  # A vote in a higher round implies another leader.
+        stop = learn.slot + learn.count
         if learn.sender != self.node:
             self.thrifty_sender.on_vote(learn.sender, learn.slot)
-        stop = learn.slot + learn.count
+            has_both_votes = learn.rnd == self.proposer.crnd and stop <= self._shared_votes.get(learn.sender, -1) + 1
+            if has_both_votes and learn.slot <= self._announced_adus[learn.sender] + 1 < stop:
+                self._announced_adus[learn.sender] = stop - 1  # It needs no `Decided`.
         # Limit the start of the run, not its end. A run at adu + 1 must be handled regardless of its length.
         if learn.slot > self.adu + self.limits.decisions_buffered or stop <= self.adu + 1:
             return
@@ -968,10 +999,10 @@ class MultiPaxos(LogReplica):
 
     @property
     def leader_claim(self) -> LeaderClaim | None:
-        """The leader's ReadIndex claim. It includes bound slots, which a previous leader may have acknowledged."""
+        """The leader's ReadIndex claim. It includes undecided slots that another node may have acknowledged."""
         if self.role != Role.LEADER:
             return None
-        slot = max(self.adu, self.proposer.bound_to)
+        slot = max(self.adu, self.proposer.bound_to, *self._shared_votes.values())
         return LeaderClaim(self.proposer.crnd, slot, self.peers, self.quorum_size - 1)
 
     @property

@@ -174,3 +174,40 @@ def test_competing_recoveries_of_a_large_instance_finish(events: Counter[type[Ev
     events.clear()
     cluster.run_until(lambda: all(cluster.adu(node) >= 0 for node in cluster.ids[1:]), 12_000, "it is recovered")
     assert events[RecoveryStarted] <= 2
+
+
+def measure_round_trips(cluster: SimCluster, node: int, *, clients: int, reads: bool) -> float:
+    """Return the mean latency of requests to `node`, from clients that pause for up to one round trip."""
+    count, round_trip_ms = 30, cluster.spec.wan.round_trip_ms
+    profile = WorkloadProfile(requests=count, think_ms=round_trip_ms, restart_share=0, reads=reads, proxy_to=(node,))
+    started = cluster.add_clients(clients, profile)
+    busy_ms = 0
+    while not all(client.is_done for client in started):
+        cluster.run(5)
+        busy_ms += 5 * sum(client.pending for client in started)
+    return busy_ms / (clients * count) / round_trip_ms
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+@pytest.mark.parametrize(("clients", "reads"), [(1, False), (8, True)])
+def test_request_takes_one_round_trip_at_any_node(is_leader: bool, clients: int, reads: bool) -> None:
+    cluster = start("multipaxos", Wan((Site(40, 100),) * 3))
+    node = cluster.wait_for_leader() if is_leader else cluster.followers()[0]
+    assert measure_round_trips(cluster, node, clients=clients, reads=reads) < 1.25
+
+
+def test_reads_survive_full_disks_on_both_followers() -> None:
+    """A vote that the leader has shared would block them, because its slot may or may not be decided."""
+    cluster = start("multipaxos", Wan((FAST,) * 3))
+    leader, followers = cluster.wait_for_leader(), cluster.followers()
+    cluster.add_clients(1, WorkloadProfile(requests=1000, think_ms=10, reads=True, proxy_to=(followers[0],)))
+    for node in followers:
+        cluster.disk(node).free_bytes = 0
+    cluster.run(100)
+    for node in followers:
+        cluster.disk(node).is_full = True
+    batch = Batch(msgspec.msgpack.encode(HashCheckpoint("0" * 8)), 1)
+    cluster.nodes[leader].run_admin_request(lambda driver: driver.engine.on_propose(batch))
+    cluster.run(100)
+    (reader,) = cluster.add_clients(1, WorkloadProfile(requests=1, reads=True, proxy_to=(leader,)))
+    cluster.run_until(lambda: reader.served_count == 1, 1000, "the leader serves a read")

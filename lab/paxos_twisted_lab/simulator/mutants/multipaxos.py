@@ -78,6 +78,42 @@ def _own_vote_before_durable(patch: Any) -> None:
     patch(Outbox, "when_durable", lambda self, callback, vote: callback(vote))
 
 
+@mutant(
+    "leader-vote-shared-before-durable",
+    "The leader sends its vote to a follower only when it is durable.",
+    scenario="leader-vote-lost",
+    caught_by={"agreement", "promise-integrity"},
+)
+def _leader_vote_shared_before_durable(patch: Any) -> None:
+    """Send the leader's vote together with the Accept."""
+    propose = MultiPaxos._propose
+
+    def mutated(self: MultiPaxos, accept: Accept) -> None:
+        propose(self, accept)
+        self._own_votes = range(accept.slot, accept.slot + accept.count)
+        self._share_votes()
+
+    patch(MultiPaxos, "_propose", mutated)
+
+
+@mutant(
+    "follower-vote-before-durable",
+    "A follower counts its own vote with the leader's only when it is durable.",
+    scenario="follower-vote-lost",
+    caught_by={"agreement"},
+)
+def _follower_vote_before_durable(patch: Any) -> None:
+    """Count a follower's own vote as soon as it is cast."""
+    on_accept = MultiPaxos._on_accept
+
+    def mutated(self: MultiPaxos, accept: Accept) -> None:
+        on_accept(self, accept)
+        if accept.sender != self.node and self.acceptor.has_voted_since(accept.slot, accept.count, accept.rnd):
+            self._on_learn(Learn(self.node, accept.slot, accept.rnd, None, accept.count))
+
+    patch(MultiPaxos, "_on_accept", mutated)
+
+
 # Restart
 
 

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, LeaderClaim, ReadIndexMessage
@@ -72,7 +71,7 @@ def _read_confirms_stale_leader(patch: Any) -> None:
 def _read_before_applied(patch: Any) -> None:
     """Serve reads before the replica has applied the read index."""
     set_read_index = ReadCoordinator._complete_request
-    patch(ReadCoordinator, "_complete_request", lambda self, slot: set_read_index(self, Slot(-1)))
+    patch(ReadCoordinator, "_complete_request", lambda self, request, slot: set_read_index(self, request, -1))
 
 
 @mutant(
@@ -86,9 +85,9 @@ def _read_joins_earlier_request(patch: Any) -> None:
     submit = ReadCoordinator.submit
 
     def mutated(self: ReadCoordinator, batch: ReadBatch) -> None:
-        if self._in_flight is not None and not batch.max_staleness_ms:
+        if self._in_flight and not batch.max_staleness_ms:
             self.pending_cost += batch.cost
-            self._in_flight.reads.append(batch)
+            self._in_flight[-1].reads.append(batch)
         else:
             submit(self, batch)
 
@@ -109,6 +108,35 @@ def _read_below_phase_1(patch: Any) -> None:
         return None if claim is None else claim._replace(slot=self.adu)
 
     patch(MultiPaxos, "leader_claim", property(mutated))
+
+
+@mutant(
+    "read-below-shared-vote",
+    "The read index includes the slots whose vote the leader has sent, which a follower may have acknowledged.",
+    scenario="follower-acknowledges-first",
+    caught_by={"linearizability"},
+)
+def _read_below_shared_vote(patch: Any) -> None:
+    """Assume that the leader is the first to learn each decision."""
+
+    def mutated(self: Any) -> LeaderClaim | None:
+        claim = _ORIGINAL_CLAIM_GETTERS[MultiPaxos](self)
+        return None if claim is None else claim._replace(slot=max(self.adu, self.proposer.bound_to))
+
+    patch(MultiPaxos, "leader_claim", property(mutated))
+
+
+@mutant(
+    "read-completed-by-earlier-reply",
+    "A read index is valid for the reads of its own request and of earlier ones, but not of later ones.",
+    300,
+    "reads",
+    caught_by={"linearizability"},
+)
+def _read_completed_by_earlier_reply(patch: Any) -> None:
+    """Complete all overlapping ReadIndex requests with the first reply."""
+    complete = ReadCoordinator._complete_request
+    patch(ReadCoordinator, "_complete_request", lambda self, request, slot: complete(self, self._in_flight[-1], slot))
 
 
 @mutant(

@@ -1,10 +1,13 @@
 """Scenarios in which a read index includes slots that are lost, undecided or the last of their epoch (38)."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
+import msgspec
+
 from paxos_twisted.common.types import NO_SLOT, NodeId
-from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, PreVote
+from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, PreVote
 from paxos_twisted.consensus.primary_backup.messages import Ack
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
@@ -49,6 +52,57 @@ def lost_read_index(harness: Harness) -> None:
         _send_request(cluster, node, is_read=True)
     harness.wait_for_replies(cluster, len(followers))
     cluster.finish()
+
+
+def _forward_write(cluster: SimCluster, follower: NodeId) -> None:
+    """Start a client that sends one write to the only account through `follower`."""
+    profile = WorkloadProfile(requests=1, reads=False, accounts=1, transfer_share=0, restart_share=0)
+    (client,) = cluster.add_clients(1, msgspec.structs.replace(profile, proxy_to=(follower,)))
+    client.send_now()
+
+
+@scenario(38, "follower-acknowledges-first", "linearizability")
+def follower_acknowledges_first(harness: Harness) -> None:
+    """Read at the leader after a follower has acknowledged a write whose votes never reached the leader."""
+    cluster = harness.start_cluster(3)
+    cluster.run(1000)
+    leader = cluster.wait_for_leader()
+    cluster.network.filter = lambda src, dst, message: (
+        None if dst == leader and isinstance(message, Learn | CatchUpReply) else 0
+    )
+    _forward_write(cluster, cluster.followers()[0])
+    harness.wait_for_replies(cluster, 1)
+    harness.check(cluster.engine(leader).pending_count > 0, "the leader does not know of the decision")
+    cluster.add_clients(1, WorkloadProfile(requests=1, reads=True, accounts=1, proxy_to=(leader,)))
+    cluster.run(200)
+    cluster.network.filter = None
+    harness.wait_for_replies(cluster, 2 - cluster.count_replies())
+    cluster.finish()
+
+
+def one_of_two_votes_is_lost(harness: Harness, *, is_leader_slow: bool) -> None:
+    """Forward a write that only the leader and one follower see, and cut the power of the one with a slow disk."""
+    cluster = harness.start_cluster(3)
+    cluster.run(1000)
+    leader, (follower, bystander) = cluster.wait_for_leader(), cluster.followers()
+    slow, fast = (leader, follower) if is_leader_slow else (follower, leader)
+    cluster.network.filter = lambda src, dst, message: (
+        None if dst == bystander and isinstance(message, Accept | CatchUpReply) else 0
+    )
+    cluster.disk(slow).latency_factor = 1000
+    _forward_write(cluster, follower)
+    cluster.run(100)
+    cluster.cut_power(slow)
+    cluster.isolate(fast)
+    cluster.disk(slow).latency_factor, cluster.network.filter = 1, None
+    cluster.restart(slow)
+    cluster.add_clients(1, WorkloadProfile(requests=3, reads=False, restart_share=0, proxy_to=(bystander,)))
+    harness.wait_for_replies(cluster, 3)
+    cluster.finish()
+
+
+scenario(38, "leader-vote-lost", "agreement")(partial(one_of_two_votes_is_lost, is_leader_slow=True))
+scenario(38, "follower-vote-lost", "agreement")(partial(one_of_two_votes_is_lost, is_leader_slow=False))
 
 
 def read_after_epoch_end(harness: Harness) -> None:
