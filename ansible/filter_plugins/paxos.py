@@ -340,17 +340,6 @@ def changes_members(nodes: Mapping[str, Facts], new_config: str) -> bool:
     return bool(old) and (len(old) < len(nodes) or any(differ))
 
 
-def moves_half(nodes: Mapping[str, Facts], new_config: str, replaced_ids: Collection[int] = ()) -> bool:
-    """Return whether half or more of the nodes change address, not counting the replaced nodes in `replaced_ids`."""
-    after = {
-        node: address for node, address in _addresses(yaml.safe_load(new_config)).items() if node not in replaced_ids
-    }
-    return any(
-        2 * sum(after.get(node, address) != address for node, address in before.items()) >= len(before) > 0
-        for before in map(_addresses, _current_configs(nodes))
-    )
-
-
 def bootstrap_problems(machines: Mapping[str, Facts | None], nodes: list[str], cluster: str) -> list[str]:
     """Check that bootstrapping would not replace an existing cluster. `machines` maps each host to its facts."""
     cluster_facts = {
@@ -793,7 +782,6 @@ class FilterModule:
             "space_advice": space_advice,
             "start_problems": start_problems,
             "changes_members": changes_members,
-            "moves_half": moves_half,
             "bootstrap_problems": bootstrap_problems,
             "ownership_problems": ownership_problems,
             "host_port": _host_port,

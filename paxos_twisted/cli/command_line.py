@@ -227,3 +227,5 @@ def post_to_any_node(apis: list[AdminClient], action: str, request: dict[str, An
         if time.monotonic() >= deadline:
             fail("; ".join(errors), EXIT_UNKNOWN)
         time.sleep(RETRY_DELAY_S)
+        if is_in_doubt:  # On distant links, a proposal can take longer than the timeout.
+            apis = [api.with_timeout(max(api.timeout_s, min(2 * api.timeout_s, RETRY_TIMEOUT_S))) for api in apis]

@@ -82,7 +82,7 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
         metadata = read_metadata(path)
     except StoreError as error:
         fail(f"node {node_id}: {error}")
-    member_infos = config.resolve_members(node_id, metadata, load_initial_members(path))
+    member_infos = config.resolve_members(metadata, load_initial_members(path))
     last_config = config.with_members(node_id, member_infos)
     known_members = [*member_infos, *load_last_known_members(path).get_members_if_newer(metadata), *config.member_infos]
 

@@ -218,8 +218,8 @@ def _discover_statuses(
 ) -> Statuses:
     """Fetch the status of the configured nodes and of the members that they report.
 
-    The configuration may be stale, so the cluster's addresses take precedence except for nodes in `configured_ids`.
-    Waits until `deadline` for nodes that are replaying their logs.
+    The configuration may be stale, so the cluster's addresses take precedence, except for nodes in `configured_ids`
+    and members that have been found. Waits until `deadline` for nodes that are replaying their logs.
     """
 
     def poll(apis: dict[NodeId, AdminClient]) -> Statuses:
@@ -237,6 +237,7 @@ def _discover_statuses(
         for member in _latest_status(statuses).last_known_members or _latest_status(statuses).members
         if member.http
         and (member.node, member.http) not in queried
+        and not is_intact(member, statuses)
         and not (member.node in configured_ids and member.node in config.members)
     ]:
         queried |= {(NodeId(member.node), member.http) for member in unqueried}

@@ -16,7 +16,7 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 USES_SELECT: Final = sys.platform == "darwin" or not hasattr(select, "poll")
 """Whether Twisted's default reactor is based on select(2). Twisted avoids poll(2) on macOS."""
@@ -30,7 +30,7 @@ SQLITE_DURABILITY_PRAGMAS: Final = ("PRAGMA synchronous = FULL", "PRAGMA fullfsy
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _FS_IOC_GETVERSION: Final = 0x8008_7601
-_TCPI_RTT_OFFSET: Final = 68
+_TCP_INFO: Final = struct.Struct("=68xI72xI60xQ")  # tcpi_rtt, tcpi_notsent_bytes and tcpi_bytes_retrans
 """Offset of `tcpi_rtt` (microseconds) in `struct tcp_info` of linux/tcp.h."""
 
 _UNSUPPORTED_ERRNOS: Final = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY})
@@ -105,13 +105,22 @@ def tune_keepalive(sock: socket.socket, *, interval_s: int, probes: int, user_ti
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-def read_tcp_rtt_ms(sock: socket.socket) -> float | None:
-    """Return the kernel's smoothed round-trip time for a connection, or None if it is unavailable."""
+class TcpInfo(NamedTuple):
+    """The kernel's statistics for one TCP connection."""
+
+    rtt_ms: float | None = None
+    """The smoothed round-trip time."""
+    unsent_bytes: int = 0
+    retransmitted_bytes: int = 0
+
+
+def read_tcp_info(sock: socket.socket) -> TcpInfo:
+    """Return a connection's statistics. Those that the system does not report have their default values."""
     if not hasattr(socket, "TCP_INFO"):
-        return None
-    size = _TCPI_RTT_OFFSET + 4
-    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, size)
-    return struct.unpack_from("I", info, _TCPI_RTT_OFFSET)[0] / 1000 if len(info) == size else None
+        return TcpInfo()
+    data = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    rtt_us, unsent_bytes, retransmitted_bytes = _TCP_INFO.unpack(data.ljust(_TCP_INFO.size, b"\0"))
+    return TcpInfo(rtt_us / 1000 if rtt_us else None, unsent_bytes, retransmitted_bytes)
 
 
 def read_first_ephemeral_port() -> int:

@@ -22,7 +22,10 @@ LookupResult = list[str] | NameResolutionError
 """IPv4 and IPv6 addresses in order of preference, or the error that ended the lookup."""
 
 DNS_CACHE_TTL_S: Final = 5.0
-"""Lifetime of a cached lookup. Caching lets a retry succeed when DNS is slower than the caller's timeout."""
+"""Age at which a cached lookup is refreshed. It is used until that succeeds, so a DNS outage is harmless (RFC 8767)."""
+
+LOOKUP_TIMEOUT_S: Final = 15.0
+"""Time limit for a blocking lookup. The system's resolver waits five seconds before it tries its next server."""
 
 DNS_CACHE_ENTRIES_MAX: Final = 1000
 """Maximum number of cached names. The cache is cleared when it is full."""
@@ -46,18 +49,19 @@ os.register_at_fork(after_in_child=_reset_after_fork)
 def resolve_async(host: str, callback: Callable[[LookupResult], object]) -> None:
     """Resolve `host` without blocking and pass the result to `callback`.
 
-    Concurrent lookups of the same name share one query. The callback runs immediately on a cache hit, and otherwise in
-    a background thread.
+    Concurrent lookups of the same name share one query. The callback runs immediately if the name has ever been
+    resolved, and otherwise in a background thread.
     """
     with _lock:
         resolved_at, cached = _cache.get(host, (0.0, []))
-        is_cached = bool(cached) and monotonic() - resolved_at <= DNS_CACHE_TTL_S
-        if not is_cached:
-            _pending_callbacks.setdefault(host, []).append(callback)
-        is_in_flight = len(_pending_callbacks.get(host, ())) > 1
-    if is_cached:
+        is_due = host not in _pending_callbacks and (not cached or monotonic() - resolved_at > DNS_CACHE_TTL_S)
+        if is_due:
+            _pending_callbacks[host] = []
+        if not cached:
+            _pending_callbacks[host].append(callback)
+    if cached:
         callback(cached)
-    elif not is_in_flight:
+    if is_due:
         try:
             # Use a daemon thread so that a slow lookup cannot delay process exit.
             Thread(target=_run_lookup, args=(host,), name=f"resolve {host}", daemon=True).start()
@@ -89,7 +93,7 @@ def _complete_lookup(host: str, result: LookupResult) -> None:
         callback(result)
 
 
-def resolve(host: str, timeout_s: float) -> list[str]:
+def resolve(host: str, timeout_s: float = LOOKUP_TIMEOUT_S) -> list[str]:
     """Return the IP addresses of `host`, blocking for at most `timeout_s`.
 
     Raises:
@@ -109,20 +113,23 @@ def resolve(host: str, timeout_s: float) -> list[str]:
 def connect(address: Address, timeout_s: float) -> socket.socket:
     """Open a blocking connection, trying each IP address of the host in turn.
 
+    The socket's timeout is `timeout_s` plus two round trips, as measured while connecting.
+
     Raises:
-        OSError: No address accepted the connection within `timeout_s`.
+        OSError: No address accepted the connection within `timeout_s`, which does not include the lookup.
     """
+    hosts = resolve(address.host)
     deadline = monotonic() + timeout_s
-    hosts = resolve(address.host, timeout_s)
     error: OSError = TimeoutError("timed out")
     for index, host in enumerate(hosts):
         attempt_timeout_s = (deadline - monotonic()) / (len(hosts) - index)
         if attempt_timeout_s > 0:
             try:
+                started_s = monotonic()
                 connection = socket.create_connection((host, address.port), attempt_timeout_s)
             except OSError as attempt_error:
                 error = attempt_error
             else:
-                connection.settimeout(timeout_s)
+                connection.settimeout(timeout_s + 2 * (monotonic() - started_s))
                 return connection
     raise error

@@ -77,8 +77,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether reads go through the log instead of using ReadIndex. Always true with EPaxos."""
 
     def digest(self) -> str:
-        """Return a hash of `peer_settings` as 32 hex digits, for comparing configuration files."""
-        return hashlib.sha256(msgspec.json.encode(self.peer_settings, order="sorted")).hexdigest()[:32]
+        """Return a hash of `peer_settings` and the addresses as 32 hex digits, for comparing configuration files."""
+        return hashlib.sha256(msgspec.json.encode([self.peer_settings, self.members], order="sorted")).hexdigest()[:32]
 
     @property
     def join_settings(self) -> dict[str, str]:
@@ -91,8 +91,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def peer_settings(self) -> dict[str, str]:
-        """The settings that peers compare in the handshake: `join_settings` and the members' addresses."""
-        return self.join_settings | {f"nodes[id={node}].address": address for node, address in self.members}
+        """The settings that peers compare in the handshake: `join_settings` and the members' IDs."""
+        return self.join_settings | {"nodes": self.immutable_settings["nodes"]}
 
     @property
     def immutable_settings(self) -> dict[str, str]:
@@ -238,23 +238,20 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(node.to_member_info() for node in self.nodes)
 
     def resolve_members(
-        self, node_id: int, metadata: NodeMetadata, cached_members: Sequence[MemberInfo] = ()
+        self, metadata: NodeMetadata, cached_members: Sequence[MemberInfo] = ()
     ) -> tuple[MemberInfo, ...]:
         """Return the membership that a node should use, or () if a member's address is unknown.
 
         After the first reconfiguration, the node's `metadata` is authoritative. Until then, the initial members keep
-        their cached addresses, because the file may describe a change that is not decided yet. If the file moves a
-        majority, the rest could not decide that change, so the moved nodes follow the file. If it moves exactly half of
-        the nodes, all nodes follow the file.
+        their cached addresses, because the file may describe a change that is not decided yet. A node also dials
+        the addresses in the file, so the members can move without a quorum (see `PeerLink`).
         """
         if metadata.members or not metadata.has_participated:
             return metadata.members or self.member_infos
         ids = [node for node, _ in metadata.initial_members]
         cached = {member.node: member for member in cached_members if member.node in ids}
         resolved_members = cached | {member.node: member for member in self.member_infos if member.node in ids}
-        moved = {node: member for node, member in cached.items() if member.address != resolved_members[node].address}
-        if not (2 * len(moved) == len(ids) or (2 * len(moved) > len(ids) and node_id in moved)):
-            resolved_members |= moved
+        resolved_members |= {node: old for node, old in cached.items() if old.address != resolved_members[node].address}
         return tuple(resolved_members[node] for node in ids) if len(resolved_members) == len(ids) else ()
 
     def with_members(self, node_id: int, member_infos: Sequence[MemberInfo]) -> "Config":

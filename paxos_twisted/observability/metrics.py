@@ -222,6 +222,16 @@ class PeerMetrics(MetricGroup):
         peer=PEERS,
         direction=("sent", "received"),
     )
+    peer_queued: dict[str, int] = gauge(
+        "paxos_peer_queued_bytes", "Bytes waiting to be transmitted to the peer, in the node or the kernel.", peer=PEERS
+    )
+    peer_retransmitted: dict[tuple[str, str], int] = counter(
+        "paxos_peer_retransmitted_bytes_total",
+        "Total bytes sent to the peer again: commands and snapshots that the protocol repeated in messages of at least "
+        "1 KiB, or segments that TCP repeated (Linux only).",
+        peer=PEERS,
+        layer=("protocol", "tcp"),
+    )
     messages_dropped: dict[str, int] = counter(
         "paxos_messages_dropped_total",
         "Total peer messages dropped: by fault injection, on send buffer overflow, while disconnected, "

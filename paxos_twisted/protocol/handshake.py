@@ -76,6 +76,8 @@ class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):
     """The application version that the sender runs in this epoch."""
     http: str = ""
     """The address of the sender's admin API, from which a node in an older epoch can fetch the state."""
+    address: str = ""
+    """The address at which the sender expects to be dialed."""
 
 
 class PeerWelcome(msgspec.Struct, array_like=True, tag=103, frozen=True):

@@ -127,17 +127,29 @@ class ComponentFactory:
             format_version=application.format,
             application_version=state.application_version,
             leader_timeout_ms=shared.settings.delay_ms if engine_spec.is_totally_ordered else 0,
+            address=str(config.node(self.node).address),
             http=str(config.node(self.node).http or ""),
             identity=self.network.identity,
         )
+        addresses = config.addresses
+
+        def track_address(peer: NodeId, link_state: LinkState) -> None:
+            if link_state is LinkState.UP:  # Redirect clients to the address that works.
+                addresses[peer] = str(links.links[peer].address)
+            on_link(peer, link_state)
+
         links = PeerManager(
             local_node=local_node,
-            addresses={peer.id: peer.address for peer in config.nodes if peer.id != self.node},
+            addresses={
+                peer: [node.address for node in (*config.nodes, *self.file_config.nodes) if node.id == peer]
+                for peer in config.members
+                if peer != self.node
+            },
             message_type=peer_message_type(config),
             sockets=self.network.sockets,
             connections=connections,
             receive=self.inputs.on_message,
-            on_link=on_link,
+            on_link=track_address,
             rng=random.Random(os.urandom(16)),
         )
         _apply_test_settings(self.runtime_options, engine, links, recovered)
@@ -151,7 +163,7 @@ class ComponentFactory:
 
         return EpochResources(
             config=ReplicaConfig(
-                node=self.node, addresses=config.addresses, snapshot_interval_slots=shared.snapshot_interval_slots
+                node=self.node, addresses=addresses, snapshot_interval_slots=shared.snapshot_interval_slots
             ),
             local_node=local_node,
             peers=list_peers(config),

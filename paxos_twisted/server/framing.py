@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from paxos_twisted.common.limits import LINGER_S
-from paxos_twisted.common.portability import read_tcp_rtt_ms, tune_keepalive
+from paxos_twisted.common.portability import TcpInfo, read_tcp_info, tune_keepalive
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.protocol.frames import HEADER_BYTES, FrameError, FrameReader
 from paxos_twisted.protocol.json_lines import JSON_LINES_PREFIX, JsonLineReader, to_json_line
@@ -263,12 +263,12 @@ def set_dead_peer_timeout(connection: protocol.Protocol, seconds: int) -> None:
     tune_keepalive(get_handle(), interval_s=seconds // 3, probes=2, user_timeout_s=seconds)
 
 
-def round_trip_ms(connection: FrameConnection) -> float | None:
-    """Return the kernel's smoothed round-trip time for a connection, or None if it is unavailable."""
+def get_tcp_info(connection: FrameConnection) -> TcpInfo | None:
+    """Return the kernel's statistics for a connection, or None if it is closed or has no socket."""
     get_handle = getattr(connection.transport, "getHandle", None)
     if get_handle is None or not connection.is_open:
         return None
-    return read_tcp_rtt_ms(get_handle())
+    return read_tcp_info(get_handle())
 
 
 def format_peer_address(transport: IStreamTransport) -> str:

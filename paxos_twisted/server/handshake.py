@@ -45,6 +45,8 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     application_version: ApplicationVersion = ApplicationVersion(1, "")
     leader_timeout_ms: int = 0
     """The failure detector's timeout, or 0 if the engine has no leader."""
+    address: str = ""
+    """The address at which peers dial this node."""
     http: str = ""
     """The address of the admin API, or an empty string."""
     identity: Identity | None = None
@@ -62,6 +64,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             forced_recovery_id=self.forced_recovery_id,
             application_version=self.application_version,
             http=self.http,
+            address=self.address,
         )
 
     def check_peer(self, hello: PeerHello, principal: Principal | None = None) -> HandshakeRejected | None:
@@ -107,7 +110,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             )
         if hello.settings != self.settings:
             detail = describe_mismatch(self.node, self.settings, hello.sender, hello.settings)
-            return HandshakeRejected("settings", f"{detail}, or run `paxosctl member apply` if an address has changed")
+            return HandshakeRejected("settings", detail)
         if hello.application_version != self.application_version:
             return HandshakeRejected(
                 "version",

@@ -65,7 +65,7 @@ class HealthMonitor:
         if now_s >= self._next_rtt_sample_s:
             self._next_rtt_sample_s = now_s + SAMPLE_INTERVAL_S
             for peer, link in components.links.links.items():
-                if (rtt_ms := link.rtt_ms()) is not None:
+                if (rtt_ms := link.sample().rtt_ms) is not None:
                     self._metrics.peer_rtt[str(peer)].observe(rtt_ms / 1000)
         if components.driver.has_free_space is not self._has_free_space:
             self._has_free_space = components.driver.has_free_space

@@ -135,6 +135,10 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
         is_suspected = engine_status.get("peers", {}).get(name, {}).get("suspected", False)
         metrics.peer_up[name] = int(peer in driver.status.established_peers and not is_suspected)
         metrics.peer_reconnects[name] = max(0, link.connect_count - 1)
+        sample = link.sample()
+        metrics.peer_queued[name] = sample.queued_bytes
+        metrics.peer_retransmitted[name, "protocol"] = link.repeats.total_bytes
+        metrics.peer_retransmitted[name, "tcp"] = sample.tcp_retransmitted_bytes
         metrics.network_bytes[name, "sent"] = link.bytes_sent
         metrics.network_bytes[name, "received"] = links.bytes_received(peer)
         for message_type, count in link.sent.items():

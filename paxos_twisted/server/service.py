@@ -25,9 +25,11 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.portability import USES_SELECT
 from paxos_twisted.common.process import get_fd_limit
 from paxos_twisted.common.resolver import LookupResult, NameResolutionError, resolve
 from paxos_twisted.config.config import Config
+from paxos_twisted.config.validation import is_loopback
 from paxos_twisted.consensus.engine import LogCorruptError
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.security.identity import Identity, get_node_cert_path
@@ -53,9 +55,6 @@ from paxos_twisted.statemachine.versions import ApplicationVersionError, get_ins
 from paxos_twisted.storage.directory import create
 from paxos_twisted.transport.tls import OptionalTlsServerFactory
 from paxos_twisted.transport.transport import SocketFactory
-
-RESOLVE_TIMEOUT_S: Final = 15.0
-"""Maximum time to resolve a listen host name at startup, when DNS may not be available yet."""
 
 READY_POLL_S: Final = 0.02
 """Time between readiness checks while `NodeService.when_ready` is waiting."""
@@ -117,9 +116,14 @@ def make_node(
     application.format = storage.format_at_startup
     get_installed_versions(application)  # Read the source now, before a deployment can replace it.
     monitor = MonitorService(config, node.id, reactor, application, storage, identity)
-    connections = ConnectionRegistry(
-        reactor, TurnScheduler(reactor), monitor.metrics.connections_rejected, get_fd_limit(DESIRED_FD_LIMIT)
-    )
+    fd_limit = get_fd_limit(DESIRED_FD_LIMIT)
+    connections = ConnectionRegistry(reactor, TurnScheduler(reactor), monitor.metrics.connections_rejected, fd_limit)
+    if fd_limit < DESIRED_FD_LIMIT and not USES_SELECT:
+        _warn(
+            f"the limit of {fd_limit} open files allows only {connections.limiter.clients.capacity} client "
+            f"connections; raise it to {DESIRED_FD_LIMIT} with `ulimit -n` or LimitNOFILE"
+        )
+    _warn_if_unreachable(config, node.listen, resolved_hosts.get(node.listen.host))
     network = NodeNetwork(identity, SocketFactory(reactor, resolved_hosts), connections)
     listener, peers = ListenerService(node.id, node.listen, network, lifecycle), PeerService()
     factory = ComponentFactory(
@@ -294,13 +298,23 @@ def _warn(text: str) -> None:
     log.warn("{text}", text=text)
 
 
+def _warn_if_unreachable(config: Config, listen: Address, resolved: LookupResult | None) -> None:
+    """Warn if the node would listen only on loopback, because Debian and Ubuntu map a host's own name to 127.0.1.1."""
+    has_remote_peer = any(node.address.host != listen.host and not is_loopback(node.address) for node in config.nodes)
+    if has_remote_peer and isinstance(resolved, list) and all(is_loopback(Address(host, 0)) for host in resolved):
+        _warn(
+            f"{listen.host} resolves to the loopback address {resolved[0]} on this host, so other hosts cannot "
+            f"connect; correct /etc/hosts, or start the node with --listen 0.0.0.0:{listen.port}"
+        )
+
+
 def _resolve_listen_hosts(addresses: Sequence[Address | None]) -> dict[str, LookupResult]:
     """Resolve the host names of the listen addresses. This blocks."""
     resolved: dict[str, LookupResult] = {}
     for address in addresses:
         if address is not None and not address.is_numeric and address.host not in resolved:
             try:
-                resolved[address.host] = resolve(address.host, RESOLVE_TIMEOUT_S)
+                resolved[address.host] = resolve(address.host)
             except NameResolutionError as error:
                 resolved[address.host] = error  # Reported when the node tries to listen.
     return resolved

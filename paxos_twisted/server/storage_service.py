@@ -62,7 +62,7 @@ class StorageService(Service):
     ) -> None:
         self._path = path = config.node(node).data_dir
         self.format_at_startup, metadata = read_format_and_metadata(path)
-        self.members_at_startup = config.resolve_members(node, metadata, load_initial_members(path))
+        self.members_at_startup = config.resolve_members(metadata, load_initial_members(path))
         self.last_known_at_startup = load_last_known_members(path)
         self.findings: list[str] = []
         """Problems that the store reported when the current epoch's log was recovered."""

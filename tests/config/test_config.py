@@ -755,7 +755,7 @@ def test_epaxos_accepts_only_its_own_settings() -> None:
         pytest.param({1: 1, 2: 2, 3: 9}, True, {1: 1, 2: 2, 3: 3}, id="another node moves"),
         pytest.param({1: 9, 2: 2, 3: 3}, True, {1: 9, 2: 2, 3: 3}, id="this node moves"),
         pytest.param({1: 1, 2: 8, 3: 9}, True, {1: 1, 2: 2, 3: 3}, id="most nodes are to move, but not this one"),
-        pytest.param({1: 8, 2: 2, 3: 9}, True, {1: 8, 2: 2, 3: 9}, id="most nodes move, with this one"),
+        pytest.param({1: 8, 2: 2, 3: 9}, True, {1: 8, 2: 2, 3: 3}, id="most nodes move, with this one"),
     ],
 )
 def test_initial_member_resolves_peers_despite_edited_config(
@@ -771,6 +771,5 @@ def test_initial_member_resolves_peers_despite_edited_config(
     cached = config({1: 1, 2: 2, 3: 3}).member_infos if has_cache else ()
     metadata = NodeMetadata(initial_members=tuple((NodeId(node), "disk") for node in (1, 2, 3)), is_member=True)
     assert (
-        config(file).with_members(1, config(file).resolve_members(1, metadata, cached)).shared
-        == config(expected).shared
+        config(file).with_members(1, config(file).resolve_members(metadata, cached)).shared == config(expected).shared
     )

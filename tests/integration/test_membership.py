@@ -269,28 +269,27 @@ def test_node_moves_to_new_address(tmp_path: Path) -> None:
                 process.kill()
 
 
-@pytest.mark.parametrize("size", [2, 3])
-def test_all_but_one_initial_member_move_together(tmp_path: Path, size: int) -> None:
-    engine = "primary-backup" if size == 2 else "multipaxos"
+@pytest.mark.parametrize(("engine", "size"), [("primary-backup", 2), ("multipaxos", 3)])
+def test_all_members_move_before_and_after_a_reconfiguration(tmp_path: Path, engine: str, size: int) -> None:
     with LocalCluster.create(tmp_path, nodes=size, engine=engine) as cluster:
         path, document = cluster.config_path, yaml.safe_load(cluster.config_path.read_text())
         cluster.start()
         cluster.wait_ready()
-        check_output("bankclient", "--config", path, "deposit", 17, 100)
-        for node, port in zip(document["nodes"][1:], allocate_ports(size - 1), strict=True):  # Restart after each move.
-            node["address"] = f"127.0.0.1:{port}"
-            path.write_text(yaml.safe_dump(document))
-            cluster.kill_all()
+    for balance in (100, 200):
+        ports = allocate_ports(2 * size)
+        for node in document["nodes"]:
+            node["address"], node["http"] = (f"127.0.0.1:{ports.pop()}" for _ in range(2))
+        path.write_text(yaml.safe_dump(document))
+        with LocalCluster(tmp_path) as cluster:
             cluster.start()
-            cluster.wait_until(
-                lambda: all(getattr(status, "storage_id", "") for status in cluster.statuses().values()),
-                60,
-                "a node did not start",
-            )
-        cluster.wait_ready(*cluster.members[1:])
-        maintenance.add_members(cluster)
-        cluster.wait_ready()
-        assert check_output("bankclient", "--config", path, "balance", 17) == "account 17: balance 100\n"
+            cluster.wait_ready()
+            assert check_output("bankclient", "--config", path, "deposit", 17, 100).endswith(f"balance {balance}\n")
+            for status in cluster.statuses().values():
+                assert status.leader_address in cluster.config.addresses.values()
+            maintenance.paxosctl(path, "backup", tmp_path / f"{balance}.backup")
+            maintenance.add_members(cluster)
+            cluster.wait_ready()
+            assert {member.address for member in cluster.apis[NODE_1].members()} == {*cluster.config.addresses.values()}
 
 
 def test_empty_nodes_do_not_bootstrap_while_later_member_runs(tmp_path: Path) -> None:

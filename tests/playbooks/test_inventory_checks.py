@@ -486,9 +486,6 @@ def test_port_change_requires_full_stop_and_reconfiguration(kind: str, port: int
     assert paxos.change_problems(new_config, {"node1": CLUSTER}, True) == []
     nodes = {"node1": {"data": DATA | {"has_log": True}, "config": CLUSTER}}
     assert paxos.changes_members(nodes, new_config)
-    assert paxos.moves_half(nodes, new_config) == (kind == "address")
-    assert not paxos.moves_half(nodes, new_config, [2, 3])
-    assert not paxos.moves_half(nodes, CLUSTER.replace(f"1:{port}", "1:7000"))
 
 
 @pytest.mark.parametrize(

@@ -219,6 +219,8 @@ class FakeMetrics:
 class ServerHarness:
     """The network layer of node 1 in a three-node cluster, with a fake clock, sockets and driver."""
 
+    peer_hosts: tuple[str, ...] = ("127.0.0.1",)
+
     def __init__(self, application: Application | None = None) -> None:
         self.clock = Clock()
         self.turn = TurnScheduler(self.clock)
@@ -251,7 +253,11 @@ class ServerHarness:
     def make_peer_manager(self, local: LocalNode) -> PeerManager:
         return PeerManager(
             local_node=local,
-            addresses={node: Address("127.0.0.1", 7100 + node) for node in local.members if node != NODE_1},
+            addresses={
+                node: [Address(host, 7100 + node) for host in self.peer_hosts]
+                for node in local.members
+                if node != NODE_1
+            },
             message_type=PEER_MESSAGE_TYPE,
             sockets=self.sockets,  # type: ignore[arg-type]
             connections=self.connections,
@@ -308,6 +314,7 @@ def local_node(**overrides: Any) -> LocalNode:
         "application": "bank",
         "settings": {"engine": "multipaxos"},
     }
+    fields["address"] = f"127.0.0.1:{7100 + overrides.get('node', NODE_1)}"
     return LocalNode(**(fields | overrides))
 
 
@@ -319,6 +326,7 @@ def peer_hello(**overrides: Any) -> PeerHello:
         "receiver": NODE_1,
         "settings": {"engine": "multipaxos"},
     }
+    fields["address"] = f"127.0.0.1:{7100 + overrides.get('sender', NODE_2)}"
     return PeerHello(**(fields | overrides))
 
 

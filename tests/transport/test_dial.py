@@ -1,6 +1,7 @@
 """Tests for name resolution and connections to hosts with several addresses."""
 
 import socket
+import time
 from collections.abc import Callable, Iterator
 from threading import Thread
 from time import monotonic
@@ -236,6 +237,22 @@ def test_lookups_are_coalesced_and_cached(monkeypatch: pytest.MonkeyPatch) -> No
     resolve_async("db", results.append)
     assert len(lookups) == 2
     target(*arguments)
+
+
+def test_expired_lookup_is_used_until_it_is_refreshed(monkeypatch: pytest.MonkeyPatch) -> None:
+    answers: list[LookupResult] = [["10.0.0.1"], NameResolutionError("DNS is down"), ["10.0.0.2"], ["10.0.0.2"]]
+    monkeypatch.setattr(module, "_cache", {})
+    monkeypatch.setattr(module, "DNS_CACHE_TTL_S", -1)
+    monkeypatch.setattr(module, "look_up", lambda _: answers.pop(0))
+    monkeypatch.setattr(Thread, "start", Thread.run)
+    assert [resolve("db") for _ in range(4)] == [["10.0.0.1"]] * 3 + [["10.0.0.2"]]
+
+
+def test_connect_timeout_excludes_a_slow_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_cache", {})
+    monkeypatch.setattr(module, "look_up", lambda _: time.sleep(0.3) or ["127.0.0.1"])
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        module.connect(Address("db", server.getsockname()[1]), 0.2).close()
 
 
 def test_lookup_recovers_from_thread_start_failure(

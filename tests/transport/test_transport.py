@@ -294,7 +294,8 @@ class SocketNode:
     def start(self, peer: NodeId, port: int) -> None:
         """Start listening, and dial one peer."""
         self.links = PeerManager(
-            local_node=local_node(node=self.node), addresses={peer: Address(HOST, port)},
+            local_node=local_node(node=self.node, address=f"{HOST}:{self.port_number}"),
+            addresses={peer: [Address(HOST, port)]},
             message_type=PEER_MESSAGE_TYPE, sockets=self.sockets, connections=self.connections,
             receive=lambda src, message: self.received.append((src, message)),
             on_link=lambda node, state: self.link_events.append((node, state)),
@@ -358,7 +359,7 @@ def test_two_nodes_exchange_messages(two_nodes: tuple[SocketNode, SocketNode], p
     link = first.links.links[NODE_2]
     assert isinstance(link._connection.transport, WriteThroughProtocol)  # type: ignore[union-attr]
     assert link.bytes_sent == second.links.bytes_received(NODE_1)
-    assert link.rtt_ms() is not None
+    assert link.sample().rtt_ms is not None
 
 
 def test_large_messages_are_delivered_under_backpressure(two_nodes: tuple[SocketNode, SocketNode], pump: Pump) -> None:

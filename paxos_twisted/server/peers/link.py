@@ -15,12 +15,16 @@ The transitions are:
 
 The kernel closes the sockets of a crashed process, so a crash appears as LOST followed by REFUSED. The immediate first
 redial thus distinguishes a crash from a broken connection without waiting for the failure detector.
+
+A peer has two addresses while the configuration file differs from the recorded membership. Either may be the stale one,
+so the link alternates between them until one works.
 """
 
 import random
-from collections.abc import Callable, Iterator
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from twisted.internet.error import ConnectionRefusedError
@@ -38,11 +42,12 @@ from paxos_twisted.common.limits import (
     REDIAL_MAX_S,
     REDIAL_MIN_S,
 )
+from paxos_twisted.common.portability import TcpInfo
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.handshake import HandshakeRejected
 from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection, round_trip_ms, set_dead_peer_timeout
+from paxos_twisted.server.framing import FrameConnection, get_tcp_info, set_dead_peer_timeout
 from paxos_twisted.server.handshake import HandshakeError, LocalNode, decode_peer_reply
 from paxos_twisted.transport.dial import Connector, describe_connect_failure
 from paxos_twisted.transport.tls import TlsClientFactory
@@ -50,6 +55,9 @@ from paxos_twisted.transport.transport import SocketFactory
 
 EPOCH_RETRIES: Final = 7
 """Connection attempts (about a second in total) during which an epoch mismatch is treated as transient."""
+
+RECENT_MESSAGES_MAX: Final = 8192
+"""Number of messages per link among which a repetition is recognized."""
 
 _log = Logger()
 
@@ -64,6 +72,32 @@ class LinkPhase(Enum):
     UP = "up"
 
 
+class LinkSample(NamedTuple):
+    """The statistics of a link. Those of the kernel are available only on Linux."""
+
+    rtt_ms: float | None
+    queued_bytes: int
+    """The output that is waiting to be transmitted, in this process or in the kernel."""
+    tcp_retransmitted_bytes: int
+
+
+class RepeatMeter:
+    """Counter of the commands and snapshot chunks that are sent on a link more than once, in any kind of message."""
+
+    def __init__(self) -> None:
+        self.total_bytes = 0
+        self._recent: OrderedDict[int, None] = OrderedDict()
+
+    def record(self, data: bytes) -> None:
+        """Record data that is being sent."""
+        key = hash((len(data), data[:64], data[-64:]))  # A run starts with a client ID and a sequence number.
+        if key in self._recent:
+            self.total_bytes += len(data)
+        self._recent[key] = None
+        if len(self._recent) > RECENT_MESSAGES_MAX:
+            self._recent.popitem(last=False)
+
+
 class PeerLink(ClientFactory[Protocol]):
     """An automatically reconnecting outbound connection to one peer, and that connection's `FrameHandler`."""
 
@@ -73,7 +107,7 @@ class PeerLink(ClientFactory[Protocol]):
         self,
         *,
         peer: NodeId,
-        address: Address,
+        addresses: Sequence[Address],
         local_node: LocalNode,
         sockets: SocketFactory,
         connections: ConnectionRegistry,
@@ -82,7 +116,10 @@ class PeerLink(ClientFactory[Protocol]):
         message_types: tuple[type[Any], ...],
     ) -> None:
         self.peer = peer
-        self.address = address
+        self.addresses = tuple(dict.fromkeys(addresses))
+        """The addresses at which the peer may be running."""
+        self.address = self.addresses[0]
+        """The address of the current or latest connection attempt."""
         self.phase = LinkPhase.STOPPED
         self.sent: dict[type[Any], int] = dict.fromkeys(message_types, 0)
         """Number of messages sent, by type."""
@@ -98,7 +135,12 @@ class PeerLink(ClientFactory[Protocol]):
         """The reason the peer is unreachable, or an empty string."""
         self.is_refused = False
         """Whether `connect_error` reports that the peer's port has no listener."""
+        self.repeats = RepeatMeter()
+        self._next_address = self.address
+        self._logged_errors: dict[Address, str] = {}
         self._closed_stream_bytes = 0
+        self._tcp_info = TcpInfo()  # The latest sample of the current connection.
+        self._closed_tcp_retransmitted_bytes = 0
         self._local_node = local_node
         self._sockets = sockets
         self._connections = connections
@@ -130,9 +172,17 @@ class PeerLink(ClientFactory[Protocol]):
         """Bytes of output that have not yet been passed to the transport."""
         return self._stream.pending_bytes if self._stream else 0
 
-    def rtt_ms(self) -> float | None:
-        """Return the connection's round-trip time, or None if it is unavailable."""
-        return round_trip_ms(self._stream) if self._stream else None
+    def sample(self) -> LinkSample:
+        """Return the link's current statistics."""
+        stream = self._stream
+        if stream is not None:
+            self._tcp_info = get_tcp_info(stream) or self._tcp_info
+        info = self._tcp_info
+        return LinkSample(
+            info.rtt_ms,
+            0 if stream is None else stream.buffered_bytes + info.unsent_bytes,
+            self._closed_tcp_retransmitted_bytes + info.retransmitted_bytes,
+        )
 
     def send(self, payload: bytes, message_type: type[Any]) -> None:
         """Send an encoded message, or drop it if the link is down or its buffer is full."""
@@ -150,9 +200,13 @@ class PeerLink(ClientFactory[Protocol]):
         assert self.phase is LinkPhase.STOPPED
         self._dial()
 
-    def redial_now(self) -> None:
-        """Skip the backoff, because an inbound handshake has shown that the peer is up and in this epoch."""
-        if self.phase is LinkPhase.WAITING:
+    def redial_now(self, address: Address) -> None:
+        """Skip the backoff, because an inbound handshake has shown that the peer is at `address` and in this epoch."""
+        self._next_address = address
+        if address != self.address and self._connection is not None:
+            self._retry_immediately = True
+            self._close()
+        elif self.phase is LinkPhase.WAITING:
             self._cancel_timer()
             self._dial()
         elif self.phase in (LinkPhase.DIALING, LinkPhase.HANDSHAKING):
@@ -222,6 +276,7 @@ class PeerLink(ClientFactory[Protocol]):
             return
         self.rejection_code = reply.reason if isinstance(reply, HandshakeRejected) else ""
         if self.rejection_code == "epoch" and self._attempts <= EPOCH_RETRIES:
+            self._next_address = self.address
             self._close()
         elif isinstance(reply, HandshakeRejected):
             self._reject(reply.text)
@@ -232,6 +287,8 @@ class PeerLink(ClientFactory[Protocol]):
         self._cancel_timer()
         self.phase = LinkPhase.UP
         self._retry_immediately = False
+        self._next_address = self.address
+        self._logged_errors.clear()
         self.connect_count += 1
         self._up_since = self._connections.clock.seconds()
         self.connect_error, self.is_refused = "", False
@@ -259,6 +316,8 @@ class PeerLink(ClientFactory[Protocol]):
         self._cancel_timer()
         if self._connection is not None:
             self._closed_stream_bytes += self._connection.bytes_out
+        self._closed_tcp_retransmitted_bytes += self._tcp_info.retransmitted_bytes
+        self._tcp_info = TcpInfo()
         self._connection = self._connector = self._stream = None
         if self.phase is LinkPhase.STOPPED:
             return
@@ -277,6 +336,8 @@ class PeerLink(ClientFactory[Protocol]):
         self.phase = LinkPhase.DIALING
         self._retry_immediately = False
         self._attempts += 1
+        self.address = self._next_address
+        self._next_address = self.addresses[self.addresses.index(self.address) - 1]
         factory: ClientFactory[Protocol] = self
         if self._local_node.identity is not None:
             factory = TlsClientFactory(factory, self._local_node.identity, self.peer)
@@ -299,9 +360,8 @@ class PeerLink(ClientFactory[Protocol]):
         """Record why the peer is unreachable, and log the reason if it has changed."""
         if self.phase is LinkPhase.HANDSHAKING:
             self.rejection = ""  # The earlier rejection no longer describes this endpoint.
-        self.is_refused = is_refused
-        if detail != self.connect_error:
-            self.connect_error = detail
+        self.connect_error, self.is_refused = detail, is_refused
+        if self._is_new_error(detail):
             _log.info(
                 "cannot connect to node {peer} at {address}: {text}",
                 peer=self.peer, address=str(self.address), text=detail,
@@ -312,13 +372,17 @@ class PeerLink(ClientFactory[Protocol]):
         self._close()
 
     def _record_rejection(self, detail: str) -> None:
-        if detail != self.rejection:
-            self.rejection = detail
+        self.rejection = detail
+        if self._is_new_error(detail):
             _log.error(
                 "no link to node {peer} at {address}: {text}", peer=self.peer, address=str(self.address), text=detail
             )
         self.connect_error, self.is_refused = "", False
         self._attempts = 10  # Use the maximum backoff, since a rejection usually needs operator action.
+
+    def _is_new_error(self, detail: str) -> bool:
+        previous, self._logged_errors[self.address] = self._logged_errors.get(self.address), detail
+        return detail != previous
 
     def _close_with_error(self, reason: str, detail: str) -> None:
         self._connections.record_rejection("peer", reason, detail)

@@ -7,7 +7,7 @@ message never crosses an epoch boundary.
 """
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -16,6 +16,7 @@ from twisted.logger import Logger
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import DIAL_TIMEOUT_S, LIMITS, PEER_TCP_USER_TIMEOUT_S, REDIAL_MAX_S
+from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.node_metadata import BOOTSTRAP_WAIT_REASON
@@ -32,6 +33,9 @@ from paxos_twisted.transport.transport import SocketFactory
 BOOTSTRAP_WAIT_S: Final = DIAL_TIMEOUT_S + REDIAL_MAX_S
 """Time within which any existing member that expects this node will have dialed it."""
 
+METERED_BYTES_MIN: Final = 1024
+"""Size of the smallest message whose retransmission is counted. Smaller ones are many, but cannot fill a link."""
+
 _log = Logger()
 
 
@@ -40,7 +44,7 @@ class PeerManager:
 
     Args:
         local_node: The properties to announce and check in handshakes.
-        addresses: The address of every other node.
+        addresses: The possible addresses of every other node, in the order in which to try them.
         message_type: The union of all peer messages, which are tagged msgspec structs.
         sockets: The factory for outbound connections.
         connections: The node's connection registry.
@@ -53,7 +57,7 @@ class PeerManager:
         self,
         *,
         local_node: LocalNode,
-        addresses: Mapping[NodeId, Address],
+        addresses: Mapping[NodeId, Sequence[Address]],
         message_type: Any,
         sockets: SocketFactory,
         connections: ConnectionRegistry,
@@ -77,7 +81,7 @@ class PeerManager:
             on_link=on_link,
             message_types=self.message_types,
         )
-        self.links = {peer: new_link(peer=peer, address=address) for peer, address in sorted(addresses.items())}
+        self.links = {peer: new_link(peer=peer, addresses=addresses[peer]) for peer in sorted(addresses)}
         self.streams: dict[NodeId, PeerStream] = {}
         """The latest inbound connection from each peer, which may have closed."""
         self.received = self.inbox.received
@@ -87,6 +91,7 @@ class PeerManager:
         """Callbacks that receive (receivers, message) for each outgoing message. They must not raise."""
         self.connections = connections
         self._closed_stream_bytes = dict.fromkeys(self.links, 0)
+        self._sender_addresses: dict[NodeId, str] = {}  # The address in the handshake of each stream.
         self._inbound_rejections: dict[NodeId, str] = {}
         self._encode = msgspec.msgpack.Encoder().encode
         self._past_injected_drops = 0  # Messages dropped by previous fault layers.
@@ -123,11 +128,20 @@ class PeerManager:
                 "dropping oversized {kind} message ({size} bytes)", kind=message_type.__name__, size=len(payload)
             )
             return
+        if len(payload) >= METERED_BYTES_MIN:
+            self._meter_repeats(receivers, message)
         if self.faults is not None:
             self._send_with_faults(self.faults, receivers, message, payload)
             return
         for node in receivers:
             self.links[node].send(payload, message_type)
+
+    def _meter_repeats(self, receivers: tuple[NodeId, ...], message: Any) -> None:
+        for data in msgspec.structs.astuple(message):
+            if type(data) is bytes:
+                for node in receivers:
+                    if self.links[node].is_up:
+                        self.links[node].repeats.record(data)
 
     def set_faults(self, faults: FaultLayer | None) -> None:
         """Install or remove the fault layer, and immediately send the messages that the previous one delayed."""
@@ -167,7 +181,7 @@ class PeerManager:
     def accept_peer(self, connection: FrameConnection, hello: PeerHello) -> PeerStream | None:
         """Complete a peer's handshake and return its stream, or reject the connection and return None."""
         node = hello.sender
-        rejection = self.local_node.check_peer(hello, connection.principal)
+        rejection = self.local_node.check_peer(hello, connection.principal) or self._check_address(hello)
         if self._is_stopped:
             connection.abort()
             return None
@@ -194,8 +208,25 @@ class PeerManager:
         self.streams[node] = stream
         # Replies travel on the outbound link, which may be backing off for up to a second after the peer's crash.
         # Redial now so that replies, such as those to pre-votes, are not dropped.
-        self.links[node].redial_now()
+        self._sender_addresses[node] = hello.address
+        link = self.links[node]
+        link.redial_now(next(address for address in link.addresses if str(address) == hello.address))
         return stream
+
+    def _check_address(self, hello: PeerHello) -> HandshakeRejected | None:
+        """Reject a copy of a member, which has the member's certificate but runs at another address."""
+        node, stream = hello.sender, self.streams.get(hello.sender)
+        known = [str(address) for address in self.links[node].addresses]
+        if hello.address not in known:
+            return HandshakeRejected(
+                "settings",
+                f"node {node} has the address {escape_control_chars(hello.address)}, but node {self.local_node.node} "
+                f"expects {' or '.join(known)}; restart all nodes with the same addresses, or run `paxosctl member "
+                "apply`",
+            )
+        if stream is not None and stream.connection.is_open and self._sender_addresses[node] != hello.address:
+            return HandshakeRejected("node", f"node {node} is already running at {self._sender_addresses[node]}")
+        return None
 
     def take_newer_hello(self) -> PeerHello | None:
         """Return the latest authenticated handshake from a newer epoch since the last call, if any."""

@@ -62,7 +62,7 @@ from paxos_twisted.storage.backup import BackupHeader, stream_backup
 log = Logger()
 
 PROPOSAL_TIMEOUT_S: Final = 1.5
-"""Maximum time to wait for a proposal to be decided. It is shorter than the admin client's timeout."""
+"""Maximum time, beyond two round trips, to wait for a decision. It is shorter than the admin client's timeout."""
 
 BACKUP_BARRIER_TIMEOUT_S: Final = 10.0
 """Maximum time to wait for the command that precedes an EPaxos backup. It is shorter than the download timeout."""
@@ -422,6 +422,7 @@ class AdminApi:
             stop_waiting()
             raise ProposalTimeoutError(f"proposal timed out on node {node} and may still be decided; retry", 504)
 
+        timeout_s += 2 * self._inputs.driver.engine.links.quorum_round_trip_ms() / 1000
         result.addTimeout(timeout_s, cast(Any, self._clock), on_timeout)
 
     def _require_running(self, params: dict[str, Any], *, allow_stale: bool = False) -> NodeComponents:

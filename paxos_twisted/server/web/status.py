@@ -85,7 +85,7 @@ class NodeStatusProvider:
                 "adu": NO_SLOT,
                 **peers.get(str(peer), {}),
                 "up": peer in driver.status.established_peers,
-                "rtt_ms": link.rtt_ms(),
+                "rtt_ms": link.sample().rtt_ms,
                 "dropped": sum(link.dropped.values()),
                 "error": link.connect_error,
                 "connection_refused": link.is_refused,

@@ -91,6 +91,13 @@ def test_lost_disk_is_replaced(run: Run) -> None:
         assert run("./paxoslab", "ssh", name, "systemctl is-active paxosnode@virtual").strip() == "active"
 
 
+def test_all_nodes_move_after_a_replacement(run: Run) -> None:
+    for args, port in (("-e", "cluster_base_port=9400"), 9401), ((), 7101):
+        run(*playbook("deploy", "--skip-tags", "monitoring", "-e", "deploy_stop_all=yes", *args))
+        command = "sudo paxosctl --config /etc/paxosnode-virtual/cluster.yml --output json member list"
+        assert run("./paxoslab", "ssh", "node1", command).count(f":{port}") == 3
+
+
 @pytest.mark.usefixtures("background_deposits")
 def test_cluster_scales_under_load(run: Run) -> None:
     """The playbook checks the client history."""

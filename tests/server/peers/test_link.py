@@ -13,7 +13,16 @@ from paxos_twisted.common.resolver import NameResolutionError
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.handshake import HandshakeRejected, PeerHello, PeerWelcome
 from paxos_twisted.server.peers.link import LinkPhase, PeerLink
-from tests.server.helpers import NODE_2, FakeTransport, ServerHarness, accept, encode, heartbeat
+from tests.server.helpers import (
+    NODE_2,
+    FakeTransport,
+    ServerHarness,
+    accept,
+    encode,
+    heartbeat,
+    read_handshake,
+    rejection_reason,
+)
 
 UP, LOST, REFUSED = (NODE_2, LinkState.UP), (NODE_2, LinkState.LOST), (NODE_2, LinkState.REFUSED)
 
@@ -321,3 +330,41 @@ def test_stopped_link_neither_reports_nor_redials(phase: LinkPhase) -> None:
     harness.advance(60)
     assert (harness.reported_states, harness.attempts) == (reported_states, attempts)
     assert not harness.server.clock.getDelayedCalls()
+
+
+# A peer that the configuration file has moved
+
+
+@pytest.fixture
+def moved(monkeypatch: pytest.MonkeyPatch) -> LinkHarness:
+    monkeypatch.setattr(ServerHarness, "peer_hosts", ("127.0.0.1", "10.0.0.2"))
+    return LinkHarness()
+
+
+def test_addresses_alternate_until_one_works(moved: LinkHarness) -> None:
+    hosts = []
+    for _ in range(3):
+        hosts.append(moved.link.address.host)
+        moved.fail(TCPTimedOutError())
+        moved.advance(REDIAL_MAX_S)
+    assert hosts == ["127.0.0.1", "10.0.0.2", "127.0.0.1"]
+    moved.bring_up().disconnect()
+    moved.advance(REDIAL_MAX_S)
+    assert (moved.link.address.host, moved.link.phase) == ("10.0.0.2", LinkPhase.DIALING)
+
+
+def test_link_follows_the_member_that_dials(moved: LinkHarness) -> None:
+    """A replacement with the same ID accepts connections, but does not dial."""
+    replacement = moved.bring_up()
+    moved.server.accept_peer(address="10.0.0.2:7102")
+    replacement.disconnect()
+    moved.advance(0)
+    assert (moved.link.address.host, moved.link.phase) == ("10.0.0.2", LinkPhase.DIALING)
+
+
+def test_copy_of_a_member_is_rejected(moved: LinkHarness) -> None:
+    assert rejection_reason(moved.server.accept_peer(address="10.0.0.9:7102")) == "settings"
+    original = moved.server.accept_peer()
+    assert rejection_reason(moved.server.accept_peer(address="10.0.0.2:7102")) == "node"
+    original.disconnect()
+    assert isinstance(read_handshake(moved.server.accept_peer(address="10.0.0.2:7102")).reply, PeerWelcome)

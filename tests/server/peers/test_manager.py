@@ -70,6 +70,15 @@ def test_messages_are_counted_by_peer_and_type() -> None:
     assert counts == {NODE_2: {"Accept": 1, "Learn": 1}, NODE_3: {"Accept": 1}}
 
 
+def test_repeated_commands_and_queued_output_are_measured() -> None:
+    server, _, _ = make_linked_server()
+    for receivers, values in ((NODE_2,), b"a"), ((NODE_2,), b"b"), ((NODE_2, NODE_3), b"a"):
+        server.links.send(receivers, accept(NODE_1, values=values * 5000))
+    links = server.links.links.values()
+    assert [link.repeats.total_bytes for link in links] == [5000, 0]
+    assert [link.sample().queued_bytes // 5000 for link in links] == [3, 1]
+
+
 def test_counters_exist_for_all_message_types() -> None:
     server = ServerHarness()
     names = {kind.__name__ for kind in server.links.message_types}

@@ -40,25 +40,6 @@
   when: cluster_plan.is_partial and cluster_found | changes_members(cluster_config_content)
   run_once: true
 
-- name: Check whether half or more of the node addresses can change
-  when: cluster_found | moves_half(cluster_config_content, cluster_new_ids)
-  run_once: true
-  block:
-    - name: Query the membership epoch
-      ansible.builtin.command:
-        argv: ["{{ cluster_bin }}/paxosctl", --config, "{{ cluster_node_config }}", --output, json, member, list]
-      register: cluster_members
-      changed_when: false
-      failed_when: false
-      check_mode: false
-
-    - name: Reject the new addresses if the membership has ever changed
-      ansible.builtin.fail:
-        msg: >-
-          The addresses of half or more of the nodes would change, which is only possible before the first membership change.
-          No changes were made. Move one node at a time, or restore a backup into a new cluster.
-      when: (cluster_members.stdout | default('{}', true) | from_json).epoch | default(0) > 0
-
 - name: Check that the nodes trust the controller's CA
   ansible.builtin.assert:
     that: cluster_others | length == 0 or deploy_stop_all | default(false) | bool
