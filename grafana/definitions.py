@@ -93,6 +93,7 @@ NODE: Final = DashboardSpec(
         collapsed_section(
             "Peer network",
             panel_row(8, (8, p.PEER_RTT), (8, p.TRAFFIC), (8, p.MESSAGES)),
+            panel_row(8, (12, p.LINK_QUEUES), (12, p.RETRANSMISSIONS)),
             panel_row(8, (12, p.DROPPED), (12, p.REJECTED)),
         ),
         collapsed_section("Python runtime", panel_row(8, (12, p.GC_RATE), (12, p.OPEN_FILES))),

@@ -300,6 +300,10 @@ CHANGES_BY_CAUSE: Final = event_count("paxos_leader_changes_total", "cause", "{{
 
 LINKS: Final = interval_minimum(f"paxos_peer_up{{{NODES}}}", "{{node}} to {{peer}}", "node, peer")
 PEER_RTT: Final = quantile(0.99, "paxos_peer_rtt_seconds", "node, peer", "{{node}} to {{peer}}")
+LINK_QUEUES: Final = Query(f"max by (node, peer) (paxos_peer_queued_bytes{{{NODES}}})", "{{node}} to {{peer}}")
+RETRANSMISSIONS: Final = rate(
+    "paxos_peer_retransmitted_bytes_total", "node, peer, layer", "{{node}} to {{peer}}, {{layer}}"
+)
 BYTES: Final = rate("paxos_network_bytes_total", "node, direction", "node {{node}} {{direction}}")
 MESSAGES: Final = rate("paxos_messages_sent_total", "type", "{{type}}", hide_zero=True)
 DROPPED: Final = rate("paxos_messages_dropped_total", "reason", "{{reason}}")

@@ -33,6 +33,7 @@ from prometheus.thresholds import (
     LAG_SLOTS,
     LATENCY_S,
     LEADER_CHANGES_MARGIN,
+    LINK_QUEUE_BYTES,
     REACTOR_LAG_S,
     STATE_QUOTA_SHARE,
     VERIFICATION_AGE_S,
@@ -150,6 +151,17 @@ and on (cluster, node) up{{job="{JOB}"}}""",
         description=(
             "Processes on the host wait for a CPU, for memory or for I/O. Requests and failovers are slower, and the "
             "node may be suspected although it has not failed. This alert requires node-exporter."
+        ),
+    ),
+    AlertRule(
+        name="PaxosPeerLinkSaturated",
+        severity="warning",
+        expr=f"max by (cluster, node, peer) (avg_over_time(paxos_peer_queued_bytes[20s])) > {LINK_QUEUE_BYTES}",
+        for_duration="1m",
+        summary=f"{NODE} has {{{{ $value | humanize1024 }}}}B queued for node {{{{ $labels.peer }}}}",
+        description=(
+            "The link cannot carry the writes or a catch-up. Votes wait behind the queue, so commits are slow if "
+            "they need this peer."
         ),
     ),
     AlertRule(

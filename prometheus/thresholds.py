@@ -40,6 +40,9 @@ HOST_CPU_SHARE: Final = SATURATED_CPU_SHARE
 HOST_PRESSURE_SHARE: Final = 0.5
 """The share of time for which some process may wait for a CPU, for memory or for I/O before a host is saturated."""
 
+LINK_QUEUE_BYTES: Final = 256 * 1024
+"""The mean send queue at which a peer link counts as saturated. It delays votes by 0.4 s at 5 Mbit/s."""
+
 LAG_SLOTS: Final = 50_000
 """The replica lag threshold, half of the default snapshot interval.
 

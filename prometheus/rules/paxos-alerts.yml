@@ -103,6 +103,16 @@ groups:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} runs on a saturated host"
           description: "Processes on the host wait for a CPU, for memory or for I/O. Requests and failovers are slower, and the node may be suspected although it has not failed. This alert requires node-exporter."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoshostsaturated"
+      - alert: PaxosPeerLinkSaturated
+        expr: |-
+          max by (cluster, node, peer) (avg_over_time(paxos_peer_queued_bytes[20s])) > 262144
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has {{ $value | humanize1024 }}B queued for node {{ $labels.peer }}"
+          description: "The link cannot carry the writes or a catch-up. Votes wait behind the queue, so commits are slow if they need this peer."
+          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxospeerlinksaturated"
       - alert: PaxosReplicaLagging
         expr: |-
           node:paxos_applied_slot:lag > 50000

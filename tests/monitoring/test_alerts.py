@@ -115,6 +115,13 @@ def lag(slots: int) -> Callable[[SyntheticCluster], None]:
     return lambda cluster: cluster.set("paxos_applied_slot", lambda second: 1000 * second - slots, 60, node=2)
 
 
+def queue(stop: int | None = None) -> Callable[[SyntheticCluster], None]:
+    """Return a queue that is empty for a moment between two messages."""
+    return lambda cluster: cluster.set(
+        "paxos_peer_queued_bytes", lambda second: 2**20 * bool(second % 4), 60, stop, node=2, peer=3
+    )
+
+
 def transient_lag(cluster: SyntheticCluster) -> None:
     cluster.set("paxos_applied_slot", lambda second: 1000 * second - 2 * LAG_SLOTS, 60, 85, node=2)
 
@@ -243,6 +250,12 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         [firing("PaxosReplicaLagging", f"Node 2 of cluster lab is {LAG_SLOTS + 1} slots behind", **NODE_2)],
     ),
     (
+        "saturated link",
+        queue(),
+        160,
+        [firing("PaxosPeerLinkSaturated", "Node 2 of cluster lab has 768kiB queued for node 3", peer="3", **NODE_2)],
+    ),
+    (
         "diverged state",
         diverged,
         62,
@@ -345,6 +358,7 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
     ),
     ("lag at the threshold", ("PaxosReplicaLagging",), lag(LAG_SLOTS), range(60, 180, 20)),
     ("a node catches up within half a minute", ("PaxosReplicaLagging",), transient_lag, range(60, 180, 5)),
+    ("a link is busy for half a minute", ("PaxosPeerLinkSaturated",), queue(stop=90), range(60, 180, 5)),
     ("states were compared and equal", ("PaxosStateDiverged",), healthy, (170,)),
     ("etcd calls fail briefly", ("PaxosEtcdCallsFailing",), etcd_errors("Unavailable", stop=30), (50, 100)),
     ("etcd locks are contended", ("PaxosEtcdCallsFailing",), etcd_errors("DeadlineExceeded", "Lock"), (100,)),

@@ -22,7 +22,7 @@ EXPECTED_ALERTS = """
 PaxosNoLeader PaxosQuorumLost PaxosNodeDown PaxosLeaderFlapping PaxosCommitStalled PaxosClientLatencyHigh
 PaxosFsyncSlow PaxosReactorBlocked PaxosReplicaLagging PaxosStateDiverged PaxosDiskNearlyFull PaxosClockSkew
 PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUnverified PaxosStateNearlyFull
-PaxosEtcdCallsFailing PaxosHostSaturated
+PaxosEtcdCallsFailing PaxosHostSaturated PaxosPeerLinkSaturated
 """
 
 
