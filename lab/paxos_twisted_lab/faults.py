@@ -14,6 +14,7 @@ STOP: Final = "stop"
 PAUSE: Final = "pause"
 PARTITION: Final = "partition"
 PACKET_LOSS: Final = "packet-loss"
+BANDWIDTH_LIMIT: Final = "bandwidth-limit"
 MESSAGE_FAULT: Final = "messages"
 LEADER_TRANSFER: Final = "leader-transfer"
 DISK_LOSS: Final = "disk-loss"
@@ -47,6 +48,7 @@ class Fault(msgspec.Struct, frozen=True):
     | `PAUSE` | The process is suspended, and its connections stay open. | |
     | `PARTITION` | The node is isolated. | `direction`: `in` or `out` for a one-way partition |
     | `PACKET_LOSS` | Packets to and from the node are dropped. | `lost`: packets per thousand |
+    | `BANDWIDTH_LIMIT` | Packets above a rate are dropped in each direction. | `kbytes_per_s`: the rate |
     | `MESSAGE_FAULT` | Peer messages are dropped or delayed. | `rules`: see `paxos_twisted.server.peers.faults` |
     | `LEADER_TRANSFER` | The node transfers leadership. | |
     | `DISK_LOSS` | The node crashes, loses its data and is replaced. | |
@@ -121,6 +123,7 @@ FAULTS: Final[Mapping[str, FaultSpec]] = {
     "partition-leader-inbound": FaultSpec(PARTITION, LEADER, "drop inbound messages", options={"direction": "in"}),
     "partition-leader-outbound": FaultSpec(PARTITION, LEADER, "drop outbound messages", options={"direction": "out"}),
     "packet-loss": FaultSpec(PACKET_LOSS, ALL, "drop 5% of packets", options={"lost": 50}),
+    "limited-bandwidth": FaultSpec(BANDWIDTH_LIMIT, FOLLOWER, "limit to 1 Mbit/s", options={"kbytes_per_s": 122}),
     "slow-links": FaultSpec(
         MESSAGE_FAULT, ALL, "delay messages by 20 to 30 ms", options={"rules": ["*->* delay=20ms jitter=10ms"]}
     ),

@@ -84,6 +84,12 @@ SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
     "follower-partitioned": ScenarioSpec("A follower is partitioned in both directions", "partition-follower"),
     "packet-loss": ScenarioSpec("All nodes lose 5% of packets", "packet-loss", (0, 1), hold_s=3.0),
     "slow-links": ScenarioSpec("Every message between nodes takes 20 to 30 ms", "slow-links", hold_s=3.0),
+    "limited-bandwidth": ScenarioSpec(
+        "A follower's link is limited to 1 Mbit/s",
+        "limited-bandwidth",
+        hold_s=5.0,
+        load={"clients": 16, "think_s": 0.005},
+    ),
     "disk-full": ScenarioSpec("The leader's disk is full", "disk-full-leader", (1, 1)),
     "all-killed": ScenarioSpec("All processes are killed at the same time", "kill-all", None),
     "leaders-killed-in-a-row": ScenarioSpec(

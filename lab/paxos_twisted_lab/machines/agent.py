@@ -100,8 +100,7 @@ class Host:
             self._fill_disk()
         else:  # Filter only the cluster's ports, so that SSH and other clusters stay reachable.
             hooks = {"both": ["input", "output"], "in": ["input"], "out": ["output"]}[options.get("direction", "both")]
-            ruleset = build_ruleset(self._table, hooks, options["ports"], int(options.get("lost", 1000)))
-            run("nft", "--file", "-", text=ruleset)
+            run("nft", "--file", "-", text=build_ruleset(self._table, hooks, options))
 
     def wait_exited(self, kind: str) -> None:
         """Wait until a killed or stopped node is reported as down. Until then, a start request has no effect."""
@@ -191,14 +190,18 @@ def count_deployed_nodes() -> int:
     return sum("PAXOS_DEPLOYMENT" in (process.info["environ"] or {}) for process in psutil.process_iter(["environ"]))
 
 
-def build_ruleset(table: str, hooks: Sequence[str], ports: Sequence[int], loss_per_mille: int) -> str:
-    """Build an nftables ruleset that drops `loss_per_mille` of every 1,000 packets on the given ports."""
-    port_list = ", ".join(str(int(port)) for port in ports)
-    sampling = f"numgen random mod 1000 < {loss_per_mille} " if loss_per_mille < 1000 else ""
+def build_ruleset(table: str, hooks: Sequence[str], options: Mapping[str, Any]) -> str:
+    """Build an nftables ruleset that drops the packets on `options["ports"]`: all, a share, or those above a rate."""
+    port_list, condition = ", ".join(str(int(port)) for port in options["ports"]), ""
+    if "lost" in options:
+        condition = f"numgen random mod 1000 < {int(options['lost'])} "
+    elif "kbytes_per_s" in options:
+        condition = f"limit rate over {int(options['kbytes_per_s'])} kbytes/second "
     lines = [f"table inet {table} {{"]
     for hook in hooks:
+        lines += [f"chain {hook}_fault {{", f"{condition}drop", "}"]
         lines += [f"chain {hook} {{", f"type filter hook {hook} priority -300"]
-        lines += [f"tcp {port_field} {{ {port_list} }} {sampling}drop" for port_field in ("dport", "sport")] + ["}"]
+        lines += [f"tcp {field} {{ {port_list} }} goto {hook}_fault" for field in ("dport", "sport")] + ["}"]
     return "\n".join([*lines, "}"]) + "\n"
 
 

@@ -26,6 +26,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, load
 from paxos_twisted_lab.backend import ClusterError, RemoteHistory
 from paxos_twisted_lab.faults import (
+    BANDWIDTH_LIMIT,
     DISK_FULL,
     LEADER_TRANSFER,
     MESSAGE_FAULT,
@@ -164,7 +165,7 @@ class RemoteBackend(LiveBackend):
 
     def unsupported_reason(self, fault: Fault) -> str:
         hosts = [agent.host_info for agent in self._agents.values()]
-        if fault.kind in (POWER_LOSS, DISK_FULL) and not all(host["is_root"] for host in hosts):
+        if fault.kind in (POWER_LOSS, DISK_FULL, BANDWIDTH_LIMIT) and not all(host["is_root"] for host in hosts):
             return "this fault requires root, and the cluster was deployed without it"
         if fault.kind == POWER_LOSS and any(host["node_count"] > 1 for host in hosts):
             return "a power loss would also affect another cluster on these hosts"
@@ -174,6 +175,8 @@ class RemoteBackend(LiveBackend):
             return "a power loss could break the SSH tunnel, which ends on a node's host"
         if fault.kind == DISK_FULL and not all(host["has_small_disk"] for host in hosts):
             return "filling a disk requires a small, dedicated data file system on every node"
+        if fault.kind == BANDWIDTH_LIMIT:
+            return "" if self._can_filter else "limiting a link requires nftables, and no SSH tunnel through a node"
         supported = (*UNRESPONSIVE_FAULTS, PARTITION, PACKET_LOSS, DISK_FULL, MESSAGE_FAULT, LEADER_TRANSFER)
         return "" if fault.kind in supported else f"the remote backend does not support the fault {fault.kind!r}"
 

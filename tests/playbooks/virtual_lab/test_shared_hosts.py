@@ -245,8 +245,8 @@ def test_one_group_fails_over_maintains_and_destroys_while_the_other_works(run: 
     with bob.undisturbed("/home/bob/"):
         results = ann.run_failover_test("all")
         skipped = {name for name in SCENARIOS if results[name]["verdict"] == "skipped"}
-        assert skipped == {"disk-full", "power-loss", "leaders-killed-in-a-row"}
-        assert all("requires root" in str(results[name]) for name in ("disk-full", "power-loss"))
+        assert skipped == {"limited-bandwidth", "disk-full", "power-loss", "leaders-killed-in-a-row"}
+        assert all("requires root" in str(results[name]) for name in ("limited-bandwidth", "disk-full", "power-loss"))
         assert "none failed" in ann.play("upgrade", "-e", "cluster_alpha=4096")
         assert "the second cluster has the same state" in " ".join(ann.play("backup").split())
         ann.play("destroy", "-e", "confirm=lab")
