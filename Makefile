@@ -36,7 +36,7 @@ INSTALL_LOCKED := $(PIP) install --quiet --no-deps --require-hashes
 # Many containers set this variable, which makes every process recompile its modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help setup lock audit hooks demo test lint sim mutants golden soak endurance power-loss disk-faults bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
+.PHONY: help setup lock audit hooks demo test lint sim mutants golden soak endurance power-loss disk-faults slow-links bench bench-goals bench-engines fuzz docs screenshots gallery wheel clean
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
@@ -215,6 +215,9 @@ power-loss: $(READY) ## discard all nodes' unsynced data under load and check ev
 
 disk-faults: $(DEV) ## damage the files of killed nodes and check that no loss goes unnoticed (FAULTS=5000)
 	@$(BIN)/python -m tests.integration.disk_faults $(FAULTS)
+
+slow-links: $(DEV) ## fail over and catch up on links of 5 and 100 Mbit/s with round trips of up to 400 ms (needs root; half an hour)
+	@$(BIN)/python -u -m tests.integration.slow_links
 
 bench: $(VENV)/.bench $(VENV)/.etcd $(ETCD) $(ETCD_BENCHMARK) $(VENV)/.peers ## compare with etcd, ZooKeeper and PySyncObj (an hour; smoke run: BENCH=--quick)
 	@$(BIN)/python -m benchmarks run $(BENCH)

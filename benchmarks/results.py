@@ -21,6 +21,8 @@ METRIC_LABELS: Final = {
     "written_kb": "Disk writes (KB/request)",
     "rss_mib": "Peak memory per node (MiB)",
     "restart_s": "Restart (s)",
+    "round_trips": "Median latency (round trips)",
+    "bytes_per_byte": "Bytes received per byte",
     "outage_ms": "Outage (ms)",
     "cpu_percent": "CPU per node (% of a core)",
     "elapsed_ms": "Time (ms)",

@@ -71,7 +71,9 @@ def _make_command(plans: Mapping[str, Plan], default_output: str, summary: str) 
 
 
 run_comparison = _make_command(
-    dict.fromkeys(("capacity", "python", "etcd-api", "failover", "latency", "state"), Plan()),
+    dict.fromkeys(
+        ("capacity", "python", "etcd-api", "failover", "latency", "state", "sites", "slow-link", "slow-disk"), Plan()
+    ),
     "build/bench",
     "Compare Paxos-Twisted with etcd, ZooKeeper and PySyncObj.",
 )

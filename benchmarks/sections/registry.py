@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from benchmarks import fairness
 from benchmarks.runner import Runner
-from benchmarks.sections import clients, etcd_api, failover, light_use, servers
+from benchmarks.sections import clients, etcd_api, failover, light_use, links, servers
 
 
 class Section(NamedTuple):
@@ -77,6 +77,30 @@ SECTIONS: Final = {
         "Keys of 256 bytes",
         ("rate", "p99_ms", "server_us", "written_kb", "rss_mib", "restart_s"),
         curves=("rate", "server_us", "rss_mib", "restart_s"),
+    ),
+    "sites": Section(
+        links.run_sites,
+        "Three sites",
+        f"The nodes are {links.ROUND_TRIP_MS} ms apart, and each client is beside its node. Requests overlap. The "
+        "concurrent writes go to the other follower.",
+        "Request",
+        ("round_trips", "p50_ms", "p99_ms"),
+        bars="round_trips",
+    ),
+    "slow-link": Section(
+        links.run_slow_link,
+        "A slow link",
+        "A follower restarts after it has missed writes. The time includes its startup, and the bytes include headers.",
+        "Missed data",
+        ("restart_s", "bytes_per_byte"),
+    ),
+    "slow-disk": Section(
+        links.run_slow_disk,
+        "A slow disk",
+        f"`strace` delays each `fsync` by {links.FSYNC_DELAY_MS} ms, which may burden the systems unequally.",
+        "Writers",
+        CLIENT_METRICS,
+        bars="rate",
     ),
     "deposit": Section(
         light_use.run_deposit,

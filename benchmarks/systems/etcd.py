@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from benchmarks.compiled import ByteArray
-from benchmarks.systems.daemons import PINNED_DIR, format_address
+from benchmarks.systems.daemons import PINNED_DIR
 from benchmarks.systems.grpc import GET_HEADERS, PUT_HEADERS, GrpcSession, encode_put, encode_range, pack_call
 from benchmarks.systems.system import HEARTBEATS_PER_TIMEOUT, Address, WireSystem
 from paxos_twisted.security.identity import load_credentials
@@ -77,16 +77,12 @@ class Etcd(WireSystem):
                 f"--election-timeout={self.timeout_ms}",
                 f"--heartbeat-interval={self.timeout_ms // HEARTBEATS_PER_TIMEOUT}",
             ]
-        client, peer = (
-            f"{self._scheme}://{format_address(ports, node)}" for ports in (self._client_ports, self._peer_ports)
-        )
-        initial_cluster = ",".join(
-            f"n{i}={self._scheme}://{format_address(self._peer_ports, i)}" for i in self._peer_ports
-        )
+        client, peer = (self._format_url(ports, node) for ports in (self._client_ports, self._peer_ports))
+        initial_cluster = ",".join(f"n{i}={self._format_url(self._peer_ports, i)}" for i in self._peer_ports)
         self._daemons.start(
             node,
             [
-                str(_find_executable()),
+                *self.hosts.wrap(node, [str(_find_executable())]),
                 *("--name", f"n{node}", "--data-dir", str(self._directory / f"n{node}")),
                 *("--listen-client-urls", client, "--advertise-client-urls", client),
                 *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
@@ -102,6 +98,9 @@ class Etcd(WireSystem):
             ],
         )
 
+    def _format_url(self, ports: dict[int, int], node: int) -> str:
+        return f"{self._scheme}://{self.hosts.get_address(node)}:{ports[node]}"
+
     def _wait_ready(self) -> None:
         for node in self._client_ports:
             self._daemons.wait_for(partial(self._probe_health, node), f"etcd node {node} is not healthy")
@@ -110,7 +109,7 @@ class Etcd(WireSystem):
         return self._daemons.wait_for(self._find_leader, "etcd has no leader")
 
     def addresses(self) -> dict[int, Address]:
-        return {node: ("127.0.0.1", port) for node, port in self._client_ports.items()}
+        return {node: (self.hosts.get_address(node), port) for node, port in self._client_ports.items()}
 
     def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> GrpcSession:
         return GrpcSession(address, timeout_s, bodies, first_body, self.certificate if self._tls else None)
@@ -134,7 +133,7 @@ class Etcd(WireSystem):
         return None
 
     def _request(self, node: int, method: str, path: str) -> dict[str, Any] | None:
-        connection = http.client.HTTPConnection("127.0.0.1", self._client_ports[node], timeout=5)
+        connection = http.client.HTTPConnection(*self.addresses()[node], timeout=5)
         if self._tls:
             tls = load_credentials(self.certificate).client_context
             connection = http.client.HTTPSConnection(connection.host, connection.port, timeout=5, context=tls)

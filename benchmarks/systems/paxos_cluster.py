@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
+import yaml
 
 from benchmarks.compiled import ByteArray
 from benchmarks.load import REQUEST_TIMEOUT_S, Load, connect, disconnect, run
@@ -19,6 +20,7 @@ from benchmarks.systems.system import CLUSTER, HEARTBEATS_PER_TIMEOUT, Address, 
 from paxos_twisted.admin.admin_client import AdminClient, fetch_statuses, find_leader
 from paxos_twisted.apps.kv.state_machine import Get, Put
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.local.cluster import LocalCluster
 
@@ -44,6 +46,7 @@ class PaxosTwisted(WireSystem):
         nodes: The number of nodes.
         timeout_ms: The failure detector's timeout, or None for the default.
         baseline: Another checkout, whose `.venv` creates and runs the nodes. It must use the same client protocol.
+        engine: The consensus engine.
         application: The application. The load generator supports only "kv".
         config: Extra YAML for the cluster configuration.
     """
@@ -59,6 +62,7 @@ class PaxosTwisted(WireSystem):
         timeout_ms: int | None = None,
         *,
         baseline: Path | None = None,
+        engine: str = "multipaxos",
         application: str = "kv",
         config: str = "",
     ) -> None:
@@ -75,6 +79,7 @@ class PaxosTwisted(WireSystem):
         self._options = {
             "name": CLUSTER,
             "nodes": nodes,
+            "engine": engine,
             "application": application,
             "extra_config": config,
         }
@@ -132,12 +137,19 @@ class PaxosTwisted(WireSystem):
 
     def _prepare(self) -> Iterable[int]:
         run_program([*self.python, "-c", CREATE_CLUSTER, str(self._directory), json.dumps(self._options)])
+        path = LocalCluster(self._directory).config_path
+        document = yaml.safe_load(path.read_text(encoding="utf-8"))
+        for entry in document["nodes"]:
+            for key in entry.keys() & {"address", "http", "etcd"}:
+                entry[key] = entry[key].replace("127.0.0.1", self.hosts.get_address(entry["id"]))
+        path.write_text(yaml.safe_dump(document), encoding="utf-8")
         self.cluster = LocalCluster(self._directory)
+        ensure_certificates(self.cluster.config)
         return self.cluster.members
 
     def _start(self, node: int) -> None:
         options = ["--config", str(self.cluster.config_path), "--node-id", str(node)]
-        self._daemons.start(node, [*self.python, "-m", "paxos_twisted.server", *options])
+        self._daemons.start(node, self.hosts.wrap(node, [*self.python, "-m", "paxos_twisted.server", *options]))
 
     def _wait_ready(self) -> None:
         for node in self.cluster.members:

@@ -10,6 +10,7 @@ from signal import Signals
 from typing import ClassVar
 
 from benchmarks.compiled import ByteArray, pack_ragged
+from benchmarks.hosts import Hosts
 from benchmarks.load import KEY_COUNT, REQUEST_TIMEOUT_S, VALUE_BYTES, Load, Session, connect, disconnect, run, run_load
 from benchmarks.sample import Sample
 from benchmarks.systems.daemons import Daemons
@@ -47,6 +48,8 @@ class System(ABC):
         self._directory = Path()
         self._daemons = Daemons(self._directory)
         self.nodes = nodes
+        self.hosts = Hosts()
+        """Where the nodes run. Only etcd and Paxos-Twisted support other hosts, which must be set before `start`."""
 
     @classmethod
     @abstractmethod
@@ -83,11 +86,16 @@ class System(ABC):
         Raises:
             ClusterError: The nodes did not become ready.
         """
+        started = self.launch(node)
+        self._wait_ready()
+        return time.monotonic() - started
+
+    def launch(self, node: int) -> float:
+        """Kill a node, start it again without waiting for it, and return the monotonic time of its launch."""
         self._daemons.kill(node)
         started = time.monotonic()
         self._start(node)
-        self._wait_ready()
-        return time.monotonic() - started
+        return started
 
     def send_signal(self, node: int, signal: Signals) -> None:
         """Send a signal to a node."""
@@ -212,7 +220,7 @@ class WireSystem(System):
         return lambda: self.dial(address, REQUEST_TIMEOUT_S, bodies, next(positions))
 
     def _issue_certificates(self, nodes: Iterable[int]) -> None:
-        issue_certificates(self.cert_dir, CLUSTER, {node: ["127.0.0.1"] for node in nodes})
+        issue_certificates(self.cert_dir, CLUSTER, {node: [self.hosts.get_address(node)] for node in nodes})
 
 
 def format_key(index: int) -> str:
