@@ -133,6 +133,13 @@ class VirtualHosts(Hosts):
             with _enter_namespace(self._namespaces[node]):
                 _run(f"tc qdisc replace dev peers {queue}")
 
+    def set_mtu(self, size: int, node: int) -> None:
+        """Make the switch silently drop larger packets for a host, which does not know about it."""
+        _run(f"ip link set peer{node} mtu {size}")
+        for namespace in self._namespaces.values():
+            with _enter_namespace(namespace):
+                _run("ip link set peers gso_max_segs 1")  # The switch would let aggregated packets through.
+
     def count_received_bytes(self, node: int) -> int:
         """Return the size of all packets that a host has received from its peers, including their headers."""
         lines = Path("/proc/thread-self/net/dev").read_text(encoding="ascii").splitlines()[2:]

@@ -2,8 +2,11 @@
 # mypy: disallow-untyped-calls=False
 
 import errno
+import socket
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, cast
 
 from twisted.internet import tcp
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
@@ -21,6 +24,9 @@ from paxos_twisted.transport.dial import Connector, HostnameConnector
 from paxos_twisted.transport.interfaces import IReactor
 from paxos_twisted.transport.tls import TlsClientFactory
 from paxos_twisted.transport.write_through import WriteThroughFactory
+
+SMALL_SEGMENT_BYTES: Final = 1220
+"""The TCP segment size for the minimum MTU of IPv6."""
 
 ENDPOINT_TIMEOUT_S: Final = 30.0
 """Fallback connection timeout. Callers normally cancel the attempt sooner."""
@@ -75,14 +81,24 @@ class SocketFactory:
             raise unavailable_error
         return ports[0] if len(ports) == 1 else _MultiPort(ports)
 
-    def connect(self, address: Address, factory: Any, timeout_s: float = DIAL_TIMEOUT_S) -> Connector:
-        """Start connecting to `address`, and report the outcome to the `ClientFactory`."""
-        if address.is_numeric:
-            return self._connect(address.host, address.port, factory, timeout_s)
-        return HostnameConnector(self._reactor, self._connect, address, factory, timeout_s)
+    def connect(
+        self, address: Address, factory: Any, timeout_s: float = DIAL_TIMEOUT_S, *, small_segments: bool = False
+    ) -> Connector:
+        """Start connecting to `address`, and report the outcome to the `ClientFactory`.
 
-    def _connect(self, host: str, port: int, factory: Any, timeout_s: float) -> IConnector:
-        return self._reactor.connectTCP(host, port, WriteThroughFactory(factory), timeout_s)
+        With `small_segments`, both directions use packets that fit the MTU of any path.
+        """
+        connect = partial(self._connect, small_segments)
+        if address.is_numeric:
+            return connect(address.host, address.port, factory, timeout_s)
+        return HostnameConnector(self._reactor, connect, address, factory, timeout_s)
+
+    def _connect(self, small_segments: bool, host: str, port: int, factory: Any, timeout_s: float) -> IConnector:
+        connector: Any = self._reactor.connectTCP(host, port, WriteThroughFactory(factory), timeout_s)
+        if small_segments:  # Twisted has created the socket, unless that failed, but connects it in a later turn.
+            with suppress(OSError, AttributeError):
+                connector.transport.getHandle().setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SMALL_SEGMENT_BYTES)
+        return cast(IConnector, connector)
 
 
 @implementer(IStreamClientEndpoint)

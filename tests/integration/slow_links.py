@@ -59,7 +59,7 @@ def run_cell(engine: str, mbit_per_s: int, round_trip_ms: int, missed_bytes: int
     with VirtualHosts(round_trip_ms) as hosts:
         hosts.limit(mbit_per_s)
         system.hosts = hosts
-        with run_system(system, directory), _connect(system) as client:
+        with run_system(system, directory), connect_client(system) as client:
             client.put("light", "before")
             victim = 1 if engine == "epaxos" else system.leader()
             system.send_signal(victim, SIGKILL)
@@ -76,7 +76,7 @@ def run_cell(engine: str, mbit_per_s: int, round_trip_ms: int, missed_bytes: int
             return Result(failover_s, *catch_ups)
 
 
-def _connect(system: PaxosTwisted) -> Any:
+def connect_client(system: PaxosTwisted) -> Any:
     return connect(system.cluster.config_path, identity=system.certificate, timeout=60)
 
 

@@ -159,7 +159,7 @@ class FakeSockets:
     def __init__(self) -> None:
         self.attempts: list[FakeConnector] = []
 
-    def connect(self, address: Address, factory: Any, timeout_s: float = 0.0) -> FakeConnector:
+    def connect(self, address: Address, factory: Any, timeout_s: float = 0.0, **_: Any) -> FakeConnector:
         self.attempts.append(FakeConnector(address, factory))
         return self.attempts[-1]
 

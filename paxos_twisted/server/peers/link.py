@@ -18,6 +18,9 @@ redial thus distinguishes a crash from a broken connection without waiting for t
 
 A peer has two addresses while the configuration file differs from the recorded membership. Either may be the stale one,
 so the link alternates between them until one works.
+
+A connection that breaks although the peer is running may have met a path that silently drops large packets (RFC 2923).
+The next ones therefore use small segments.
 """
 
 import random
@@ -149,6 +152,7 @@ class PeerLink(ClientFactory[Protocol]):
         self._reported_state: LinkState | None = None
         self._attempts = 0  # Dials since the link was last stable.
         self._up_since = 0.0
+        self._may_drop_large_packets = False
         self._timer: IDelayedCall | None = None
         self._connector: Connector | None = None
         self._connection: FrameConnection | None = None
@@ -249,6 +253,7 @@ class PeerLink(ClientFactory[Protocol]):
             return
         is_refused = isinstance(reason.value, ConnectionRefusedError)
         self._record_connect_error(describe_connect_failure(reason), is_refused=is_refused)
+        self._may_drop_large_packets &= not is_refused
         if is_refused and self._reported_state is LinkState.LOST:
             self._report_state(LinkState.REFUSED)
         self._schedule_redial()
@@ -308,6 +313,7 @@ class PeerLink(ClientFactory[Protocol]):
     def on_connection_lost(self) -> None:
         """Report the loss if the link was up, and schedule a redial."""
         was_up = self._stream is not None
+        self._may_drop_large_packets |= not self.rejection_code
         if self.phase is LinkPhase.HANDSHAKING and self._timer is not None:  # This link did not initiate the close.
             if self._connection is not None and self._connection.tls_error:
                 self._record_rejection(self._connection.tls_error)
@@ -341,7 +347,7 @@ class PeerLink(ClientFactory[Protocol]):
         factory: ClientFactory[Protocol] = self
         if self._local_node.identity is not None:
             factory = TlsClientFactory(factory, self._local_node.identity, self.peer)
-        self._connector = self._sockets.connect(self.address, factory)
+        self._connector = self._sockets.connect(self.address, factory, small_segments=self._may_drop_large_packets)
 
     def _schedule_redial(self) -> None:
         self.phase = LinkPhase.WAITING
