@@ -114,11 +114,11 @@ def discover_members(
     options: GlobalOptions, config: Config, apis: dict[NodeId, AdminClient]
 ) -> dict[NodeId, AdminClient]:
     """Return clients for the latest membership known to `apis`, or `apis` if none reports one."""
-    statuses = [status for status in select_current(fetch_statuses(apis)).values() if status.members]
+    statuses = {node: status for node, status in select_current(fetch_statuses(apis)).items() if status.members}
     if not statuses:
         return apis
-    latest = max(statuses, key=lambda status: status.epoch)
-    return {NodeId(member.node): options.api(config, member) for member in latest.last_known_members or latest.members}
+    latest = max(statuses.values(), key=lambda status: status.epoch)
+    return options.member_apis(config, latest.last_known_members or latest.members, statuses)
 
 
 def choose_backup_source(apis: dict[NodeId, AdminClient]) -> AdminClient | None:

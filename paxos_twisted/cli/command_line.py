@@ -20,9 +20,11 @@ from paxos_twisted.admin.admin_client import (
     MemberStatus,
     NodeError,
     NodeRejectedError,
+    NodeStatus,
     load_caller_identity,
     make_admin_clients,
 )
+from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.click_support import output_options
 from paxos_twisted.common.parsing import parse_duration
@@ -144,6 +146,15 @@ class GlobalOptions:
         """Return an admin client for a member, which need not be in the configuration."""
         http = parse_address(member.http) if member.http else None
         return AdminClient(NodeId(member.node), http, self.timeout_s, load_caller_identity(config), config.tunnel)
+
+    def member_apis(self, config: Config, members: list[MemberStatus], statuses: Statuses) -> dict[NodeId, AdminClient]:
+        """Return an admin client for each member. One that has moved is reached at the address in its status."""
+        apis = {}
+        for member in members:
+            status = statuses.get(node := NodeId(member.node))
+            http = status.http if isinstance(status, NodeStatus) and status.storage_id == member.storage_id else ""
+            apis[node] = self.api(config, MemberStatus(node, "", http or member.http))
+        return apis
 
 
 def load_or_exit(path: Path) -> Config:

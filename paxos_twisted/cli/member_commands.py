@@ -410,7 +410,7 @@ def _finalize_upgrade(options: GlobalOptions, config: Config, statuses: Statuses
         )
         fail(f"the members have different application code: {installed}. Upgrade them first. Nothing was changed")
     if common_format > latest.format or version is not None:
-        apis = {NodeId(member.node): options.api(config, member) for member in latest.members}
+        apis = options.member_apis(config, latest.members, statuses)
         _prepare_snapshots(apis, latest, latest.members, deadline)
         _reconfigure(
             config,
@@ -473,14 +473,14 @@ def _apply_membership(
     try:
         while step := _plan_step(config, statuses, nodes, configured_ids):
             latest = _latest_status(statuses)
-            apis = {NodeId(member.node): options.api(config, member) for member in step.running}
+            apis = options.member_apis(config, step.running, statuses)
             _wait_for_learners({node: apis[node] for node in step.joining}, latest, deadline)
             _check_addresses(step.running, latest.members)
             step_apis = {node: apis[node] for member in step.members if (node := NodeId(member.node)) in apis}
             if step.members != step.target:
                 step_ids = ", ".join(map(str, step_apis))
                 click.echo(f"changing the membership to {step_ids} first, so that a majority keeps the data", err=True)
-            leaving = {NodeId(member.node): options.api(config, member) for member in step.leaving}
+            leaving = options.member_apis(config, step.leaving, statuses)
             _prepare_snapshots(leaving | step_apis, latest, step.members, deadline)
             versions = _EpochVersions(latest.format)
             _reconfigure(config, options, statuses, step.members, step.target, len(step_apis), deadline, versions)
@@ -662,8 +662,8 @@ def _reconfigure(
     latest = _latest_status(statuses)
     ranked_members = sorted(latest.members, key=lambda member: -_proposer_rank(statuses.get(NodeId(member.node))))
     # The leader may be a node that is being removed.
-    old_apis = [options.api(config, member) for member in ranked_members]
-    new_apis = {NodeId(member.node): options.api(config, member) for member in target}
+    old_apis = list(options.member_apis(config, ranked_members, statuses).values())
+    new_apis = options.member_apis(config, target, statuses)
     request = {"epoch": latest.epoch, "members": target, **versions._asdict()}
     submitted_s, errors = float("-inf"), list[str]()
     while True:

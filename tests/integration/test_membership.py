@@ -286,7 +286,7 @@ def test_all_members_move_before_and_after_a_reconfiguration(tmp_path: Path, eng
             assert check_output("bankclient", "--config", path, "deposit", 17, 100).endswith(f"balance {balance}\n")
             for status in cluster.statuses().values():
                 assert status.leader_address in cluster.config.addresses.values()
-            maintenance.paxosctl(path, "backup", tmp_path / f"{balance}.backup")
+            maintenance.paxosctl(path, "backup", tmp_path / f"{balance}.backup", "--node", 2)
             maintenance.add_members(cluster)
             cluster.wait_ready()
             assert {member.address for member in cluster.apis[NODE_1].members()} == {*cluster.config.addresses.values()}
