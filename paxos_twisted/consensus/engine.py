@@ -421,7 +421,7 @@ class Engine(Protocol):
         Args:
             peers: The followers whose clients will wait for it. They replace those of the previous call.
             may_share_votes: Whether they may learn a decision before the leader does. Reads then wait for that
-                decision, so this must be False if the followers may soon be unable to vote.
+                decision, so this must be False if a follower may soon be unable to vote.
         """
         ...
 

@@ -509,7 +509,7 @@ class Driver:
         self._verifier.start()
         self.apply_queue.begin_turn()
         expediter = self.expediter
-        self.engine.prefer_receivers(expediter.peers, may_share_votes=self._progress.quorum_has_space)
+        self.engine.prefer_receivers(expediter.peers, may_share_votes=self._progress.peers_have_space)
         self.proposal_queue.flush()
         if self.forwarder.pending_cost:
             self.forwarder.flush()

@@ -48,6 +48,11 @@ class PeerProgress:
         full_count = len(self._full_peers) + (not self.has_free_space)
         return cluster_size - full_count > cluster_size // 2
 
+    @property
+    def peers_have_space(self) -> bool:
+        """Whether no peer has reported low disk space."""
+        return not self._full_peers
+
     def send_soon(self) -> None:
         """Schedule a report for the next tick."""
         self._last_sent_ms = -PROGRESS_INTERVAL_MS

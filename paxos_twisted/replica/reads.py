@@ -243,8 +243,10 @@ class ReadCoordinator:
     def _may_start_request(self) -> bool:
         if not self._in_flight:
             return True
-        interval_ms = max(2 * self._engine.links.quorum_round_trip_ms() // REQUESTS_MAX, REQUEST_INTERVAL_MS_MIN)
-        return len(self._in_flight) < REQUESTS_MAX and self._clock() - self._in_flight[-1].sent_ms >= interval_ms
+        links, latest = self._engine.links, self._in_flight[-1]
+        round_trip_ms = links.round_trip_ms((latest.leader,)) if latest.claim is None else links.quorum_round_trip_ms()
+        interval_ms = max(2 * round_trip_ms // REQUESTS_MAX, REQUEST_INTERVAL_MS_MIN)
+        return len(self._in_flight) < REQUESTS_MAX and self._clock() - latest.sent_ms >= interval_ms
 
     def _start_request(self) -> None:
         """Close the current batch and request a read index for it."""

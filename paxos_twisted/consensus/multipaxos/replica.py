@@ -491,7 +491,7 @@ class MultiPaxos(LogReplica):
         Such a follower may acknowledge a slot before the leader knows that it is decided, so `leader_claim` covers it.
         """
         votes = self._own_votes
-        for peer in self._vote_receivers:
+        for peer in () if self._abstaining_peers else self._vote_receivers:  # Reads must not depend on a single voter.
             if peer not in self._skipped_peers:
                 slot = max(votes.start, self._announced_adus[peer] + 1)
                 self._shared_votes[peer] = votes.stop - 1
@@ -614,8 +614,11 @@ class MultiPaxos(LogReplica):
 
         A leader must not deliver them, even if they match its proposals. They may have been decided in a higher round,
         and its followers would then store them only as votes that a round in between can overwrite [rule 27].
+        A follower that has the leader's vote can be ahead in this round too, so several retransmissions come first.
         """
-        if self.role == Role.LEADER and self._is_stalled:
+        may_be_this_round = self.adu < max(self._shared_votes.values(), default=NO_SLOT)
+        is_premature = may_be_this_round and self.now_ms - self._progress_ms < 4 * self.failover_ms
+        if self.role == Role.LEADER and self._is_stalled and not is_premature:
             self._step_down(StepDownCause.ROUND)
         return self.role != Role.LEADER
 

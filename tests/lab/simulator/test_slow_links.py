@@ -9,6 +9,7 @@ import pytest
 from paxos_twisted.config.config import ENGINE_SETTINGS
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.events import Event, RecoveryStarted, Suspected
+from paxos_twisted.consensus.multipaxos.messages import Learn
 from paxos_twisted.protocol.command import HashCheckpoint
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
@@ -196,18 +197,30 @@ def test_request_takes_one_round_trip_at_any_node(is_leader: bool, clients: int,
     assert measure_round_trips(cluster, node, clients=clients, reads=reads) < 1.25
 
 
-def test_reads_survive_full_disks_on_both_followers() -> None:
+def test_reads_survive_a_full_follower_and_a_dead_one() -> None:
     """A vote that the leader has shared would block them, because its slot may or may not be decided."""
     cluster = start("multipaxos", Wan((FAST,) * 3))
     leader, followers = cluster.wait_for_leader(), cluster.followers()
     cluster.add_clients(1, WorkloadProfile(requests=1000, think_ms=10, reads=True, proxy_to=(followers[0],)))
-    for node in followers:
-        cluster.disk(node).free_bytes = 0
+    cluster.disk(followers[0]).free_bytes = 0
     cluster.run(100)
-    for node in followers:
-        cluster.disk(node).is_full = True
+    cluster.disk(followers[0]).is_full = True
+    cluster.kill(followers[1])
     batch = Batch(msgspec.msgpack.encode(HashCheckpoint("0" * 8)), 1)
     cluster.nodes[leader].run_admin_request(lambda driver: driver.engine.on_propose(batch))
     cluster.run(100)
     (reader,) = cluster.add_clients(1, WorkloadProfile(requests=1, reads=True, proxy_to=(leader,)))
     cluster.run_until(lambda: reader.served_count == 1, 1000, "the leader serves a read")
+
+
+def test_leader_is_not_deposed_by_a_follower_that_learned_first() -> None:
+    cluster = start("multipaxos", Wan((FAST,) * 3))
+    leader, (follower, other) = cluster.wait_for_leader(), cluster.followers()
+    rnd = cluster.engine(leader).round
+    cluster.kill(other)
+    cluster.network.filter = lambda src, dst, message: None if dst == leader and isinstance(message, Learn) else 0
+    write(cluster, 1, 1000, proxy_to=(follower,))
+    cluster.run(1500)
+    cluster.network.filter = None
+    write(cluster, 1, 2000)
+    assert cluster.engine(leader).round == rnd

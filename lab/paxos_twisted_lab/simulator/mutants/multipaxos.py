@@ -97,6 +97,23 @@ def _leader_vote_shared_before_durable(patch: Any) -> None:
 
 
 @mutant(
+    "leader-shares-skipped-vote",
+    "The leader reports only consecutive slots for which it has voted.",
+    scenario="leader-skips-a-vote",
+    caught_by={"promise-integrity"},
+)
+def _leader_shares_skipped_vote(patch: Any) -> None:
+    """Assume that a vote implies votes for all earlier slots."""
+    share_votes = MultiPaxos._share_votes
+
+    def mutated(self: MultiPaxos) -> None:
+        self._own_votes = range(self._own_votes.stop)
+        share_votes(self)
+
+    patch(MultiPaxos, "_share_votes", mutated)
+
+
+@mutant(
     "follower-vote-before-durable",
     "A follower counts its own vote with the leader's only when it is durable.",
     scenario="follower-vote-lost",

@@ -7,9 +7,10 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, NodeId
+from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, PreVote
 from paxos_twisted.consensus.primary_backup.messages import Ack
-from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.protocol.command import HashCheckpoint, MemberInfo
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.clients import SimClient
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -103,6 +104,28 @@ def one_of_two_votes_is_lost(harness: Harness, *, is_leader_slow: bool) -> None:
 
 scenario(38, "leader-vote-lost", "agreement")(partial(one_of_two_votes_is_lost, is_leader_slow=True))
 scenario(38, "follower-vote-lost", "agreement")(partial(one_of_two_votes_is_lost, is_leader_slow=False))
+
+
+@scenario(38, "leader-skips-a-vote", "agreement")
+def leader_skips_a_vote(harness: Harness) -> None:
+    """Let the leader reach its limit on unapplied votes for one slot, and vote for the slots before and after it."""
+    cluster = harness.start_cluster(3)
+    cluster.run(1000)
+    leader, follower = cluster.wait_for_leader(), cluster.followers()[0]
+    engine: Any = cluster.engine(leader)
+    cluster.network.filter = lambda src, dst, message: (
+        None if dst != follower and isinstance(message, Accept | Learn | CatchUpReply) else 0
+    )
+    _forward_write(cluster, follower)
+    harness.wait_for_replies(cluster, 1)
+    for is_over_limit in (True, False):
+        engine._unapplied_bytes_bound = is_over_limit * (engine.limits.unapplied_bytes + 1)
+        cluster.nodes[leader].run_admin_request(
+            lambda driver: driver.engine.on_propose(Batch(msgspec.msgpack.encode(HashCheckpoint("0" * 8)), 1))
+        )
+        cluster.run(40)
+    cluster.network.filter = None
+    cluster.finish()
 
 
 def read_after_epoch_end(harness: Harness) -> None:
