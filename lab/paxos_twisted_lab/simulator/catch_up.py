@@ -44,7 +44,8 @@ def check_catch_up(cluster: SimCluster) -> None:
 
     downloaders: set[NodeId] = set()
 
-    def record_downloader(src: NodeId, _: NodeId, message: object) -> int:
+    def record_downloader(src: NodeId, dst: NodeId, message: Any) -> int:
+        del dst
         if isinstance(message, SnapshotRequest):
             downloaders.add(src)
         return 0
