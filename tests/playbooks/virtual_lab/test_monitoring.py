@@ -145,10 +145,11 @@ def test_failover_scenarios_pass(run: Run, tmp_path: Path) -> None:
         "leader-killed-lab",
         "leader-partitioned",
         "power-loss",
+        "limited-bandwidth",
     ]
     started = time.time() + 5  # Exclude samples from earlier load.
     output = run_failover_test(run, scenario_names, tmp_path)
-    assert output.index("Show the result of one-client") < output.index("Run scenario three-clients (2 of 6)")
+    assert output.index("Show the result of one-client") < output.index("Run scenario three-clients (2 of 7)")
     assert not empty_panels("bankclient_|paxos_failover_|paxos_scenario_|node_cpu_|node_disk_", started)
 
 

@@ -129,8 +129,7 @@ def _read_below_shared_vote(patch: Any) -> None:
 @mutant(
     "read-completed-by-earlier-reply",
     "A read index is valid for the reads of its own request and of earlier ones, but not of later ones.",
-    300,
-    "reads",
+    scenario="overlapping-reads",
     caught_by={"linearizability"},
 )
 def _read_completed_by_earlier_reply(patch: Any) -> None:

@@ -10,6 +10,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, PreVote
 from paxos_twisted.consensus.primary_backup.messages import Ack
+from paxos_twisted.consensus.read_index import ReadIndexReply
 from paxos_twisted.protocol.command import HashCheckpoint, MemberInfo
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.clients import SimClient
@@ -78,6 +79,31 @@ def follower_acknowledges_first(harness: Harness) -> None:
     cluster.run(200)
     cluster.network.filter = None
     harness.wait_for_replies(cluster, 2 - cluster.count_replies())
+    cluster.finish()
+
+
+@scenario(38, "overlapping-reads", "linearizability")
+def overlapping_reads(harness: Harness) -> None:
+    """Read at a lagging follower after a write, while the reply to a request from before the write is in transit."""
+    cluster = harness.start_cluster(3)
+    cluster.run(1000)
+    leader, follower = cluster.wait_for_leader(), cluster.followers()[0]
+
+    def delay_follower(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        del src
+        if dst == follower and isinstance(message, Accept | CatchUpReply):
+            return None
+        return 300 if isinstance(message, ReadIndexReply) else 0
+
+    cluster.network.filter = delay_follower
+    read = WorkloadProfile(requests=1, reads=True, accounts=1, restart_share=0, proxy_to=(follower,))
+    cluster.add_clients(1, read)[0].send_now()
+    cluster.run(20)
+    _forward_write(cluster, leader)
+    harness.wait_for_replies(cluster, 1)
+    cluster.add_clients(1, read)[0].send_now()
+    cluster.run(600)
+    cluster.network.filter = None
     cluster.finish()
 
 
