@@ -295,7 +295,8 @@ class ClientPort:
 
         Keepalives are sent only while this node makes progress, since otherwise another node may do better. Progress
         means that replies were sent, or that disk writes completed while requests were queued, as happens during a
-        snapshot. Bulk data that is moving on a slow peer link is both load and progress.
+        snapshot. Bulk data that is moving on a slow peer link is both load and progress. So is a request that is still
+        arriving on a slow client link.
 
         At the same interval, a follower updates the clients that use forwarding.
         """
@@ -313,9 +314,9 @@ class ClientPort:
         self._last_progress_count = self.pending.progress_count
         self._last_durable_write_no = request_sink.durable_write_no
         is_loaded = is_progressing and (request_sink.is_busy or self.admission.is_limiting_users)
-        if not (is_loaded or request_sink.is_transferring):
-            return
-        awaiting_reply = self.pending.find_waiting(now, KEEPALIVE_INTERVAL_S / 2)
-        for stream in dict.fromkeys((*self.admission.queued_frames, *awaiting_reply)):
+        waiting: list[object] = [stream for stream in self.streams if stream.check_upload_progress()]
+        if is_loaded or request_sink.is_transferring:
+            waiting += (*self.admission.queued_frames, *self.pending.find_waiting(now, KEEPALIVE_INTERVAL_S / 2))
+        for stream in dict.fromkeys(waiting):
             if isinstance(stream, ClientProtocol) and not stream.is_blocked and (is_leader or stream.uses_forwarding):
                 stream.connection.send(BUSY_KEEPALIVE)

@@ -96,6 +96,12 @@ class ClientProtocol:
         self._is_queued = False
         self._is_reading = True
         self._is_blocked = False
+        self._checked_bytes_in = 0
+
+    def check_upload_progress(self) -> bool:
+        """Return whether a frame is incomplete, and data has arrived since the last call."""
+        previous, self._checked_bytes_in = self._checked_bytes_in, self.connection.bytes_in
+        return previous != self._checked_bytes_in and self.connection.reader.buffered_bytes > 0
 
     # FrameHandler
 

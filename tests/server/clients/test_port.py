@@ -677,6 +677,16 @@ def test_queued_client_receives_keepalive() -> None:
     assert count_keepalives(server, client) == 0, "only the leader sends keepalives"
 
 
+def test_client_receives_keepalives_while_its_upload_is_arriving() -> None:
+    server = ServerHarness()
+    server.requests.is_busy = False
+    client, frame = server.accept_client(), encode_frame(deposit_request(1))
+    for byte in frame[:6]:
+        client.protocol.dataReceived(bytes([byte]))
+        assert count_keepalives(server, client) == 1
+    assert count_keepalives(server, client) == 0, "the upload has stalled"
+
+
 def test_admission_stops_when_driver_is_congested_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_twisted.server.clients.admission.BATCH_COST_MAX", 1)
     server = ServerHarness()
