@@ -161,7 +161,8 @@ class Learner:
     def fetch_state(self, source: PeerReport, peers: Sequence[Peer]) -> Exchange[None]:
         """Load a snapshot from `source`. Its members and `peers` become the sources of the log."""
         node, epoch = self._config.node, source.epoch
-        self._sources = merge_peers(node, [source.peer, *peers], epoch.members)
+        others = merge_peers(node, peers, epoch.members)  # After a move, the recorded addresses are outdated.
+        self._sources = [source.peer, *(peer for peer in others if peer != source.peer)]
         self._forced_recovery_id, self._failures = epoch.forced_recovery_id, 0
         self._incarnation = epoch.incarnation
         try:
