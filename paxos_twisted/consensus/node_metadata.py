@@ -19,6 +19,9 @@ INCARNATION_HISTORY_MAX = 64
 COPIED_FILE_ID = "a copy"
 """Sentinel file ID for a data directory that was a copy in the previous epoch. It matches no real file."""
 
+MOVED_FILE_ID = "moved"
+"""Sentinel file ID for a node whose address has changed. It matches no real file."""
+
 BOOTSTRAP_WAIT_REASON = "waiting a few seconds before bootstrapping, to detect a running cluster with the same name"
 """The reason reported during the normal delay before a new cluster bootstraps."""
 
@@ -92,6 +95,8 @@ class NodeMetadata(msgspec.Struct, array_like=True, frozen=True, kw_only=True, t
     """The application version of this epoch, or None before the node's first start."""
     is_diverged: bool = False
     """Whether the data directory is fenced because its state is wrong, so that it must not be copied."""
+    address: str = ""
+    """The node's own address at the last start, used to detect a cloned disk, which keeps its file ID."""
 
     @property
     def cluster_incarnation(self) -> str:
@@ -104,6 +109,11 @@ class NodeMetadata(msgspec.Struct, array_like=True, frozen=True, kw_only=True, t
     def has_participated(self) -> bool:
         """Whether this data directory, or the one it was copied from, may have made a promise."""
         return self.is_member or self.file_id == COPIED_FILE_ID
+
+    def start_at(self, address: str) -> "NodeMetadata":
+        """Return the metadata for a start at `address`. At a new address, the data directory counts as a copy."""
+        has_moved = self.initial_members and self.address not in ("", address)
+        return msgspec.structs.replace(self, address=address, file_id=MOVED_FILE_ID if has_moved else self.file_id)
 
     def get_members_if_newer(self, other: "NodeMetadata") -> tuple[MemberInfo, ...]:
         """Return the members if they are from a later epoch of the same cluster as `other`, and otherwise none."""
@@ -140,6 +150,7 @@ def metadata_for_epoch(
         members=members,
         forced_recovery_id=previous.forced_recovery_id,
         inherited_incarnation=previous.cluster_incarnation,
+        address=previous.address,
     )
 
 

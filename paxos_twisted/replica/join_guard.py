@@ -26,7 +26,7 @@ first record either: with that peer alone, it decides nothing without its own vo
 vote.
 
 A copy needs confirmation from all peers, because those that are up may have been down when the original made its last
-promises. Copies are detected by their file ID, so a node that restarts in place need not wait.
+promises. Copies are detected by their file ID or a new address, so a node that restarts in place need not wait.
 """
 
 from collections.abc import Callable
@@ -328,7 +328,7 @@ class JoinGuard:
         pending_nodes = ", ".join(str(node) for node, peer in self._peers.items() if not self._is_accepted_by(peer))
         if self.metadata.has_participated:
             return (
-                f"the data directory of node {self._node} was copied or moved, and all peers must confirm "
+                f"node {self._node} has a new address or its data directory was copied, and all peers must confirm "
                 f"that it is current: waiting for {pending_nodes}"
             )
         is_ready_to_bootstrap = not self.metadata.initial_members and all(

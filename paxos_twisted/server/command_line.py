@@ -49,8 +49,8 @@ FLAGS: Final[list[list[Any]]] = [
     [
         "unsafe-trust-copy",
         None,
-        "Start from a copied or moved data directory without confirmation from all peers. Acknowledged writes can "
-        "be lost if a newer copy exists.",
+        "Start at a new address, or from a copied data directory, without confirmation from all peers. "
+        "Acknowledged writes can be lost if a newer copy exists.",
     ],
     ["json-log", None, "Log as JSON lines."],
 ]

@@ -119,9 +119,10 @@ class ReplicaService(Service):
         storage, file_config = self._storage, self._factory.file_config
         if self._tune_gc:
             tune_garbage_collection()
+        metadata = recovered.metadata.start_at(str(file_config.node(self.node).address))
         if self._factory.runtime_options.trust_copy:
-            metadata = msgspec.structs.replace(recovered.metadata, file_id=storage.store.file_id)
-            recovered = msgspec.structs.replace(recovered, metadata=metadata)
+            metadata = msgspec.structs.replace(metadata, file_id=storage.store.file_id)
+        recovered = msgspec.structs.replace(recovered, metadata=metadata)
         config = ReconfigurationConfig(self.node, file_config.shared.cluster, list_peers(file_config))
         self._host.load(recovered, self._factory.make_empty_state(), config, storage.last_known_at_startup)
         self.reconfigurator = self._host.reconfigurator

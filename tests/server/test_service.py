@@ -459,6 +459,25 @@ def test_copied_data_directory_waits_for_all_peers_unless_trusted(cluster: InPro
     cluster.wait_ready()
 
 
+def test_node_at_new_address_waits_for_all_peers(cluster: InProcessCluster) -> None:
+    """It may be a cloned virtual machine, whose original forms a quorum with the peer that is missing here."""
+    cluster.start(1, 2, 3, init=True)
+    cluster.wait_ready()
+    cluster.stop(1, 2, 3)
+    first, *others = cluster.config.nodes
+    address = first.address._replace(port=allocate_ports(1)[0])
+    moved = msgspec.structs.replace(first, address=address, listen=address)
+    cluster.config = msgspec.structs.replace(cluster.config, nodes=(moved, *others))
+    cluster.start(1, 2)
+    cluster.pump(lambda: (cluster.nodes[1].status.not_ready_reason() or "").endswith("waiting for 3"))
+    assert "has a new address" in str(cluster.nodes[1].status.not_ready_reason())
+    cluster.start(3)
+    cluster.wait_ready()
+    cluster.stop(1, 3)
+    cluster.start(1)
+    cluster.wait_ready()
+
+
 def break_driver(cluster: InProcessCluster, method: str) -> Callable[..., None]:
     def broken(*arguments: object) -> None:
         raise AssertionError(f"{method} is broken")
