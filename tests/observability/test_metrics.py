@@ -94,7 +94,7 @@ def test_family_follows_naming_conventions(family: MetricFamily) -> None:
     assert family.type != "histogram" or family.name.endswith(("_seconds", "_size"))  # Sizes are unitless counts.
     assert set(family.labels) <= {
         "engine", "app", "op", "outcome", "peer", "type", "phase", "cause", "kind", "reason", "direction", "when",
-        "side", "version", "revision", "python", "twisted", "node", "durability", "policy", "path", "state",
+        "side", "version", "revision", "python", "twisted", "node", "durability", "policy", "path", "state", "layer",
         "grpc_type", "grpc_service", "grpc_method", "grpc_code",
     }  # fmt: skip
     assert family.help.endswith(".")

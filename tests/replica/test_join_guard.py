@@ -516,7 +516,7 @@ def test_copy_is_still_detected_in_next_epoch() -> None:
     cluster.directories[THREE] = copy = cluster.directories[THREE].copy()
     copy.metadata = metadata_for_epoch(1, members, THREE, copy.storage_id, copy.metadata, copy.file_id)
     cluster.start(THREE)
-    assert cluster.nodes[THREE].guard.describe_problem().startswith("the data directory of node 3 was copied")
+    assert "its data directory was copied" in cluster.nodes[THREE].guard.describe_problem()
 
 
 def test_moved_directory_is_accepted_after_all_peers_confirm() -> None:
