@@ -33,7 +33,7 @@ from benchmarks.options import COUNT
 from benchmarks.results import METRIC_LABELS, Metrics
 from benchmarks.sample import summarize
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp
-from paxos_twisted.apps.chat.state_machine import History, Post, Rooms
+from paxos_twisted.apps.chat.operations import History, Post, Rooms
 from paxos_twisted.apps.kv.state_machine import Get, List, Put
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.types import NodeId

@@ -6,7 +6,7 @@ from grafana import panels as p
 from grafana.layout import DashboardSpec, Section, collapsed_section, panel_row, section
 from grafana.panel_types import Panel
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 SCRAPE_HEALTH: Final = section("Scrape health", panel_row(6, (12, p.SCRAPES), (12, p.SCRAPE_TIME)))
 """The last section of every dashboard."""
@@ -169,7 +169,7 @@ def grid_section(title: str, panels: list[Panel]) -> Section:
     return section(title, *(panel_row(8, *((24 // len(row), panel) for panel in row)) for row in rows))
 
 
-def application_dashboard(application: Application) -> DashboardSpec:
+def application_dashboard(application: StateMachine) -> DashboardSpec:
     """Build a dashboard from an application's metrics and the standard request panels."""
     name = application.name
     metric_panels = [p.application_metric_panel(name, metric) for metric in application.metrics]
@@ -184,14 +184,14 @@ def application_dashboard(application: Application) -> DashboardSpec:
             section("Current status", panel_row(3, (8, p.HEALTH), (8, p.LEADER), (8, p.LATENCY_NOW))),
             section("Requests", panel_row(8, (12, p.REQUESTS_BY_OP), (12, p.LATENCY_BY_OP))),
             *([grid_section("Application state", metric_panels)] if metric_panels else []),
-            *([subscriptions] if application.event_type is not None else []),
+            *([subscriptions] if application.topics is not None else []),
             section("Failovers", panel_row(7, (12, p.KNOWN_LEADER), (12, p.REQUESTS_UNSERVED))),
             SCRAPE_HEALTH,
         ),
     )
 
 
-def etcd_dashboard(application: Application) -> DashboardSpec:
+def etcd_dashboard(application: StateMachine) -> DashboardSpec:
     """Build the dashboard of the etcd application, whose clients use a port of their own."""
     store = [p.STATE_QUOTA_USED, *(p.application_metric_panel("etcd", metric) for metric in application.metrics)]
     return DashboardSpec(

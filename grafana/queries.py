@@ -11,7 +11,7 @@ import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
-from paxos_twisted.statemachine.application import MetricSpec
+from paxos_twisted.statemachine.state_machine import MetricSpec
 from prometheus import hosts
 from prometheus.recording import (
     DOWN,

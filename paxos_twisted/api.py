@@ -3,30 +3,44 @@
 from msgspec import Meta
 from msgspec.structs import replace
 
-from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
-from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
-from paxos_twisted.apps.model import CheckerModel
-from paxos_twisted.apps.row_validation import InvalidRow, RowValidator
-from paxos_twisted.statemachine.application import Application, Footprint, Message, MetricSpec, Record
+from paxos_twisted.common.names import is_valid_name
+from paxos_twisted.statemachine.application import (
+    Application,
+    Message,
+    MetricsProvider,
+    QuotaPolicy,
+    Record,
+    Rejected,
+    command,
+    query,
+)
+from paxos_twisted.statemachine.context import Context
+from paxos_twisted.statemachine.methods import Declined, get_operation_type
+from paxos_twisted.statemachine.row_validation import InvalidRow, RowValidator, are_valid_counters
+from paxos_twisted.statemachine.state_machine import MetricSpec
 from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.topics import Topic, Topics
 
 __all__ = [
-    "AppCli",
     "Application",
-    "BenchOption",
-    "CheckerModel",
-    "CliArgument",
-    "CliCommand",
-    "Footprint",
-    "InputError",
+    "Context",
+    "Declined",
     "InvalidRow",
     "Message",
     "Meta",
     "MetricSpec",
-    "OpGenerator",
+    "MetricsProvider",
+    "QuotaPolicy",
     "Record",
+    "Rejected",
     "RowValidator",
     "Table",
-    "WorkloadProfile",
+    "Topic",
+    "Topics",
+    "are_valid_counters",
+    "command",
+    "get_operation_type",
+    "is_valid_name",
+    "query",
     "replace",
 ]

@@ -12,15 +12,16 @@ from typing import Any, get_args
 import pytest
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeRejectedError
-from paxos_twisted.apps.auction import state_machine as auction
+from paxos_twisted.apps.auction import operations as auction
 from paxos_twisted.apps.bank import state_machine as bank
-from paxos_twisted.apps.chat import state_machine as chat
+from paxos_twisted.apps.chat import operations as chat
 from paxos_twisted.apps.etcd import operations as etcd
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.protocol.command import Command, Rejection, UserChange
 from paxos_twisted.security.identity import make_token_identity
+from paxos_twisted.statemachine.adapter import FireTimer
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import hash_token, make_session_id
 from paxos_twisted_lab.local.cluster import LocalCluster
@@ -88,6 +89,7 @@ OPERATIONS: dict[str, list[tuple[Any, list[set[str]]]]] = {
         (chat.History("room"), []),
         (chat.Rooms(), []),
         (chat.Remove("room"), [{"moderator"}]),
+        (FireTimer(0, b""), [set()]),
     ],
     "auction": [
         (auction.Start("vase"), [{"auctioneer"}]),
@@ -97,6 +99,7 @@ OPERATIONS: dict[str, list[tuple[Any, list[set[str]]]]] = {
         (auction.Auctions(), []),
         (auction.Close("vase"), [{"auctioneer"}]),
         (auction.Remove("vase"), [{"auctioneer"}]),
+        (FireTimer(0, b""), [set()]),
     ],
 }
 """The operations of each application. The user, ann, needs `all` or one permission from each set."""

@@ -6,4 +6,4 @@ _GUIDE = (Path(__file__).parents[1] / "docs" / "application-upgrades.md").read_t
 
 VERSION_2 = _GUIDE.split("```python\n")[1].split("```")[0]
 VERSION_1 = VERSION_2.split("# Everything below")[0]
-EDITED_VERSION_1 = VERSION_1.replace("+ op.amount", "+ op.amount - 1")
+EDITED_VERSION_1 = VERSION_1.replace("+ amount", "+ amount - 1")

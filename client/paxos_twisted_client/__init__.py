@@ -18,27 +18,44 @@ from paxos_twisted_client.exceptions import (
 )
 
 if TYPE_CHECKING:
+    from paxos_twisted_client.adapters.asyncio import AsyncioRunner
+    from paxos_twisted_client.adapters.blocking import BlockingRunner
+    from paxos_twisted_client.adapters.twisted import TwistedRunner
+    from paxos_twisted_client.auctions import AuctionClient
+    from paxos_twisted_client.bank import BankClient
+    from paxos_twisted_client.chat import ChatClient
+    from paxos_twisted_client.client import Client
     from paxos_twisted_client.factory import connect
+    from paxos_twisted_client.kv import KVClient
 else:
 
     def __getattr__(name: str) -> Any:
-        """Import `connect` on first use, because the command-line clients in this package do not need it."""
-        if name == "connect":
-            return import_module("paxos_twisted_client.factory").connect
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        """Import a name on first use, because a program needs at most one framework, and the command lines none."""
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        module = f"adapters.{name.removesuffix('Runner').lower()}" if name.endswith("Runner") else "factory"
+        return getattr(import_module(f"{__name__}.{module}"), name)
 
 
 __all__ = [
+    "AsyncioRunner",
+    "AuctionClient",
+    "BankClient",
+    "BlockingRunner",
+    "ChatClient",
+    "Client",
     "ClientClosedError",
     "ClusterRecoveredError",
     "CompareFailedError",
     "ConfigurationError",
     "IdempotencyKeyReusedError",
     "InsufficientFundsError",
+    "KVClient",
     "KeyExistsError",
     "OutcomeUnknownError",
     "PaxosError",
     "RejectedError",
+    "TwistedRunner",
     "UnavailableError",
     "connect",
 ]

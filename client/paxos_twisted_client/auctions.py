@@ -3,27 +3,23 @@
 from collections.abc import AsyncIterator
 from typing import cast
 
-from paxos_twisted.apps.auction.error_messages import format_auction_error
-from paxos_twisted.apps.auction.state_machine import (
-    AuctionError,
-    AuctionEvent,
-    AuctionList,
+from paxos_twisted.apps.auction.operations import (
     AuctionOp,
     AuctionResult,
-    AuctionStatus,
     Bid,
-    BidResult,
     Close,
     Start,
     Status,
+    explain_failed_bid,
 )
-from paxos_twisted.apps.auction.state_machine import Auctions as ListAuctions
-from paxos_twisted_client.client import Client
+from paxos_twisted.apps.auction.operations import Auctions as ListAuctions
+from paxos_twisted.apps.auction.state_machine import AuctionEvent, AuctionList, AuctionStatus, BidResult
+from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 
 
-class AuctionClient(Client[Runner]):
+class AuctionClient(BaseClient[Runner]):
     """A client for auctions. Starting or closing an auction requires the `auctioneer` permission."""
 
     @runner_method
@@ -34,7 +30,7 @@ class AuctionClient(Client[Runner]):
             name: The auction.
             bidder: The name to bid under.
             amount: The bid, in the smallest currency unit.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Raises:
             RejectedError: The bid is too low (reason "low") or out of range ("amount"), or the auction is closed
@@ -67,7 +63,7 @@ class AuctionClient(Client[Runner]):
         Args:
             name: The auction.
             duration: The number of seconds until the auction closes, or 0 for no deadline.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Returns:
             The status of the new auction.
@@ -79,12 +75,12 @@ class AuctionClient(Client[Runner]):
         return cast(AuctionStatus, await self._execute(Start(name, round(duration * 1000)), idempotency_key))
 
     @runner_method
-    async def close(self, name: str, *, idempotency_key: str | None = None) -> AuctionStatus:
+    async def close_auction(self, name: str, *, idempotency_key: str | None = None) -> AuctionStatus:
         """Close an auction immediately. This has no effect on a closed auction.
 
         Args:
             name: The auction.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Returns:
             The final status, whose `bidder` is the winner.
@@ -131,12 +127,12 @@ class AuctionClient(Client[Runner]):
             UnavailableError: No node confirmed the subscription in time.
             RejectedError: The cluster rejected the credentials, or the client was closed.
             ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
-            ValueError: `incarnation` is missing, or this asyncio or Twisted client already follows the auction.
+            ValueError: `incarnation` is missing.
         """
         async for position, event in self._iter_events(name, start, incarnation):
             yield position, event
 
     def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> RejectedError | None:
-        if isinstance(result, AuctionError) or (isinstance(result, BidResult) and result.outcome != "success"):
-            return make_rejection(result.error, format_auction_error(op, result))
-        return None
+        if isinstance(result, BidResult) and result.is_declined:
+            return make_rejection(result.error, explain_failed_bid(op, result))
+        return super()._get_rejection(op, result)

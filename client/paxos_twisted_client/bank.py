@@ -4,12 +4,12 @@ from typing import cast
 
 from paxos_twisted.apps.bank.error_messages import format_bank_error
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp, BankResult
-from paxos_twisted_client.client import Client
+from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_method
 
 
-class BankClient(Client[Runner]):
+class BankClient(BaseClient[Runner]):
     """A client for the bank. Amounts are integers in the smallest currency unit."""
 
     @runner_method
@@ -34,7 +34,7 @@ class BankClient(Client[Runner]):
         Args:
             account: The account number.
             amount: The non-negative amount to add.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Returns:
             The new balance, or None if the user does not own the account.
@@ -52,7 +52,7 @@ class BankClient(Client[Runner]):
         Args:
             account: The account number.
             amount: The non-negative amount to subtract.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Returns:
             The new balance.
@@ -71,7 +71,7 @@ class BankClient(Client[Runner]):
             account: The source account.
             to: The destination account.
             amount: The non-negative amount to transfer.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Returns:
             The new balance of the source account.

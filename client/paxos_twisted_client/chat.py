@@ -4,27 +4,14 @@ from collections.abc import AsyncIterator
 from secrets import token_bytes
 from typing import cast
 
-from paxos_twisted.apps.chat.error_messages import format_chat_error
 from paxos_twisted.apps.chat.message_ids import derive_message_id
-from paxos_twisted.apps.chat.state_machine import (
-    ChatError,
-    ChatOp,
-    ChatResult,
-    History,
-    Message,
-    Page,
-    Post,
-    Posted,
-    RoomList,
-    Rooms,
-    RoomSummary,
-)
-from paxos_twisted_client.client import Client
-from paxos_twisted_client.exceptions import RejectedError, make_rejection
+from paxos_twisted.apps.chat.operations import History, Post, Rooms
+from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, RoomList, RoomSummary
+from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 
 
-class ChatClient(Client[Runner]):
+class ChatClient(BaseClient[Runner]):
     """A client for the chat. Each message has a permanent, consecutive position in its room."""
 
     @runner_method
@@ -35,7 +22,7 @@ class ChatClient(Client[Runner]):
             room: The room name.
             author: The name to post under.
             body: The message text.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Returns:
             The position of the message.
@@ -48,7 +35,7 @@ class ChatClient(Client[Runner]):
         return cast(Posted, await self._execute(Post(room, message_id, author, body), idempotency_key)).position
 
     @runner_method
-    async def history(self, room: str, start: int = -100) -> list[tuple[int, Message]]:
+    async def history(self, room: str, start: int = -100) -> list[tuple[int, ChatMessage]]:
         """Fetch one page of up to 100 messages.
 
         Args:
@@ -85,7 +72,7 @@ class ChatClient(Client[Runner]):
     @runner_iterator
     async def subscribe(
         self, room: str, start: int = -10, *, incarnation: str = ""
-    ) -> AsyncIterator[tuple[int, Message]]:
+    ) -> AsyncIterator[tuple[int, ChatMessage]]:
         """Stream a room's messages indefinitely.
 
         Args:
@@ -101,10 +88,7 @@ class ChatClient(Client[Runner]):
             UnavailableError: No node confirmed the subscription in time.
             RejectedError: The cluster rejected the credentials, or the client was closed.
             ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
-            ValueError: `incarnation` is missing, or this asyncio or Twisted client is already subscribed to the room.
+            ValueError: `incarnation` is missing.
         """
         async for position, message in self._iter_events(room, start, incarnation):
             yield position, message
-
-    def _get_rejection(self, op: ChatOp, result: ChatResult) -> RejectedError | None:
-        return make_rejection(result.error, format_chat_error(op, result)) if isinstance(result, ChatError) else None

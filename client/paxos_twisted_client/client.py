@@ -1,22 +1,34 @@
-"""The base class of all library clients."""
+"""The base class of all library clients, and the client for custom applications."""
 
-from collections.abc import AsyncIterator
-from typing import Any, Generic
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Callable, Coroutine
+from copy import copy
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Self, overload
 
 import msgspec
 
 from paxos_twisted.protocol.client import Subscribe
+from paxos_twisted.statemachine.methods import Declined, unwrap_result
 from paxos_twisted_client.core.codec import Codec, validate_idempotency_key
 from paxos_twisted_client.core.executor import EventsCall, OperationCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_recovery
-from paxos_twisted_client.exceptions import ClusterRecoveredError, RejectedError, make_rejection
-from paxos_twisted_client.runners import Runner, runner_method
+from paxos_twisted_client.exceptions import ClusterRecoveredError, ConfigurationError, RejectedError, make_rejection
+from paxos_twisted_client.runners import P, Runner, T, runner_iterator, runner_method
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+    from paxos_twisted_client.adapters.asyncio import AsyncioRunner
+    from paxos_twisted_client.adapters.blocking import BlockingRunner
+    from paxos_twisted_client.adapters.twisted import TwistedRunner
 
 _subscribe_decoder = msgspec.msgpack.Decoder(Subscribe)
 
 
-class Client(Generic[Runner]):
-    """Base class for application clients. Custom applications use it directly through `execute`.
+class BaseClient(Generic[Runner]):
+    """Base class for application clients.
 
     Methods block, return a coroutine or return a Deferred, depending on how the client was opened. Any request can
     raise `RejectedError`, for example if the user lacks permission or the cluster is unavailable, and
@@ -27,6 +39,27 @@ class Client(Generic[Runner]):
         self.runner: Runner = runner
         self._codec = codec
         self._incarnations = incarnations
+        self._timeout_s: float | None = None
+        self._idempotency_key: str | None = None
+
+    def with_options(self, *, timeout: float | None = None, idempotency_key: str | None = None) -> Self:
+        """Return a view of this client whose calls have other options. It shares the connections.
+
+        Args:
+            timeout: The time limit for each call in seconds.
+            idempotency_key: The key for each write, as in `execute`.
+
+        Raises:
+            ConfigurationError: The timeout is not a positive number.
+        """
+        view = copy(self)
+        view._timeout_s = self._timeout_s if timeout is None else check_timeout(timeout)
+        view._idempotency_key = self._idempotency_key if idempotency_key is None else idempotency_key
+        return view
+
+    def close(self: BaseClient[BlockingRunner]) -> None:
+        """Close a client that `Connection.open` returned. This never blocks, and calls in progress raise an error."""
+        self.runner.close()
 
     @property
     def incarnation(self) -> str:
@@ -57,9 +90,11 @@ class Client(Generic[Runner]):
     async def _execute(self, op: Any, idempotency_key: str | None = None) -> Any:
         """Execute `op` on behalf of a client method. The deadline applies to each use of this method."""
         self._codec.validate(op)
-        if idempotency_key is not None:
-            validate_idempotency_key(idempotency_key)
-        call = OperationCall(op, idempotency_key)
+        key = self._idempotency_key if idempotency_key is None else idempotency_key
+        if key is not None:
+            validate_idempotency_key(key)
+        call = OperationCall(op, key)
+        call.timeout_s = self._timeout_s
         await self.runner.perform(call)
         error = call.error or self._get_rejection(op, call.result)
         if error is not None:
@@ -72,6 +107,7 @@ class Client(Generic[Runner]):
             _subscribe_decoder.decode(msgspec.msgpack.encode(Subscribe(topic, start)))
         except (msgspec.ValidationError, UnicodeError, OverflowError) as error:
             raise make_rejection("invalid", f"cannot subscribe to {topic!r} from {start!r}: {error}") from None
+        self._codec.find_topic(topic)
         if start > 0 and not incarnation:
             raise ValueError(
                 f"resuming at position {start} requires incarnation=, the value of client.incarnation when the "
@@ -79,6 +115,7 @@ class Client(Generic[Runner]):
             )
         while True:
             call = EventsCall(topic, start, incarnation)
+            call.timeout_s = self._timeout_s
             await self.runner.perform(call)
             if call.error is not None:
                 raise call.error
@@ -91,4 +128,71 @@ class Client(Generic[Runner]):
 
     def _get_rejection(self, op: Any, result: Any) -> RejectedError | None:
         """Return the exception to raise if `result` is a rejection by the application, or None."""
-        return None
+        return RejectedError(result.reason, result.text) if isinstance(result, Declined) else None
+
+
+class Client(BaseClient[Runner]):
+    """A client for a custom application."""
+
+    @overload
+    def call(
+        self: Client[BlockingRunner], method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    @overload
+    def call(
+        self: Client[AsyncioRunner], method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+    @overload
+    def call(
+        self: Client[TwistedRunner], method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Deferred[T]: ...
+    def call(self, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Call a command or query. A command takes effect once, even if it is retried after a failover.
+
+        Args:
+            method: A method of the application's class, such as `Jobs.claim`.
+            *args: Its arguments.
+            **kwargs: Its keyword arguments.
+
+        Returns:
+            What the method returned.
+
+        Raises:
+            TypeError: Clients cannot call the method, or the arguments do not match it.
+            RejectedError: The method raised `Rejected`, whose reason this has, or another exception (reason "failed").
+            OutcomeUnknownError: No reply arrived in time. The command may still take effect.
+        """
+        return self.runner.run(self._call(method, args, kwargs))
+
+    async def _call(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        return unwrap_result(await self._execute(self._codec.make_op(method, args, kwargs)))
+
+    @runner_iterator
+    async def subscribe(self, topic: str, start: int = 0, *, incarnation: str = "") -> AsyncIterator[tuple[int, Any]]:
+        """Stream a topic's events indefinitely, across failovers. Any number of consumers can follow one topic.
+
+        Args:
+            topic: The topic's name.
+            start: The position of the first event. Negative values count from the end. The default starts with the
+                oldest retained event.
+            incarnation: The value of `incarnation` when `start` was obtained. Required if `start` is positive.
+
+        Yields:
+            (position, event) pairs, in order. A gap in the positions means that the topic discarded events before they
+            could be delivered.
+
+        Raises:
+            UnavailableError: No node confirmed the subscription in time.
+            RejectedError: The user lacks permission, or the client was closed.
+            ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
+            ValueError: The application has no such topic, or `incarnation` is missing.
+        """
+        async for position, event in self._iter_events(topic, start, incarnation):
+            yield position, event
+
+
+def check_timeout(timeout_s: object) -> float:
+    """Return a timeout in seconds, or raise `ConfigurationError` unless it is a positive number."""
+    if not (isinstance(timeout_s, int | float) and 0 < timeout_s < math.inf):
+        raise ConfigurationError(f"timeout must be a positive number of seconds, got {timeout_s!r}")
+    return timeout_s

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from paxos_twisted.apps.registry import APPLICATIONS, find_application
+from paxos_twisted.apps.registry import APPLICATIONS, App, find_application
 from paxos_twisted.common.address import Address, parse_address, parse_tunnel
 from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
 from paxos_twisted.security.identity import CERT_DIR_NAME
@@ -29,12 +29,13 @@ class ClusterTarget(NamedTuple):
     """The local address through which to reach each tunneled address."""
 
 
-def read_cluster_file(path: Path, first_node: int | None = None) -> ClusterTarget:
+def read_cluster_file(path: Path, first_node: int | None = None, app: App | None = None) -> ClusterTarget:
     """Read the connection settings from the cluster configuration at `path`.
 
     Args:
         path: The configuration file.
         first_node: The ID of the node whose address is to come first, or None to keep the order of the file.
+        app: The application, or None to load the one that the file names.
 
     Raises:
         ClusterFileError: The file cannot be read or parsed, a required key is missing or invalid, or `first_node` is
@@ -55,7 +56,8 @@ def read_cluster_file(path: Path, first_node: int | None = None) -> ClusterTarge
         raise ClusterFileError(f"{path}: cluster: expected a name, found {cluster!r}")
     application = content.get("application")
     try:
-        app = find_application(application, path.parent) if isinstance(application, str) else None
+        if app is None and isinstance(application, str):
+            app = find_application(application, path.parent)
     except ValueError as error:
         raise ClusterFileError(f"{path}: application: {error}") from error
     if app is None:

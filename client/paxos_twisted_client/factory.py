@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast, overload
 
-from paxos_twisted.apps.registry import APPLICATIONS, find_application
+from paxos_twisted.api import Application
+from paxos_twisted.apps.registry import APPLICATIONS, App, find_application, load_class
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.sanitize import redact_tokens
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
+from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.security.identity import Identity, load_client_identity
 from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.auctions import AuctionClient
 from paxos_twisted_client.bank import BankClient
 from paxos_twisted_client.chat import ChatClient
-from paxos_twisted_client.client import Client
+from paxos_twisted_client.client import BaseClient, Client, check_timeout
 from paxos_twisted_client.cluster_file import ClusterTarget, read_cluster_file
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.forwarding import ForwardingState
@@ -53,15 +55,18 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
     def __init__(
         self,
         target: ClusterTarget,
+        app: App,
         identity: Identity | None,
         timeouts: Timeouts,
-        *,
-        forward: bool = False,
+        view: ClusterView,
+        max_staleness_ms: int | None,
     ) -> None:
         self._target = target
+        self._app = app
         self._identity = identity
         self._timeouts = timeouts
-        self._view = ClusterView(forwarding=ForwardingState(is_forced=forward))
+        self._view = view
+        self._max_staleness_ms = max_staleness_ms
         self._runner: Any = None
 
     if not TYPE_CHECKING:
@@ -111,17 +116,18 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
         return self._create_client(runner)
 
     def _create_client(self, runner: Any) -> Any:
-        application = self._target.application
-        return CLIENT_CLASSES.get(application, Client)(runner, Codec(application), self._view.incarnations)
+        client_class = CLIENT_CLASSES.get(self._app.spec, Client)
+        return client_class(runner, Codec(self._app), self._view.incarnations)
 
     def _create_pool(self, io: PoolIO) -> Pool:
         return Pool(
             self._target.addresses,
             cluster=self._target.cluster,
-            application=self._target.application,
+            application=self._app,
             timeouts=self._timeouts,
             identity=self._identity,
             io=io._replace(tunnel=self._target.tunnel),
+            max_staleness_ms=self._max_staleness_ms,
             view=self._view,
         )
 
@@ -150,8 +156,8 @@ class TwistedConnection(Generic[TwistedClientT]):
 class ConnectOptions(TypedDict, total=False):
     """The keyword arguments of `connect`."""
 
-    endpoints: str
-    """Comma-separated `host:port` addresses to use instead of a configuration file."""
+    endpoints: str | Sequence[str]
+    """The `host:port` addresses, as a list or separated by commas, to use instead of a configuration file."""
     cluster: str
     """The cluster name to use with `endpoints`. The default is "local"."""
     identity: str | Path
@@ -162,6 +168,8 @@ class ConnectOptions(TypedDict, total=False):
     """Whether to dial only the given addresses and have followers forward requests, instead of redirecting."""
     timeout: float
     """The time limit for each call in seconds, including connecting and all retries. The default is 10."""
+    max_staleness: float
+    """Lets any node serve reads that are at most this many seconds old. With 0 they stay linearizable."""
 
 
 @overload
@@ -174,7 +182,15 @@ def connect(
 ) -> Connection[BankClient[BlockingRunner], BankClient[AsyncioRunner], BankClient[TwistedRunner]]: ...
 @overload
 def connect(
+    config: str | Path | None = None, *, application: Literal["bank"], **options: Unpack[ConnectOptions]
+) -> Connection[BankClient[BlockingRunner], BankClient[AsyncioRunner], BankClient[TwistedRunner]]: ...
+@overload
+def connect(
     config: str | Path | None, application: Literal["chat"], **options: Unpack[ConnectOptions]
+) -> Connection[ChatClient[BlockingRunner], ChatClient[AsyncioRunner], ChatClient[TwistedRunner]]: ...
+@overload
+def connect(
+    config: str | Path | None = None, *, application: Literal["chat"], **options: Unpack[ConnectOptions]
 ) -> Connection[ChatClient[BlockingRunner], ChatClient[AsyncioRunner], ChatClient[TwistedRunner]]: ...
 @overload
 def connect(
@@ -182,69 +198,104 @@ def connect(
 ) -> Connection[AuctionClient[BlockingRunner], AuctionClient[AsyncioRunner], AuctionClient[TwistedRunner]]: ...
 @overload
 def connect(
-    config: str | Path | None, application: str, **options: Unpack[ConnectOptions]
-) -> Connection[Client[BlockingRunner], Client[AsyncioRunner], Client[TwistedRunner]]: ...
+    config: str | Path | None = None, *, application: Literal["auction"], **options: Unpack[ConnectOptions]
+) -> Connection[AuctionClient[BlockingRunner], AuctionClient[AsyncioRunner], AuctionClient[TwistedRunner]]: ...
+@overload
 def connect(
-    config: str | Path | None = None, application: str = "kv", **options: Unpack[ConnectOptions]
+    config: str | Path | None, application: type[Application], **options: Unpack[ConnectOptions]
+) -> Connection[Client[BlockingRunner], Client[AsyncioRunner], Client[TwistedRunner]]: ...
+@overload
+def connect(
+    config: str | Path | None = None, *, application: type[Application], **options: Unpack[ConnectOptions]
+) -> Connection[Client[BlockingRunner], Client[AsyncioRunner], Client[TwistedRunner]]: ...
+@overload
+def connect(
+    config: str | Path | None, application: str, **options: Unpack[ConnectOptions]
+) -> Connection[BaseClient[BlockingRunner], BaseClient[AsyncioRunner], BaseClient[TwistedRunner]]: ...
+@overload
+def connect(
+    config: str | Path | None = None, *, application: str, **options: Unpack[ConnectOptions]
+) -> Connection[BaseClient[BlockingRunner], BaseClient[AsyncioRunner], BaseClient[TwistedRunner]]: ...
+def connect(
+    config: str | Path | None = None, application: type[Application] | str = "kv", **options: Unpack[ConnectOptions]
 ) -> Connection[Any, Any, Any]:
     """Create a client for a cluster.
 
     Args:
         config: The path to the cluster configuration. The default is `PAXOS_CONFIG`, `cluster.yml` in the working
             directory, or the configuration created by `paxoscluster up`.
-        application: The cluster's application: "kv", "bank", "chat", "auction" or the name of a custom one.
-        **options: The settings described in `ConnectOptions`.
+        application: "kv", "bank", "chat", "auction", or the class, file or name of a custom application.
+        **options: `endpoints`, `cluster`, `identity`, `plaintext`, `forward`, `timeout` or `max_staleness`. The API
+            reference describes them under `ConnectOptions`.
 
     Returns:
         A context manager that opens the client in a `with` or `async with` statement.
 
     Raises:
         ConfigurationError: The configuration or an option is invalid, or the cluster runs a different application.
-        TypeError: An option is unknown.
+        TypeError: An option is unknown, or the class is not a valid application.
     """
     if unknown := sorted(options.keys() - ConnectOptions.__optional_keys__):
         raise TypeError(f"connect() got an unexpected keyword argument {unknown[0]!r}")
-    timeout_s = options.get("timeout", Timeouts().request_s)
-    if not (isinstance(timeout_s, int | float) and 0 < timeout_s < math.inf):
-        raise ConfigurationError(f"timeout must be a positive number of seconds, got {timeout_s!r}")
+    timeouts = Timeouts(request_s=check_timeout(options.get("timeout", Timeouts().request_s)))
     try:
-        target, identity = _load_target(config, application, options)
+        staleness_ms = _convert_staleness(options.get("max_staleness"))
+        target, app, identity = _load_target(config, application, options)
     except ValueError as error:
         raise ConfigurationError(redact_tokens(str(error))) from None
-    return Connection(target, identity, Timeouts(request_s=timeout_s), forward=options.get("forward", False))
+    view = ClusterView(forwarding=ForwardingState(is_forced=options.get("forward", False)))
+    return Connection(target, app, identity, timeouts, view, staleness_ms)
+
+
+def _convert_staleness(seconds: float | None) -> int | None:
+    if seconds is not None and not (isinstance(seconds, int | float) and seconds >= 0):
+        raise ValueError(f"max_staleness must be a number of seconds or math.inf, got {seconds!r}")
+    return None if seconds is None else ANY_STALENESS if seconds == math.inf else int(seconds * 1000)
 
 
 def _load_target(
-    config: str | Path | None, application: str, options: ConnectOptions
-) -> tuple[ClusterTarget, Identity | None]:
+    config: str | Path | None, application: type[Application] | str, options: ConnectOptions
+) -> tuple[ClusterTarget, App, Identity | None]:
     identity_path = str(options.get("identity", "")) or os.environ.get("PAXOS_IDENTITY")
+    app: App | None = None
+    if not isinstance(application, str):
+        app = load_class(application)
+    elif "endpoints" in options or "/" in application or application.endswith(".py"):
+        app = find_application(application)
+        if app is None:
+            raise ValueError(f"unknown application {application!r}; install its module or pass the path to it")
+    name = str(application) if app is None else app.name
     if "endpoints" in options:
-        addresses = tuple(parse_address(part.strip()) for part in options["endpoints"].split(","))
+        endpoints = options["endpoints"]
+        parts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        if not parts:
+            raise ValueError("endpoints must have at least one address")
         plaintext = options.get("plaintext", False)
         if plaintext and options.get("identity"):
             raise ValueError("identity and plaintext are mutually exclusive")
         if not plaintext and not identity_path:
             raise ValueError("endpoints requires identity=FILE, or plaintext=True if the cluster does not use TLS")
-        app = find_application(application)
-        if app is None:
-            raise ValueError(f"unknown application {application!r}; install its module or pass the path to it")
-        certs = None if plaintext else Path()
-        target = ClusterTarget(options.get("cluster", "local"), app.name, addresses, certs)
+        addresses = tuple(parse_address(part.strip()) for part in parts)
+        target = ClusterTarget(options.get("cluster", "local"), name, addresses, None if plaintext else Path())
     else:
-        path = find_config(config, application)
-        if path is None:
-            raise ValueError(
-                f"{CONFIG_NOT_FOUND}. Pass its path to connect(), set PAXOS_CONFIG, or start a local cluster: "
-                f"paxoscluster up --application {application}"
-            )
-        if str(path) in APPLICATIONS and not path.exists():
-            raise ValueError(f"the application is the second argument: connect(None, {str(path)!r})")
-        target = read_cluster_file(path)
-        if target.application != application:
-            raise ValueError(
-                f"{path}: this cluster runs {target.application}; use connect({str(path)!r}, "
-                f"{target.application!r}), or start another cluster: paxoscluster up --application "
-                f"{application}"
-            )
+        target = _read_config(config, name, app)
     identity = None if target.certs is None else load_client_identity(target.certs, identity_path)
-    return target, identity
+    return target, app or APPLICATIONS[name], identity
+
+
+def _read_config(config: str | Path | None, name: str, app: App | None) -> ClusterTarget:
+    up = f"paxoscluster up --application {name if app is None else app.relative_spec}"
+    path = find_config(config, name)
+    if path is None:
+        raise ValueError(
+            f"{CONFIG_NOT_FOUND}. Pass its path to connect(), set PAXOS_CONFIG, or start a local cluster: {up}"
+        )
+    if str(path) in APPLICATIONS and not path.exists():
+        raise ValueError(f"the application is the second argument: connect(None, {str(path)!r})")
+    target = read_cluster_file(path, app=app)
+    if target.application != name:
+        raise ValueError(
+            f"{path}: this cluster runs {target.application}; use connect({str(path)!r}, "
+            f"{target.application!r}), or start another cluster: {up}"
+        )
+    return target

@@ -20,12 +20,12 @@ from paxos_twisted.apps.kv.state_machine import (
     Put,
     Value,
 )
-from paxos_twisted_client.client import Client
+from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.exceptions import RejectedError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 
 
-class KVClient(Client[Runner]):
+class KVClient(BaseClient[Runner]):
     """A client for the key-value store. Keys are strings and values are bytes; string values are encoded as UTF-8."""
 
     @runner_method
@@ -50,7 +50,7 @@ class KVClient(Client[Runner]):
         Args:
             key: The key, 1 to 512 bytes in UTF-8.
             value: The value, at most 64 KiB.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Raises:
             RejectedError: The key (reason "key") or the value ("value") has an invalid size.
@@ -65,7 +65,7 @@ class KVClient(Client[Runner]):
         Args:
             key: The key to create.
             value: The initial value.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Raises:
             KeyExistsError: The key already exists.
@@ -83,7 +83,7 @@ class KVClient(Client[Runner]):
             key: The key to update.
             expected: The value to compare with, byte for byte.
             value: The new value.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Raises:
             CompareFailedError: The key is missing or has a different value.
@@ -97,7 +97,7 @@ class KVClient(Client[Runner]):
 
         Args:
             key: The key to delete.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Returns:
             Whether the key existed.
@@ -137,7 +137,7 @@ class KVClient(Client[Runner]):
         Args:
             key: The counter's key. A missing key counts as 0.
             amount: The amount to add, which may be negative.
-            idempotency_key: Makes repeated calls take effect once. See `Client.execute`.
+            idempotency_key: Makes repeated calls take effect once. See `BaseClient.execute`.
 
         Returns:
             The new value.

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import CheckResult, Statuses, Verdict
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted_lab.report.model import ScenarioResult
 from paxos_twisted_lab.windowed_checker import WindowVerdict
 
@@ -36,7 +37,8 @@ def make_linearizability_check(result: WindowVerdict, clients: int, verification
         f"{result.operations - verification_reads:,} operations from {clients} client{'s' * (clients != 1)}, "
         f"and {verification_reads:,} verification reads"
     )
-    return CheckResult("the client history is linearizable", Verdict(result.outcome.value), text)
+    verdict = Verdict.SKIPPED if result.outcome is Outcome.NOT_CHECKED else Verdict(result.outcome.value)
+    return CheckResult("the client history is linearizable", verdict, text)
 
 
 def check_exactly_once(before: Statuses, after: Statuses, counts: CommandCounts) -> CheckResult:

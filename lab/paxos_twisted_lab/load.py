@@ -190,7 +190,7 @@ class Load:
         assert self.is_paused
         read_ops = self.generator.make_final_reads(self.profile.accounts)
         for client in self.clients:
-            if client.in_doubt:
+            if client.in_doubt and read_ops:
                 await client.execute_with_retries(read_ops[0])
                 client.in_doubt = False
         operations: list[AnyOperation] = []

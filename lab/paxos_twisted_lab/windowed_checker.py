@@ -46,13 +46,19 @@ class WindowedChecker:
         self._app = APPLICATIONS[application]
         self._starts_empty = is_new
         self._prefix: list[AnyOperation] = []
+        self._not_checked: list[str] = []  # The explanation, once the model has given up.
 
     def check(self, history: AnyHistory, final_reads: Sequence[AnyOperation]) -> WindowVerdict:
         """Check a window that ends with `final_reads`, which must cover the whole state."""
+        if self._not_checked:
+            return WindowVerdict(Outcome.NOT_CHECKED, len(history.operations), self._not_checked)
         model = self._app.make_model(fresh=self._starts_empty)
         combined = self._prepend_prefix(history)
         verdict = check_loaded_history(model, combined, BUDGET_STEPS)
-        self.checked += len(history.operations)
+        if verdict.outcome is Outcome.NOT_CHECKED:
+            self._not_checked = explain(verdict, combined, model)
+        else:
+            self.checked += len(history.operations)
         self._starts_empty &= not model.infers_initial_state
         if verdict.outcome is not Outcome.VIOLATION:
             self._prefix = list(final_reads if model.infers_initial_state else combined.operations)

@@ -17,8 +17,9 @@ from click.core import ParameterSource
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS, App
-from paxos_twisted.apps.struct_json import get_kind
-from paxos_twisted.statemachine.application import get_union_members
+from paxos_twisted.apps.struct_json import get_kind, to_kebab_case
+from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.statemachine.methods import Declined, ReturnValue
 
 BUILTIN_COMMANDS: Final = {
     "status": "show the connection and round-trip times",
@@ -117,7 +118,7 @@ class AppCli:
     unit: str = "request"
     """The singular noun for an operation in messages. Its plural is formed by appending "s"."""
     commands: Sequence[CliCommand] = ()
-    """The commands. By default, each operation class is a command whose arguments are its fields."""
+    """The commands. By default, each of the application's public methods is a command."""
 
     @property
     def service_name(self) -> str:
@@ -216,10 +217,14 @@ class AppCli:
             result: The application's result, which may be a rejection.
 
         Returns:
-            One line, or several for a listing, with no trailing newline. The default shows the result's class and
-            fields, such as "total: value=42".
+            One line, or several for a listing, with no trailing newline. The default shows a method's return value as
+            JSON, or the class and fields of a `Message`, such as "total: value=42".
         """
+        if isinstance(result, Declined):
+            return f"rejected: {escape_control_chars(result.text)}"
         fields = self.result_to_json(result)
+        if isinstance(result, ReturnValue):
+            return escape_control_chars(msgspec.json.format(msgspec.json.encode(fields["value"]), indent=0).decode())
         values = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in fields.items() if name != "kind"]
         return f"{get_kind(type(result))}: {' '.join(values)}".removesuffix(": ")
 
@@ -379,19 +384,19 @@ def load_app_cli(app: App) -> AppCli:
     app_cli: AppCli = (app.find_component("cli", AppCli) or AppCli)()
     app_cli.application = app.name
     if not app_cli.commands:
-        app_cli.commands = [_derive_command(op_class) for op_class in get_union_members(app.state_machine().op_type)]
+        app_cli.commands = [_derive_command(*item) for item in app.state_machine().client_operations.items()]
     return app_cli
 
 
-def _derive_command(op_class: type[msgspec.Struct]) -> CliCommand:
+def _derive_command(name: str, op_class: type[msgspec.Struct]) -> CliCommand:
     """Build the command for an operation class, with its docstring as the help text."""
     required: list[CliArgument] = []
     optional: list[CliArgument] = []
     for field in msgspec.structs.fields(op_class):
         argument = CliArgument(field.name, field.name.replace("_", " "), partial(_parse_field, field.type))
         (required if field.required else optional).append(argument)
-    summary = inspect.cleandoc(op_class.__doc__ or f"Send the {op_class.__name__} operation.")
-    return CliCommand(get_kind(op_class), tuple(required), op_class, summary, summary.split("\n")[0], tuple(optional))
+    summary = inspect.cleandoc(op_class.__doc__ or f"Send the {name} operation.")
+    return CliCommand(to_kebab_case(name), tuple(required), op_class, summary, summary.split("\n")[0], tuple(optional))
 
 
 def _parse_field(field_type: Any, text: str) -> Any:

@@ -1,15 +1,27 @@
 """The fallback operation generator, which derives random operations from an application's types."""
 
 from collections.abc import Callable, Sequence
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
 from typing import Any, Final
+from uuid import UUID
 
 from msgspec import inspect
 
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 EXTRA_ITEMS_MAX: Final = 2
 """Maximum number of items in a generated sequence beyond its minimum length."""
+
+_CONVERSIONS: Final[dict[type, Callable[[int], Any]]] = {
+    inspect.AnyType: int,
+    inspect.DecimalType: Decimal,
+    inspect.UUIDType: lambda number: UUID(int=number),
+    inspect.DateType: lambda number: date(2000, 1, 1) + timedelta(number),
+    inspect.TimeDeltaType: lambda number: timedelta(seconds=number),
+}
+"""Functions that turn a small number into a value of each type."""
 
 Choose = Callable[[int], int]
 """A function that picks a non-negative integer below its argument."""
@@ -25,9 +37,13 @@ class TypeDrivenGenerator(OpGenerator):
         LookupError: An operation has a field whose values cannot be derived from its type.
     """
 
-    def __init__(self, application: Application) -> None:
-        self._make_op = _make_factory(inspect.type_info(application.op_type))
-        self._read_factories = [_make_factory(inspect.type_info(read)) for read in application.read_types]
+    def __init__(self, application: StateMachine) -> None:
+        try:
+            factories = {op: _make_factory(inspect.type_info(op)) for op in application.client_operations.values()}
+        except RecursionError:
+            raise LookupError("cannot generate values of a recursive type; define a subclass of OpGenerator") from None
+        self._make_op = _make_union_factory([*factories.values()])
+        self._read_factories = [factory for op, factory in factories.items() if op in application.read_types]
 
     def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> Any:
         return self._make_op(lambda count: int(rand() * count), profile.accounts)
@@ -44,9 +60,11 @@ def _make_factory(info: inspect.Type) -> Factory:
         case inspect.Metadata():
             return _make_factory(info.type)
         case inspect.UnionType():
-            members = [_make_factory(member) for member in info.types]
-            return lambda choose, keys: members[choose(len(members))](choose, keys)
-        case inspect.StructType():
+            return _make_union_factory([_make_factory(member) for member in info.types])
+        case inspect.DictType():
+            make_key, make_value = _make_factory(info.key_type), _make_factory(info.value_type)
+            return lambda choose, keys: {make_key(choose, keys): make_value(choose, keys)}
+        case inspect.StructType() | inspect.NamedTupleType() | inspect.DataclassType() | inspect.TypedDictType():
             fields = {field.name: _make_factory(field.type) for field in info.fields}
             return lambda choose, keys: info.cls(**{name: make(choose, keys) for name, make in fields.items()})
         case inspect.TupleType():
@@ -56,6 +74,10 @@ def _make_factory(info: inspect.Type) -> Factory:
             return _make_sequence_factory(info)
         case _:
             return _make_scalar_factory(info)
+
+
+def _make_union_factory(members: Sequence[Factory]) -> Factory:
+    return members[0] if len(members) == 1 else lambda choose, keys: members[choose(len(members))](choose, keys)
 
 
 def _make_sequence_factory(info: inspect.VarTupleType | inspect.ListType) -> Factory:
@@ -69,6 +91,14 @@ def _make_sequence_factory(info: inspect.VarTupleType | inspect.ListType) -> Fac
     return make_sequence
 
 
+def _make_number_factory(info: inspect.IntType | inspect.FloatType) -> Factory:
+    step = 1 if isinstance(info, inspect.IntType) else 2**-10
+    lowest = info.ge if info.gt is None else info.gt + step
+    highest = info.le if info.lt is None else info.lt - step
+    first, convert = max(lowest or 0, 0), type(step)
+    return lambda choose, keys: convert(min(first + choose(keys), first + keys if highest is None else highest))
+
+
 def _make_scalar_factory(info: inspect.Type) -> Factory:
     values: Sequence[Any]
     match info:
@@ -76,11 +106,12 @@ def _make_scalar_factory(info: inspect.Type) -> Factory:
             return lambda choose, keys: str(choose(keys)).zfill(info.min_length or 0)[: info.max_length]
         case inspect.BytesType():
             return lambda choose, keys: (b"%d" % choose(keys)).zfill(info.min_length or 0)[: info.max_length]
-        case inspect.IntType(multiple_of=None):
-            lowest = info.ge if info.gt is None else info.gt + 1
-            highest = info.le if info.lt is None else info.lt - 1
-            first = max(lowest or 0, 0)
-            return lambda choose, keys: min(first + choose(keys), first + keys if highest is None else highest)
+        case inspect.IntType(multiple_of=None) | inspect.FloatType(multiple_of=None):
+            return _make_number_factory(info)
+        case _ if type(info) in _CONVERSIONS:
+            return lambda choose, keys: _CONVERSIONS[type(info)](choose(keys))
+        case inspect.DateTimeType():
+            return lambda choose, keys: datetime(2000, 1, 1, tzinfo=UTC if info.tz else None) + timedelta(choose(keys))
         case inspect.NoneType():
             values = (None,)
         case inspect.BoolType():

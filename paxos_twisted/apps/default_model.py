@@ -1,6 +1,7 @@
 """The fallback checker model: an unreplicated instance of the application's own state machine.
 
-This model can verify linearizability and exactly-once execution. It cannot find bugs in the state machine itself.
+This model can verify linearizability and exactly-once execution. It cannot find bugs in the state machine itself,
+and cannot check one whose results depend on more than the history.
 """
 
 from collections.abc import Callable, Hashable, Sequence
@@ -8,14 +9,15 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.apps.model import CheckerModel, Operation, State
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.apps.model import CheckerModel, NotCheckedError, Operation, State
+from paxos_twisted.statemachine.adapter import ApplicationAdapter
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 GLOBAL_KEY: Final = "everything"
 """The single key used when the history cannot be partitioned by key."""
 
 ANY: Final = None
-"""The unknown state of a cluster that was in use before the history began. It accepts every result."""
+"""The unknown state of a cluster that was in use before the history began."""
 
 
 class StateMachineModel(CheckerModel[Any, Any]):
@@ -23,7 +25,7 @@ class StateMachineModel(CheckerModel[Any, Any]):
 
     infers_initial_state = False
 
-    def __init__(self, factory: Callable[[], Application], *, fresh: bool = True) -> None:
+    def __init__(self, factory: Callable[[], StateMachine], *, fresh: bool = True) -> None:
         self._machine = factory()
         self.application = type(self._machine)
         super().__init__(fresh=fresh)
@@ -45,19 +47,31 @@ class StateMachineModel(CheckerModel[Any, Any]):
         return self._empty_rows if self.fresh else ANY
 
     def step(self, state: State, op: Any, result: Any) -> State | None:
-        """Load `state` into the state machine, apply `op` and compare the result."""
+        """Load `state` into the state machine, apply `op` and compare the result.
+
+        Raises:
+            NotCheckedError: The result depends on something that the history does not show.
+        """
         (rows,) = state
         if rows is ANY:
-            return state
+            raise NotCheckedError("the default model needs a history that starts with an empty cluster")
         if rows != self._loaded_rows:
             self._load_rows(rows)
         try:
             actual = self._machine.apply(op, 0)
         except Exception:  # A cluster would roll back and reject the operation.
+            self._check_context()
             self._load_rows(rows)
             return state if result is None else None
+        self._check_context()
         self._loaded_rows = self._dump_rows()
-        return None if result is not None and actual != result else (self._loaded_rows,)
+        # A history in JSON cannot tell some values apart, such as 1 and "1" as keys of an untyped dictionary.
+        is_match = result in (None, actual) or msgspec.json.encode(actual) == msgspec.json.encode(result)
+        return (self._loaded_rows,) if is_match else None
+
+    def _check_context(self) -> None:
+        if isinstance(self._machine, ApplicationAdapter) and self._machine.has_used_context:
+            raise NotCheckedError("the application uses the time, timers or the user, which a history does not record")
 
     def is_read(self, op: Any, result: Any) -> bool:
         return self._machine.is_read(op)

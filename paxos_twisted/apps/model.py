@@ -8,7 +8,9 @@ from typing import Any, Generic, Literal, Protocol, TypeVar, runtime_checkable
 import msgspec
 
 from paxos_twisted.apps.struct_json import StructDecoder, to_json
-from paxos_twisted.statemachine.application import Application, get_union_members
+from paxos_twisted.statemachine.adapter import get_state_machine_class
+from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine, get_union_members
 
 Op = TypeVar("Op")
 Result = TypeVar("Result")
@@ -17,6 +19,10 @@ State = tuple[Hashable, ...]
 """The values of an operation's keys, in the order returned by `Model.keys`."""
 
 Outcome = Literal["open", "ok", "fail", "unknown"]
+
+
+class NotCheckedError(Exception):
+    """A model cannot tell whether a history is correct. The message gives the reason."""
 
 
 class Operation(msgspec.Struct, Generic[Op, Result], gc=False):
@@ -131,7 +137,7 @@ class CheckerModel(ABC, Generic[Op, Result]):
     The default conversion and formatting methods work for operations and results that are plain structs.
     """
 
-    application: type[Application]
+    application: type[Application] | type[StateMachine]
 
     infers_initial_state: bool = True
     """Whether the first observation of a key determines its unknown initial value.
@@ -225,11 +231,11 @@ class CheckerModel(ABC, Generic[Op, Result]):
 
     @cached_property
     def _op_decoder(self) -> StructDecoder[Any]:
-        return StructDecoder(*get_union_members(self.application.op_type))
+        return StructDecoder(*get_union_members(get_state_machine_class(self.application).op_type))
 
     @cached_property
     def _result_decoder(self) -> StructDecoder[Any]:
-        return StructDecoder(*get_union_members(self.application.result_type))
+        return StructDecoder(*get_union_members(get_state_machine_class(self.application).result_type))
 
     def decode_op(self, raw: bytes) -> Op:
         """Decode an operation from JSON.

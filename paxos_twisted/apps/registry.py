@@ -19,8 +19,10 @@ from paxos_twisted.apps.default_generator import TypeDrivenGenerator
 from paxos_twisted.apps.default_model import StateMachineModel
 from paxos_twisted.apps.generator import OpGenerator
 from paxos_twisted.apps.model import CheckerModel
-from paxos_twisted.statemachine.application import Application, get_union_members
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.common.caching import cache_by_class
+from paxos_twisted.statemachine.adapter import get_state_machine_class
+from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.versions import check_version_history
 
 BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
@@ -29,22 +31,26 @@ BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
 ENTRY_POINT_GROUP: Final = "paxos_twisted.applications"
 """The entry point group in which installed packages register application modules."""
 
+_DEFINITION_TYPES: Final = (Application, StateMachine)
+
 
 class App:
     """A registered application. Components are imported on demand, so a node never loads the CLI."""
 
-    def __init__(self, name: str, module: str, spec: str) -> None:
+    def __init__(self, name: str, module: str, spec: str, definition: type[Application] | None = None) -> None:
         self.name = name
         self.spec = spec
         """The name or absolute path that identifies the application in a cluster configuration."""
         self._module = module
+        self._definition = definition
 
-    def state_machine(self) -> Application:
+    def state_machine(self) -> StateMachine:
         """Create an empty state machine."""
-        machine_class = self.find_component("state_machine", Application)
-        assert machine_class is not None
+        definition = self._definition or self.find_component("state_machine", _DEFINITION_TYPES)
+        assert definition is not None
+        machine_class = get_state_machine_class(definition)
         machine_class.name = self.name
-        instance: Application = machine_class()
+        instance: StateMachine = machine_class()
         return instance
 
     def make_model(self, *, fresh: bool = True) -> CheckerModel[Any, Any]:
@@ -103,27 +109,53 @@ def _find_entry_point(name: str) -> str | None:
     return next((entry_point.module for entry_point in entry_points(group=ENTRY_POINT_GROUP, name=name)), None)
 
 
-def _check_definition(application: Application) -> None:
-    """Raise `TypeError` for mistakes that would otherwise surface only in a running cluster."""
-    for attribute in ("op_type", "result_type"):
-        members = get_union_members(getattr(application, attribute, None))
-        if not all(inspect.isclass(member) and issubclass(member, msgspec.Struct) for member in members):
-            raise TypeError(f"{attribute} must be a subclass of Message or a union of such classes")
-        msgspec.msgpack.Decoder(getattr(application, attribute))
-    if shared := inspect.getmembers(type(application), lambda value: isinstance(value, Table)):
-        raise TypeError(f"table {shared[0][0]} is a class attribute; create it in __init__")
+def _check_definition(definition: type[Any], name: str) -> str:
+    """Check for mistakes that would otherwise surface only in a running cluster, and return the application's name.
+
+    Args:
+        definition: An `Application` or a `StateMachine`.
+        name: The default name.
+
+    Raises:
+        TypeError: The class is invalid.
+        ValueError: It cannot take over from an earlier version.
+    """
+    machine_class = get_state_machine_class(definition)
+    application = machine_class()
+    for message_type in application.op_type, application.result_type:
+        msgspec.msgpack.Decoder(message_type)
     names = [table.name for table in application.tables()]
     if len(set(names)) < len(names):
-        raise TypeError(f"table names must be unique, got {', '.join(names)}")
+        raise TypeError(f"the names of tables and topics must be unique, got {', '.join(names)}")
+    check_version_history(machine_class)
+    return getattr(definition, "name", name)
 
 
-def _check_single_lineage(newest: type[Application]) -> None:
+def _check_single_lineage(newest: type[Any]) -> None:
     """Raise `TypeError` if the module defines a later version that would be ignored."""
     for _, other in inspect.getmembers(sys.modules[newest.__module__], inspect.isclass):
-        if not issubclass(other, Application) or other.__module__ != newest.__module__:
+        if not issubclass(other, _DEFINITION_TYPES) or other.__module__ != newest.__module__:
             continue
         if other not in newest.__mro__ and other.version != 1:
             raise TypeError(f"{other.__name__} must be a subclass of the previous version, {newest.__name__}")
+
+
+@cache_by_class
+def load_class(definition: type[Application]) -> App:
+    """Return the application that a class defines, without registering it. Its default name is that of its file.
+
+    Raises:
+        TypeError: The class is not a valid application.
+        ValueError: It cannot take over from an earlier version.
+    """
+    if not (inspect.isclass(definition) and issubclass(definition, Application)):
+        raise TypeError(f"expected a subclass of Application, got {definition!r}")
+    path = Path(getattr(sys.modules[definition.__module__], "__file__", None) or definition.__name__.lower())
+    name = _check_definition(definition, path.parent.name if path.stem in ("__init__", "state_machine") else path.stem)
+    builtin = APPLICATIONS.get(name)
+    if builtin is not None and builtin.find_component("state_machine", _DEFINITION_TYPES) is definition:
+        return builtin
+    return App(name, definition.__module__, str(path), definition)
 
 
 def find_application(text: str, base_dir: Path = Path()) -> App | None:
@@ -158,18 +190,14 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
     file = import_module(module).__file__
     if spec != text and file is not None and not file.startswith(spec):
         raise ValueError(f"{spec} conflicts with the existing Python module {module}; rename it")
-    machine_class = _find_component(module, "state_machine", Application)
-    if machine_class is None:
+    definition = _find_component(module, "state_machine", _DEFINITION_TYPES)
+    if definition is None:
         raise ValueError(f"{spec} is not an application: it defines no subclass of Application")
-    if not hasattr(machine_class, "name"):
-        machine_class.name = name
     try:
-        _check_definition(machine_class())
-        _check_single_lineage(machine_class)
+        app = App(_check_definition(definition, name), module, spec)
+        _check_single_lineage(definition)
     except TypeError as error:
         raise ValueError(f"{spec} is not a valid application: {error}") from error
-    check_version_history(machine_class)
-    app = App(machine_class.name, module, spec)
     if APPLICATIONS.setdefault(app.name, app).spec != spec:
         raise ValueError(f"{spec}: application name {app.name} is already in use")
     return APPLICATIONS[app.name]

@@ -1,15 +1,16 @@
 """JSON conversion of tagged structs for histories and reports.
 
-The class name becomes the `kind` field, and bytes are encoded in hexadecimal::
+The class name becomes `kind`, a field of that name becomes `kind_`, and bytes are encoded in hexadecimal::
 
     Post("hall", b"…", "ann", "hi")
     {"kind": "post", "room": "hall", "id": "0f…", "author": "ann", "body": "hi"}
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from functools import cache
+from itertools import cycle
 from types import UnionType
-from typing import Any, Generic, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -27,7 +28,11 @@ def to_json(value: msgspec.Struct, exclude: Container[str] = ()) -> Json:
 
 def get_kind(struct: type) -> str:
     """Return a struct's class name in kebab case, such as "auction-status" for `AuctionStatus`."""
-    name = struct.__name__
+    return to_kebab_case(struct.__name__)
+
+
+def to_kebab_case(name: str) -> str:
+    """Convert a name from CamelCase."""
     return "".join(f"-{letter.lower()}" if letter.isupper() and i else letter.lower() for i, letter in enumerate(name))
 
 
@@ -58,35 +63,52 @@ class StructDecoder(Generic[Value]):
 def _encode_fields(value: msgspec.Struct, exclude: Container[str]) -> Json:
     hints = _get_hints(type(value))
     return {
-        name: _encode_value(getattr(value, name), hints[name], exclude)
+        _escape(name): _encode_value(getattr(value, name), hints[name], exclude)
         for name in value.__struct_fields__
         if name not in exclude
     }
 
 
+def _escape(field: str) -> str:
+    return f"{field}_" if field.rstrip("_") == "kind" else field
+
+
+def _list_members(hint: Any) -> tuple[Any, ...]:
+    if hasattr(hint, "__supertype__"):  # A `NewType`.
+        return _list_members(hint.__supertype__)
+    is_union = get_origin(hint) in (Union, UnionType)
+    return tuple(member for part in get_args(hint) for member in _list_members(part)) if is_union else (hint,)
+
+
 def _list_structs(hint: Any) -> list[type[msgspec.Struct]]:
     """Return the struct types that a type or a union of types allows."""
-    members = get_args(hint) if isinstance(hint, UnionType) else (hint,)
-    return [member for member in members if isinstance(member, type) and issubclass(member, msgspec.Struct)]
+    return [member for member in _list_members(hint) if isinstance(member, type) and issubclass(member, msgspec.Struct)]
+
+
+def _find_item_hints(hint: Any) -> Iterator[Any]:
+    """Yield the type of each item of a tuple or list, without end."""
+    sequence = next((member for member in _list_members(hint) if get_origin(member) in (tuple, list)), None)
+    items = [item for item in get_args(sequence) if item is not Ellipsis]
+    return cycle(items or [Any])
 
 
 def _encode_value(value: Any, hint: Any, exclude: Container[str]) -> object:
-    if isinstance(value, bytes):
+    if isinstance(value, bytes) and hint is not Any:
         return value.hex()
-    if isinstance(value, msgspec.Struct):
-        return to_json(value, exclude) if len(_list_structs(hint)) > 1 else _encode_fields(value, exclude)
-    if isinstance(value, tuple):
-        item_type = next(iter(get_args(hint)), None)
-        return [_encode_value(item, item_type, exclude) for item in value]
-    return value
+    if isinstance(value, msgspec.Struct) and (structs := _list_structs(hint)):
+        return to_json(value, exclude) if len(structs) > 1 else _encode_fields(value, exclude)
+    if type(value) in (tuple, list):
+        return [_encode_value(*pair, exclude) for pair in zip(value, _find_item_hints(hint), strict=False)]
+    return msgspec.to_builtins(value, str_keys=True)
 
 
 def _decode_struct(fields: Json, struct: type[Any]) -> Any:
     hints = _get_hints(struct)
     values = {}
     for field in msgspec.structs.fields(struct):
-        if field.name in fields:
-            values[field.name] = _decode_value(fields.pop(field.name), hints[field.name], field.type)
+        if _escape(field.name) in fields:
+            value = _decode_value(fields.pop(_escape(field.name)), hints[field.name])
+            values[field.name] = msgspec.convert(value, field.type, str_keys=True)
         elif field.required:
             raise msgspec.ValidationError(f"{get_kind(struct)} requires field {field.name!r}")
     if fields:
@@ -94,18 +116,18 @@ def _decode_struct(fields: Json, struct: type[Any]) -> Any:
     return struct(**values)
 
 
-def _decode_value(value: object, hint: Any, annotated_type: Any) -> Any:
-    if hint is bytes:
+def _decode_value(value: object, hint: Any) -> Any:
+    """Decode the bytes and structs in a value, and leave the rest to `msgspec.convert`."""
+    if isinstance(value, str) and bytes in _list_members(hint):
         try:
-            value = bytes.fromhex(value) if isinstance(value, str) else value
+            return bytes.fromhex(value)
         except ValueError as error:
             raise msgspec.ValidationError(f"{value!r} is not hexadecimal: {error}") from None
-    elif isinstance(value, dict) and (structs := _list_structs(hint)):
-        return StructDecoder(*structs).convert(value) if len(structs) > 1 else _decode_struct(value, structs[0])
-    elif get_origin(hint) is tuple and isinstance(value, list):
-        item_type = get_args(hint)[0]
-        if _list_structs(item_type):
-            if not all(isinstance(fields, dict) for fields in value):
-                raise msgspec.ValidationError(f"each of {value!r} must be an object")
-            return tuple(_decode_value(fields, item_type, item_type) for fields in value)
-    return msgspec.convert(value, annotated_type)
+    if structs := _list_structs(hint):
+        if isinstance(value, dict):
+            return StructDecoder(*structs).convert(value) if len(structs) > 1 else _decode_struct(value, structs[0])
+        if isinstance(value, list):
+            raise msgspec.ValidationError(f"{value!r} must be an object")
+    if isinstance(value, list):
+        return [_decode_value(*pair) for pair in zip(value, _find_item_hints(hint), strict=False)]
+    return value

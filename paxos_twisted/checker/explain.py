@@ -18,6 +18,8 @@ def explain(verdict: Verdict[Op, Result], history: History[Op, Result], model: C
     if verdict.violation is not None:
         formatter = _ViolationFormatter(history, model)
         lines += formatter.format_violation(verdict.violation, is_conclusive=verdict.outcome is Outcome.VIOLATION)
+    if verdict.outcome is Outcome.NOT_CHECKED:
+        lines.append(f"Not checked: {verdict.reason}. To check it, define a CheckerModel.")
     if verdict.outcome is Outcome.UNKNOWN:
         lines.append(
             f"The check is inconclusive: it reached the step limit after {verdict.steps} steps, in stage "

@@ -14,7 +14,7 @@ The budget counts model steps instead of time, so the verdict is the same on eve
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Generic
 
-from paxos_twisted.apps.model import Model, Op, Operation, PreparableModel, Result
+from paxos_twisted.apps.model import Model, NotCheckedError, Op, Operation, PreparableModel, Result
 from paxos_twisted.checker.history import History
 from paxos_twisted.checker.search import COMPLETE, Budget, BudgetExhaustedError, DeadEnd, Search, SearchLimits, Task
 from paxos_twisted.checker.verdict import Configuration, Outcome, Verdict, Violation
@@ -41,7 +41,11 @@ def check_linearizable(
     An operation with an unknown outcome may take effect at any time after its invocation, or never. A failed operation
     never takes effect.
     """
-    return _StagedChecker(model, history, budget).run()
+    checker = _StagedChecker(model, history, budget)
+    try:
+        return checker.run()
+    except NotCheckedError as error:
+        return Verdict(Outcome.NOT_CHECKED, "model", checker.steps_used, reason=str(error))
 
 
 class _StagedChecker(Generic[Op, Result]):

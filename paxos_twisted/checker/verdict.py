@@ -16,6 +16,8 @@ class Outcome(Enum):
     """No linearization exists."""
     UNKNOWN = "unknown"
     """The step budget ran out before the checker reached a conclusion."""
+    NOT_CHECKED = "not checked"
+    """The model cannot decide this history, with any budget."""
 
 
 class Configuration(NamedTuple, Generic[Op, Result]):
@@ -56,3 +58,5 @@ class Verdict(NamedTuple, Generic[Op, Result]):
     violation: Violation[Op, Result] | None = None
     findings: tuple[str, ...] = ()
     """Messages about invalid results, from `paxos_twisted.checker.result_validation`."""
+    reason: str = ""
+    """Why the history was not checked."""

@@ -19,7 +19,7 @@ from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizab
 from paxos_twisted.checker.result_validation import check_results
 from paxos_twisted.checker.verdict import Outcome, Verdict
 
-EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4}
+EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4, Outcome.NOT_CHECKED: 4}
 
 INITIAL_STATE_HINT = "the history is linearizable if the cluster was not initially empty; try --initial-state any"
 
@@ -182,7 +182,7 @@ def check_history_command(
     See docs/linearizability.md.
 
     \b
-    Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown.
+    Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown or not checked.
     """  # noqa: D301 - Click interprets \b
     try:
         history, make_model = _load_history(files, model_name)

@@ -11,7 +11,7 @@ from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.protocol import client, handshake
-from paxos_twisted.protocol.command import Command, KeyedCommand
+from paxos_twisted.protocol.command import Command, KeyedCommand, TimedCommand, TimedKeyedCommand
 from paxos_twisted.protocol.forwarding import ForwardingMessage
 
 DOC_PATH: Final = Path(__file__).parents[2] / "docs" / "wire.md"
@@ -68,7 +68,7 @@ def message_groups() -> dict[str, list[type[msgspec.Struct]]]:
     """Return all wire message types, keyed by section title."""
     return {
         "Handshake": find_messages(handshake),
-        "Clients and nodes": [Command, KeyedCommand, *find_messages(client)],
+        "Clients and nodes": [Command, KeyedCommand, TimedCommand, TimedKeyedCommand, *find_messages(client)],
         **{f"Between nodes: {name}": list(get_args(engine.message_type)) for name, engine in ENGINES.items()},
         "Between nodes: snapshots, progress and reads, with every engine": [
             *get_args(TransferMessage),

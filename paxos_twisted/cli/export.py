@@ -17,9 +17,8 @@ import click
 import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.apps.row_validation import RowValidator
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
-from paxos_twisted.cli.migration import read_and_convert_backup
+from paxos_twisted.cli.migration import advise_on_old_export, read_and_convert_backup
 from paxos_twisted.cli.point_in_time import (
     ArchiveReplayer,
     RecoveryTarget,
@@ -35,6 +34,7 @@ from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.statemachine.idempotency import IdempotencyStore
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.row_validation import RowValidator
 from paxos_twisted.storage.backup import BackupHeader
 
 JSONL_SUFFIX: Final = ".jsonl"
@@ -93,8 +93,10 @@ def import_rows(file: Path, config: Config) -> RestoredState:
     """Build a state from a JSON Lines file, or exit if a row is invalid."""
     shared = config.shared
     application = APPLICATIONS[shared.application].state_machine()
-    idempotency = IdempotencyStore(LIMITS)
+    idempotency, advice = IdempotencyStore(LIMITS), advise_on_old_export(shared.application)
     tables = {table.name: table for table in (*application.tables(), idempotency.records)}
+    for table in tables.values():
+        table.replace_contents(table.make_empty())  # `__init__` may have added rows.
     try:
         with file.open("rb") as lines:
             for line_number, line in enumerate(lines, 1):
@@ -104,9 +106,10 @@ def import_rows(file: Path, config: Config) -> RestoredState:
                     key, row = msgspec.json.decode(b"[%b,%b]" % (raw.key, raw.row), type=table.row_type)
                     msgspec.msgpack.encode((key, row))  # Reject integers that are too large for a snapshot.
                 except KeyError:
-                    fail(f"{file}, line {line_number}: application {shared.application} has no table {raw.table!r}")
+                    problem = f"application {shared.application} has no table {raw.table!r}"
+                    fail(f"{file}, line {line_number}: {problem}{advice}")
                 except (msgspec.DecodeError, UnicodeDecodeError, OverflowError, RecursionError) as error:
-                    fail(f"{file}, line {line_number}: {error}")
+                    fail(f"{file}, line {line_number}: {error}{advice}")
                 if key in table:
                     fail(f"{file}, line {line_number}: duplicate key")
                 table[key] = row
@@ -116,7 +119,7 @@ def import_rows(file: Path, config: Config) -> RestoredState:
         fail(f"{file} has no rows, so its export may have failed. An empty cluster needs no restore")
     if isinstance(application, RowValidator):
         for table, key, reason in application.find_invalid_rows():
-            fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}")
+            fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}{advice}")
     application.on_import()
     application.rebuild_indexes()
     idempotency.finish_import()

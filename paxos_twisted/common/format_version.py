@@ -5,7 +5,7 @@ members support the new format, `paxosctl upgrade finalize` switches to it. This
 changes within a log.
 
 To introduce a format, increment `LATEST_FORMAT`, branch on the version wherever behavior differs (it is available from
-`Application.format`, the `StoreHeader` and `LocalNode`), and keep the old behavior until `OLDEST_FORMAT` has passed it.
+`StateMachine.format`, the `StoreHeader` and `LocalNode`), and keep the old behavior until `OLDEST_FORMAT` passes it.
 Two restrictions apply:
 
 - In a data directory, only log records may change their encoding. The other rows survive the upgrade, as does the

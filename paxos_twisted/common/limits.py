@@ -46,7 +46,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     inflight_cost: int = 1024
     """Admission budget: the maximum total cost of commands that were admitted but not yet applied.
 
-    This bounds the queuing delay to about 10 ms. The unit is one typical command (about 10 µs); see `Application.cost`.
+    This bounds the queuing delay to about 10 ms. The unit is a typical command (about 10 µs); see `StateMachine.cost`.
     """
     throttled_cost_per_tick: int = 8
     """Budget per tick for cheap requests while clients are throttled for a node that is catching up.
@@ -355,6 +355,12 @@ DUE_OPERATIONS_MAX: Final = 256
 
 IDEMPOTENCY_KEY_CHARACTERS_MAX: Final = 255
 """Maximum length of an idempotency key."""
+
+NESTING_MAX: Final = 32
+"""Maximum depth of arrays and maps in an operation."""
+
+EVENT_BYTES_MAX: Final = 10_000
+"""Maximum encoded size of an event, so that a full frame of events fits, and of the arguments of a timer."""
 
 TOPIC_CHARACTERS_MAX: Final = 64
 """Maximum length of a subscription topic, such as a chat room or an auction."""

@@ -133,6 +133,8 @@ class StateDiverged(msgspec.Struct, frozen=True, tag=True):
 
     node: NodeId
     slot: Slot
+    tables: tuple[str, ...] = ()
+    """The names of the tables that differ. The table "sessions" holds the results of recent commands."""
 
 
 class ViewChangeRequested(msgspec.Struct, frozen=True, tag=True):

@@ -38,7 +38,7 @@ def make_initial_state(state: ReplicatedState) -> InitialState:
 
 
 def make_recovery_state(state: ReplicatedState) -> InitialState:
-    """Serialize `state` as the start of a new cluster incarnation, whose nodes will call `Application.on_recovery`.
+    """Serialize `state` as the start of a new cluster incarnation, whose nodes will call `StateMachine.on_recovery`.
 
     Every procedure that can lose acknowledged writes must use this, and store the result under a new storage ID.
     """

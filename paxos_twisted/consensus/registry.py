@@ -11,13 +11,13 @@ from paxos_twisted.consensus.epaxos.restore import force_commit_record
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.records import AduRecord, LogRecord
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 
 class EngineSpec(NamedTuple):
     """An engine's factory and static properties."""
 
-    factory: Callable[[NodeId, Sequence[NodeId], Any, Random, StoredState, Application], Engine]
+    factory: Callable[[NodeId, Sequence[NodeId], Any, Random, StoredState, StateMachine], Engine]
     """A callable that creates an engine from `(node, members, settings, rng, stored, application)`."""
     message_type: Any
     """The union of the engine's message types, for the codec."""
@@ -37,19 +37,19 @@ class EngineSpec(NamedTuple):
 
 
 def _make_multipaxos(
-    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: Application
+    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: StateMachine
 ) -> Engine:
     return MultiPaxos(node, members, settings, rng, stored)
 
 
 def _make_epaxos(
-    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: Application
+    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: StateMachine
 ) -> Engine:
     return EPaxos(node, members, settings, rng, stored, application=application)
 
 
 def _make_primary_backup(
-    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: Application
+    node: NodeId, members: Sequence[NodeId], settings: Any, rng: Random, stored: StoredState, application: StateMachine
 ) -> Engine:
     return PrimaryBackup(node, members, settings, rng, stored)
 

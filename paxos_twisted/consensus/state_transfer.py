@@ -81,6 +81,8 @@ class ProgressReport(msgspec.Struct, array_like=True, tag=203, frozen=True, gc=F
     """Whether the sender has disk space for ordinary writes, as opposed to only those that free space."""
     wall_time_ms: int = 0
     """The sender's own wall-clock time, or 0 if the application does not use time."""
+    table_digests: Annotated[dict[int, bytes], Meta(max_length=256)] = {}
+    """A short digest of each nonempty table that `digest` covers, by its ID in snapshots."""
 
 
 class SnapshotUnavailable(msgspec.Struct, array_like=True, tag=204, frozen=True, gc=False):

@@ -9,13 +9,13 @@ from typing import Any
 from prometheus_client import Metric
 
 from paxos_twisted.observability.metric_types import MetricFamily, MetricGroup, NodeLabels, counter, gauge
-from paxos_twisted.statemachine.application import Application, MetricSpec
+from paxos_twisted.statemachine.state_machine import MetricSpec, StateMachine
 
 
 class ApplicationMetrics(MetricGroup):
     """The metrics of one application."""
 
-    def __init__(self, labels: NodeLabels, application: Application) -> None:
+    def __init__(self, labels: NodeLabels, application: StateMachine) -> None:
         super().__init__(labels)
         self._application = application
         self.is_withheld = False
@@ -32,7 +32,7 @@ class ApplicationMetrics(MetricGroup):
             setattr(self, family.attribute, value)
 
 
-def make_application_group(application: Application) -> type[ApplicationMetrics]:
+def make_application_group(application: StateMachine) -> type[ApplicationMetrics]:
     """Create a metric group class from the application's metric declarations."""
     families: dict[str, Any] = {spec.name: _declare_family(spec) for spec in application.metrics}
     description = f"Exported only by nodes that run the `{application.name}` application."

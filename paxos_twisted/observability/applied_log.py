@@ -23,7 +23,7 @@ from paxos_twisted.common.limits import APPLIED_LOG_BYTES_MAX
 from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter
 from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, KeyedCommand
+from paxos_twisted.protocol.command import Command, KeyedCommand, TimedCommand, TimedKeyedCommand
 
 _encode = msgspec.json.Encoder().encode
 
@@ -50,8 +50,10 @@ class AppliedLog:
                 line = {"slot": current_slot, "op": None}
             else:
                 line = {"slot": current_slot, "client": command.client, "seq": command.seq, "op": to_json(command.op)}
-                if type(command) is KeyedCommand:
+                if isinstance(command, KeyedCommand):
                     line["idempotency_key"] = command.idempotency_key
+                if isinstance(command, TimedCommand | TimedKeyedCommand):
+                    line["time_ms"] = command.time_ms
             lines.append(escape_json(_encode(line)) + b"\n")
         self.output.write_bytes(b"".join(lines))
 

@@ -156,8 +156,9 @@ class EventReporter:
             case StateDiverged():
                 metrics.state_hash_mismatches += 1
                 log.critical(
-                    "state hash mismatch with node {peer} at or before slot {slot}; the application is "
-                    "nondeterministic or a replica is corrupt (see PaxosStateDiverged in docs/runbooks.md)",
+                    "state hash mismatch with node {peer} at or before slot {slot} (tables: {tables}); the application "
+                    "is nondeterministic or a replica is corrupt (see PaxosStateDiverged in docs/runbooks.md)",
+                    tables=", ".join(event.tables),
                     slot=event.slot,
                     peer=event.node,
                     event="diverged",

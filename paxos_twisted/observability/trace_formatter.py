@@ -21,8 +21,8 @@ from paxos_twisted.observability.trace_templates import (
 )
 from paxos_twisted.observability.trace_types import DECIDED, TraceLine, Transition
 from paxos_twisted.protocol.command import Command, wrap_in_array
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 DECODED_COMMANDS_MAX: Final = 100
 """Maximum run length to decode. Longer runs are described only by their command count."""
@@ -114,7 +114,7 @@ class TraceFormatter:
         return self._state.decoder.decode(wrap_in_array(body, message.count))
 
 
-def describe_commands(application: Application, commands: Sequence[AnyCommand], count: int) -> str:
+def describe_commands(application: StateMachine, commands: Sequence[AnyCommand], count: int) -> str:
     """Describe a run by its first command and the number of further commands."""
     if not commands:
         return f"{count} commands"
@@ -122,7 +122,7 @@ def describe_commands(application: Application, commands: Sequence[AnyCommand], 
     return f'"{describe_command(application, commands[0])}"{suffix}'
 
 
-def describe_command(application: Application, command: AnyCommand) -> str:
+def describe_command(application: StateMachine, command: AnyCommand) -> str:
     """Describe one command in a few words."""
     if command is None:
         return "no-op"
@@ -148,7 +148,7 @@ def _format_fields(op: msgspec.Struct) -> Iterable[str]:
 _get_fields: Final = cache(msgspec.structs.fields)
 """Cached because `msgspec.structs.fields` evaluates annotations on every call."""
 
-_INTERNAL_FIELDS: Final = frozenset({"kind", "id", "timestamp_ms"})
+_INTERNAL_FIELDS: Final = frozenset({"kind", "id"})
 
 
 def _abbreviate_clients(commands: Sequence[AnyCommand]) -> tuple[str, ...]:

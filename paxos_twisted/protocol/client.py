@@ -19,6 +19,7 @@ Result = TypeVar("Result")
 Event = TypeVar("Event")
 
 WireClientId = Annotated[ClientId, Meta(ge=0)]
+SubscriptionId = Annotated[int, Meta(ge=0)]
 
 
 class OpReply(msgspec.Struct, Generic[Result], array_like=True, tag=2, frozen=True, gc=False):
@@ -27,7 +28,7 @@ class OpReply(msgspec.Struct, Generic[Result], array_like=True, tag=2, frozen=Tr
     client: WireClientId
     seq: int
     result: Result
-    """The application's result, of type `Application.result_type`."""
+    """The application's result, of type `StateMachine.result_type`."""
 
 
 class RequestRejected(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
@@ -90,13 +91,13 @@ REJECTION_MESSAGES: Final = {
     "window": f"the request is {LIMITS.session_window} or more ahead of the oldest unacknowledged request",
     "reused": "the sequence number was already used for a different operation",
     "quota": "quota exceeded for the cluster or for this user; delete data to free space",
-    "failed": "the application raised an exception; nothing was changed",
+    "failed": "the application raised an exception; nothing was changed (the node's log has the traceback)",
     "forbidden": "permission denied",
     "key-reused": "the idempotency key was already used for a different operation or with different arguments",
     "keys-full": "the cluster has no capacity for more idempotency keys; raise the state quota or delete unused users",
     "unsupported": (
-        "the active version of the application has no such operation; upgrade all nodes, then run `paxosctl upgrade "
-        "finalize`"
+        "the active version of the application has no such operation, or another signature for it; use that version's "
+        "client, or upgrade all nodes, then run `paxosctl upgrade finalize`"
     ),
 }
 """Human-readable message for each `Rejection.reason`. The replicated state stores only the codes."""
@@ -109,18 +110,21 @@ class Subscribe(msgspec.Struct, array_like=True, tag=8, frozen=True, gc=False):
     """A client's request for the past and future events of a topic, from position `start`.
 
     The node replies with at least one `Events` message, so this also works as a liveness probe. The subscription ends
-    with the connection. Subscribing again only changes the position.
+    with the connection. Subscribing again with the same `id` only changes the position.
     """
 
     topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
     start: int
     """Position of the first event. Negative values count from the end: -10 starts with the last ten."""
+    id: SubscriptionId = 0
+    """A number that distinguishes the connection's subscriptions to one topic."""
 
 
 class Unsubscribe(msgspec.Struct, array_like=True, tag=9, frozen=True, gc=False):
     """A client's request to cancel a subscription. Events already in flight still arrive."""
 
     topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
+    id: SubscriptionId = 0
 
 
 class Events(msgspec.Struct, Generic[Event], array_like=True, tag=10, frozen=True):
@@ -133,6 +137,7 @@ class Events(msgspec.Struct, Generic[Event], array_like=True, tag=10, frozen=Tru
     """Position of the oldest retained event. If it is past the expected position, the subscriber missed events."""
     events: tuple[Event, ...]
     """The events, or an empty tuple if there are none from `first` onward."""
+    id: SubscriptionId = 0
 
 
 class RequestBatch(

@@ -1,5 +1,6 @@
 """Log commands, and helpers that handle runs of commands without re-encoding them."""
 
+from contextlib import suppress
 from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar
 
 import msgspec
@@ -10,6 +11,9 @@ from paxos_twisted.common.limits import IDEMPOTENCY_KEY_CHARACTERS_MAX
 from paxos_twisted.common.types import NO_CLIENT, NO_NODE, ClientId, NodeId, Slot
 
 Op = TypeVar("Op")
+
+_encode = msgspec.msgpack.Encoder().encode
+_raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 CLIENT_ID_MAX = 2**63 - 1
 """Highest session ID of the operator. Other users have higher IDs; see `paxos_twisted.statemachine.users`."""
@@ -44,6 +48,34 @@ class KeyedCommand(Command[Op], Generic[Op], tag=25, frozen=True):
 def make_request_type(op_type: Any) -> Any:
     """Return the type for decoding an application's requests."""
     return Command[op_type] | KeyedCommand[op_type]
+
+
+class TimedCommand(Command[Op], Generic[Op], tag=26, frozen=True):
+    """A command with its proposer's time, for an application that uses time. Clients cannot send it."""
+
+    time_ms: int
+    """The Unix time in milliseconds. A retry gets another one, but only the first to be decided takes effect."""
+
+
+class TimedKeyedCommand(KeyedCommand[Op], Generic[Op], tag=27, frozen=True):
+    """A `KeyedCommand` with its proposer's time, as in `TimedCommand`."""
+
+    time_ms: int
+
+
+def make_entry_type(op_type: Any) -> Any:
+    """Return the type for decoding an application's commands from the log."""
+    return make_request_type(op_type) | TimedCommand[op_type] | TimedKeyedCommand[op_type]
+
+
+def add_time(raw: bytes, command: Command[Any], time_ms: int) -> tuple[bytes, Command[Any]]:
+    """Add a timestamp to a request, in its encoded and its decoded form.
+
+    The operation keeps its bytes, so that the proposer applies exactly what the other replicas decode.
+    """
+    timed_type: Any = TimedKeyedCommand if isinstance(command, KeyedCommand) else TimedCommand
+    encoded = _encode((timed_type.__struct_config__.tag, *_raw_decoder.decode(raw)[1:], time_ms))
+    return encoded, timed_type(*msgspec.structs.astuple(command), time_ms)
 
 
 NOOP = b"\xc0"
@@ -183,8 +215,6 @@ InternalCommand = Barrier | HashCheckpoint | Reconfiguration | UserChange | Sett
 Run = bytes
 """Concatenated encoded commands of consecutive slots."""
 
-_raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
-
 
 def wrap_in_array(body: Run, count: int) -> bytes:
     """Wrap a run in a msgpack array, so that it can be decoded in one call."""
@@ -209,6 +239,36 @@ def is_valid_run(body: Run, count: int) -> bool:
     except (msgspec.DecodeError, RecursionError):
         return False
     return True
+
+
+_MAP_HEADER_BYTES = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
+
+
+def check_nesting(payload: bytes, depth_max: int) -> None:
+    """Check the depth of a msgpack value. Whether a deeper one overflows the stack differs between replicas.
+
+    Raises:
+        ValueError: The value has more than `depth_max` levels of arrays and maps.
+        msgspec.DecodeError: It is malformed.
+    """
+    level: list[Any] = [payload]
+    with suppress(RecursionError):
+        for _ in range(depth_max + 1):
+            level = [item for value in level for item in _split_container(memoryview(value))]
+            if not level:
+                return
+    raise ValueError(f"values must not be nested more than {depth_max} levels deep")
+
+
+def _split_container(value: memoryview) -> list[msgspec.Raw]:
+    """Return the items of an array, or the keys and values of a map. Decoding a map would hide duplicate keys."""
+    marker = value[0]
+    if 0x90 <= marker <= 0x9F or marker in (0xDC, 0xDD):
+        return _raw_decoder.decode(value)
+    if (size := _MAP_HEADER_BYTES.get(marker)) is None:
+        return []
+    count = marker & 0x0F if size == 1 else int.from_bytes(value[1:size], "big")
+    return _raw_decoder.decode(wrap_in_array(bytes(value[size:]), min(2 * count, len(value))))
 
 
 def cut_run(body: Run, count: int, index: int) -> tuple[Run, Run]:

@@ -13,8 +13,8 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica.interfaces import LatencyRecorder
-from paxos_twisted.statemachine.application import Application, get_cost_function
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.state_machine import StateMachine, get_cost_function
 
 Commands = Sequence[Command[Any] | None]
 
@@ -45,7 +45,7 @@ class ApplyQueue:
         self.size_bytes = 0
         """Total size of the queued runs. A run counts in full until its last command is dequeued."""
         self._cost_function = get_cost_function(state.application)
-        self._has_variable_costs = type(state.application).has_variable_cost is not Application.has_variable_cost
+        self._has_variable_costs = type(state.application).has_variable_cost is not StateMachine.has_variable_cost
         self._state = state
         self._limits = limits
         self._clock = clock

@@ -108,7 +108,7 @@ def build_replica(
         access=access,
         snapshots=snapshots,
         progress=progress,
-        cluster_clock=cluster_clock if time is not None and (time.uses_timestamps or time.has_deadlines) else None,
+        cluster_clock=cluster_clock if time is not None and (time.uses_time or time.has_deadlines) else None,
     )
     reads = ReadCoordinator(
         node=node,

@@ -52,6 +52,7 @@ class DivergenceDetector:
         self.slot = NO_SLOT
         """The slot of `digest`, or `NO_SLOT` for a checkpoint whose slot differs between replicas."""
         self.digest = ""
+        self.table_digests: dict[int, bytes] = {}
         self.executed_set_hash = ""
         self.comparisons = 0
         """Number of peer digests compared so far."""
@@ -103,6 +104,11 @@ class DivergenceDetector:
         self.disputing_peers = [] if has_majority else [node for node, same in self._has_matched.items() if not same]
         return not self._has_matched[peer.sender]
 
+    def find_differing_tables(self, peer: ProgressReport) -> tuple[str, ...]:
+        """Return the names of the tables that differ, given a report for which `detect_mismatch` returned True."""
+        ours, theirs = self.table_digests, peer.table_digests
+        return tuple(table.name for key, table in self._state.tables().items() if ours.get(key) != theirs.get(key))
+
     @property
     def is_outvoted(self) -> bool:
         """Whether a majority of the members have reported one digest that differs from this node's."""
@@ -125,7 +131,7 @@ class DivergenceDetector:
         if builder.next_chunk() is not None:
             self._chunk_count += 1
             return
-        self.slot, self.digest = builder.slot, builder.digest()
+        self.slot, self.digest, self.table_digests = builder.slot, builder.digest(), builder.table_digests()
         if self._checkpoint:
             self.executed_set_hash = f"checkpoint {self._checkpoint}"
             cooldown_ms = COOLDOWN_PER_CHUNK_MS * self._chunk_count

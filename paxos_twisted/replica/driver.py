@@ -474,7 +474,7 @@ class Driver:
     def _on_progress(self, report: ProgressReport) -> None:
         if self.divergence.detect_mismatch(report):
             slot = self.state.applied if report.slot == NO_SLOT else report.slot
-            self.host.on_event(StateDiverged(report.sender, slot))
+            self.host.on_event(StateDiverged(report.sender, slot, self.divergence.find_differing_tables(report)))
             if self.divergence.is_outvoted:
                 self._progress.send_report(self.writes.durable_record_no)  # Only the peers remain to raise the alert.
                 self.join_guard.leave(
@@ -586,14 +586,12 @@ class Driver:
 
     def _apply(self) -> None:
         """Apply decided commands and deliver their results. A failing observer does not prevent the replies."""
-        subscriptions, reconfiguration = self._subscriptions, None
+        reconfiguration = None
         try:
             for slot, commands, results in self.apply_queue.apply():
                 self._report_failures()
                 for hook in self.applied_hooks:
                     self.call_guarded("log", hook, slot, commands)
-                if subscriptions is not None and subscriptions.has_subscribers:
-                    self.call_guarded("subscription", subscriptions.on_applied, commands, results)
                 if not self.access.permits(Outlet.REPLY):  # A client's retry gets its result from a later slot.
                     continue
                 if self.forwarder.pending_cost:

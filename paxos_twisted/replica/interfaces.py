@@ -93,20 +93,11 @@ class ReplySink(Protocol):
 
 
 class EventPublisher(Protocol):
-    """Publisher of application events to this node's subscribers. See `Application.read_events`."""
+    """Publisher of application events to this node's subscribers."""
 
     @property
     def has_subscribers(self) -> bool:
         """Whether there is at least one subscription."""
-        ...
-
-    def on_applied(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
-        """Mark the topics to which the applied commands added events.
-
-        Args:
-            commands: The applied commands, in order. Entries that are None are skipped.
-            results: The result of each entry in `commands`.
-        """
         ...
 
     def on_installed(self) -> None:

@@ -83,6 +83,7 @@ class PeerProgress:
             hasher.executed_set_hash,
             self.has_free_space,
             wall_time_ms,
+            hasher.table_digests,
         )
         self._network.send(self._peers, progress)
 

@@ -7,14 +7,13 @@ from paxos_twisted.common.limits import (
     PROPOSED_BYTES_MAX,
 )
 from paxos_twisted.consensus.engine import Batch, Engine
-from paxos_twisted.protocol.client import NoLeader, Reply, make_reply
+from paxos_twisted.protocol.client import NoLeader, Reply
 from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Command, Run
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.interfaces import ReplicaIO
 from paxos_twisted.replica.status import RETRY_AFTER_MS
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.statemachine.sessions import FAILED
 
 DECODED_COMMANDS_MAX = 32_768
 """Maximum number of commands cached in decoded form. An evicted run is decoded again when applied."""
@@ -50,7 +49,7 @@ class ProposalQueue:
         io: ReplicaIO,
         on_proposed: Callable[[int], None],
     ) -> None:
-        self.uses_timestamps = io.time is not None and io.time.uses_timestamps
+        self.uses_time = io.time is not None and io.time.uses_time
         """Whether client commands must pass through `stamp_and_add`."""
         self._config = config
         self._run_bytes = config.limits.run_bytes
@@ -107,17 +106,13 @@ class ProposalQueue:
         """Enqueue one command, with a timestamp if the application needs it.
 
         Returns:
-            None on success, or the reply for the client if the command could not be stamped.
+            None on success, or the reply for the client if the node does not know the time yet.
         """
-        if self._time is not None and self.uses_timestamps:
+        if self._time is not None and self.uses_time:
             if not self._time.cluster_clock.is_ready:
                 text = f"node {self._config.node} has just started and is waiting for clock readings from peers"
                 return NoLeader(command.client, command.seq, RETRY_AFTER_MS, text)
-            try:
-                raw, command = self._time.stamp(command)
-            except Exception as error:
-                self._on_event(ApplicationFailed.from_exception("propose", error, command))
-                return make_reply(command, FAILED)
+            raw, command = self._time.stamp(raw, command)
         self.add(raw, (command,))
         return None
 

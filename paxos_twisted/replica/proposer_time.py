@@ -9,9 +9,9 @@ from typing import Any, Final
 import msgspec
 
 from paxos_twisted.common.types import ClientId, Slot
-from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command
+from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, add_time
 from paxos_twisted.replica.cluster_clock import ClusterClock
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 DUE_POLL_INTERVAL_MS: Final = 100
 """Interval between polls for due operations. It bounds how late an auction closes while there is a leader."""
@@ -37,8 +37,8 @@ class ProposerTimeSource:
         rng: Generates the client IDs under which due operations are proposed.
     """
 
-    def __init__(self, application: Application, cluster_clock: ClusterClock, rng: Random) -> None:
-        self.uses_timestamps = application.uses_timestamps
+    def __init__(self, application: StateMachine, cluster_clock: ClusterClock, rng: Random) -> None:
+        self.uses_time = application.uses_time
         self.has_deadlines = application.has_deadlines
         self.proposed_count = 0
         """Number of due operations proposed so far."""
@@ -51,11 +51,9 @@ class ProposerTimeSource:
         self._next_poll_ms = 0
         self._in_flight: dict[Any, int] = {}  # Due operation -> time of its last proposal.
 
-    def stamp(self, command: Command[Any]) -> Proposal:
-        """Return the command with the current cluster time stamped into its operation."""
-        op = self._application.stamp(command.op, self.cluster_clock())
-        stamped = msgspec.structs.replace(command, op=op)
-        return _encode(stamped), stamped
+    def stamp(self, raw: bytes, command: Command[Any]) -> Proposal:
+        """Return a request with the current cluster time added."""
+        return add_time(raw, command, self.cluster_clock())
 
     def poll_due(self, now_ms: int, session_start: Slot) -> list[Proposal]:
         """Return the unstamped commands to propose, given the monotonic time and `ReplicatedState.session_start`."""

@@ -58,7 +58,7 @@ class RequestHandler:
                 return
         self._flow_control.charge(len(commands), cost or len(commands))
         proposals = self._proposals
-        if not proposals.uses_timestamps and proposals.fits(body):
+        if not proposals.uses_time and proposals.fits(body):
             proposals.add(body, commands)
             return
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
@@ -101,7 +101,7 @@ class RequestHandler:
         """Reject the commands that need disk space, and return the rest."""
         accepted: list[tuple[bytes, Command[Any]]] = []
         for raw, command in zip(split_run(body, len(commands)), commands, strict=True):
-            if type(command) is KeyedCommand or self._needs_disk_space(raw, command.op):
+            if isinstance(command, KeyedCommand) or self._needs_disk_space(raw, command.op):
                 self._reject_disk_full(command)
             else:
                 accepted.append((raw, command))

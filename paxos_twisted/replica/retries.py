@@ -17,8 +17,8 @@ from paxos_twisted.protocol.client import ReadRequest, Reply
 from paxos_twisted.protocol.command import Command, Run, split_run
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplySink
 from paxos_twisted.replica.reads import ReadCoordinator
-from paxos_twisted.statemachine.application import get_cost_function
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.state_machine import get_cost_function
 
 
 class RetryFilter:

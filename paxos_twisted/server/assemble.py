@@ -39,8 +39,8 @@ from paxos_twisted.server.peers.manager import PeerManager
 from paxos_twisted.server.restore import make_stored_state
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
 from paxos_twisted.server.state_hash import StateHasher
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.sqlite_store import SqliteStore
 from paxos_twisted.transport.transport import SocketFactory
@@ -79,7 +79,7 @@ class ComponentFactory:
     file_config: Config
     """The configuration as loaded from the file, whose nodes may differ from the members."""
     node: NodeId
-    application: Application
+    application: StateMachine
     """The empty application into which the first log is recovered."""
     inputs: FailStopDriver
     network: NodeNetwork
@@ -174,7 +174,7 @@ class ComponentFactory:
                 application,
                 self.metrics,
                 connections.turn,
-                _make_reply_delay(self.runtime_options, application, connections),
+                _make_reply_delay(self.runtime_options, connections),
             ),
             make_io=partial(
                 ReplicaIO,
@@ -196,12 +196,9 @@ class ComponentFactory:
         )
 
 
-def _make_reply_delay(
-    runtime_options: RuntimeOptions, application: Application, connections: ConnectionRegistry
-) -> ReplyDelay | None:
-    if not runtime_options.reply_delay_ms or not application.delayable_operations:
-        return None
-    return ReplyDelay(connections.clock, runtime_options.reply_delay_ms / 1000, application.delayable_operations)
+def _make_reply_delay(runtime_options: RuntimeOptions, connections: ConnectionRegistry) -> ReplyDelay | None:
+    delay_ms = runtime_options.reply_delay_ms
+    return ReplyDelay(connections.clock, delay_ms / 1000, ("bid",)) if delay_ms else None
 
 
 def _apply_test_settings(

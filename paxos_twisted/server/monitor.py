@@ -24,7 +24,7 @@ from paxos_twisted.server.flight_recorder import FlightRecorder
 from paxos_twisted.server.health import HealthMonitor
 from paxos_twisted.server.storage_service import StorageService
 from paxos_twisted.server.web.live_ui import LiveUi
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.storage.sqlite_store import SqliteStore
 
 
@@ -38,7 +38,7 @@ class MonitorService(Service):
         config: Config,
         node: NodeId,
         clock: IReactorTime,
-        application: Application,
+        application: StateMachine,
         storage: StorageService,
         identity: Identity | None,
     ) -> None:

@@ -6,6 +6,7 @@ Options and configuration are validated before the reactor runs. Both commands r
 # twisted.application and twisted.python.usage are mostly unannotated.
 
 import errno
+import faulthandler
 import os
 import socket
 import sqlite3
@@ -342,6 +343,7 @@ def makeService(options: Options) -> Service:
     from paxos_twisted.storage.errors import StoreError, describe_error  # noqa: PLC0415
 
     assert options.node_id is not None
+    faulthandler.enable(2)  # Show where a hung node is when the watchdog sends SIGABRT.
     reactor = monotonic_reactor()
     # twistd exits by signal, which skips atexit hooks.
     reactor.addSystemEventTrigger("after", "shutdown", flush_all_writers)

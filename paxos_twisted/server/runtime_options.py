@@ -20,7 +20,7 @@ class RuntimeOptions(msgspec.Struct, frozen=True, kw_only=True):
     applied_log: Path | None = None
     """File in which to record applied commands (see `paxos_twisted.observability.applied_log`)."""
     reply_delay_ms: int = 0
-    """Delay for replies to the application's delayable operations, such as auction bids."""
+    """Delay for replies to bids, as in the auction assignment."""
     loss: float = 0.0
     """Fraction of outgoing peer messages to drop."""
     trust_copy: bool = False

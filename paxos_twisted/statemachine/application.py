@@ -1,78 +1,66 @@
-"""The interface that a replicated application implements."""
+"""The interface of a custom application: a class whose methods are its commands and queries.
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, NamedTuple, get_args
+`paxos_twisted.statemachine.adapter` runs such a class as a `StateMachine`.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar, dataclass_transform, overload
 
 import msgspec
 
-from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
-from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.users import ALL_PERMISSIONS, UserTable
+from paxos_twisted.statemachine.context import Context
+from paxos_twisted.statemachine.state_machine import MetricSpec
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+OPTIONS_ATTRIBUTE: Final = "__paxos_options__"
+"""The attribute of a function in which `command` and `query` store its `MethodOptions`."""
 
 
-class Message(msgspec.Struct, array_like=True, tag=True, frozen=True, forbid_unknown_fields=True):
-    """Base class for operations, results and events. Declare fields with annotations, as in a dataclass.
-
-    The encoding consists of the class name and the field values in order, so neither can change after deployment.
-    Results are validated: if `apply` returns one that does not match `result_type`, the operation is rejected.
-    """
-
-
+@dataclass_transform(frozen_default=True)
 class Record(msgspec.Struct, array_like=True, frozen=True):
-    """Base class for immutable table rows with several fields."""
+    """Base class for immutable rows, events, arguments and results. Declare fields as in a dataclass.
 
-
-class Footprint(NamedTuple):
-    """The keys that an operation accesses.
-
-    If the order of two operations matters, their footprints must share a key that at least one of them writes.
+    The encoding consists of the field values in order. To add a field after deployment, see `Table.extend_rows`.
     """
 
-    keys: tuple[int | str, ...] = ()
-    writes: bool = True
-    """Whether the operation may write the keys, as opposed to only reading them."""
-    everything: bool = False
-    """Whether the operation accesses all keys, including those not listed."""
+
+@dataclass_transform(frozen_default=True)
+class Message(msgspec.Struct, array_like=True, tag=True, frozen=True, forbid_unknown_fields=True):
+    """Like `Record`, but the encoding includes the class name, so that a union can contain several such classes."""
+
+    @property
+    def is_declined(self) -> bool:
+        """Whether metrics and exit codes treat this result as a failure. Unlike `Rejected`, it undoes nothing."""
+        return False
 
 
-class MetricSpec(NamedTuple):
-    """The declaration of a Prometheus metric derived from the application state."""
+class Rejected(Exception):  # noqa: N818 - `RejectedError` is its counterpart in the client
+    """Raise this to decline a request. Its writes are undone, and the caller gets a `RejectedError`.
 
-    name: str
-    """Metric name, such as "chat_rooms". A name ending in "_total" is a counter; any other is a gauge."""
-    description: str
-    label: str = ""
-    """Label name, or "" for an unlabeled metric. A labeled metric has one sample for each of `values`."""
-    values: tuple[str, ...] = ()
-
-
-class Application(ABC):
-    """Base class of deterministic state machines.
-
-    The same operations in the same order must produce the same state and results on every replica. `apply` may
-    therefore depend only on its arguments and the tables. It must not use clocks, randomness, set iteration order,
-    floating point, or behavior that varies between Python versions (`repr`, `str.isprintable`, `casefold`).
-
-    Report expected failures as results with error codes, and leave messages to the client. An exception is treated as a
-    bug: every replica rolls the operation back (see `Table`) and rejects it.
-
-    Subclasses must set `op_type` and `result_type`, and implement `apply`. Everything else has a default.
+    Args:
+        reason: A short error code for programs, such as "taken".
+        text: A message for people. The default is `reason`.
     """
 
-    name: str
-    """The name in the cluster configuration, such as "bank" or "kv". A custom application is named after its file."""
+    def __init__(self, reason: str, text: str = "") -> None:
+        super().__init__(text or reason)
+        self.reason = reason
 
-    op_type: Any
-    """The type of `Command.op`: a msgspec struct or a tagged union of structs.
 
-    It must not be recursive. A stack overflow would not occur at the same point on every replica, so it stops the node.
-    Like `result_type`, it must not contain sets, whose order differs between replicas.
+class Application:
+    """Base class of replicated applications.
+
+    Create the state in `__init__`, as `Table` and `Topic` attributes, and mark methods with `command` or `query`. Every
+    replica runs the same commands, so they may depend only on their arguments, the tables and `context`. They must not
+    use clocks, randomness, files, the network or the iteration order of a set.
     """
 
-    result_type: Any
-    """The type returned by `apply`."""
+    name: ClassVar[str]
+    """The name in the cluster configuration. The default is the name of the file."""
 
     version: ClassVar[int] = 1
     """The version of the application's behavior.
@@ -87,369 +75,175 @@ class Application(ABC):
     The error message about edited code contains the entry to add.
     """
 
-    format: int = LATEST_FORMAT
-    """The cluster format version. See `paxos_twisted.common.format_version`.
-
-    Built-in applications make changed behavior conditional on this value. Custom applications use `version`.
-    """
-
-    @abstractmethod
-    def apply(self, op: Any, client: int) -> Any:
-        """Execute one operation.
-
-        Args:
-            op: An instance of `op_type`.
-            client: The ID of the session that sent it.
-
-        Returns:
-            An instance of `result_type`, never None.
-        """
-
-    def tables(self) -> Iterable[Table[Any, Any]]:
-        """Return the tables that make up the entire replicated state, always in the same order.
-
-        The default is every `Table` attribute, in the order in which `__init__` assigns them. Snapshots identify
-        tables by position, so a new version of an application must add its tables at the end.
-        """
-        return [value for value in vars(self).values() if isinstance(value, Table)]
+    context: Context
+    """The caller, the time and the timers. It is not available in `__init__`."""
 
     def rebuild_indexes(self) -> None:
-        """Recompute derived data after a snapshot was installed or an operation was rolled back.
+        """Recompute derived data from the tables, at startup and after a snapshot or a rollback.
 
-        The outcome must be the same as if the current rows had been written by `apply`.
+        Commands may modify only those attributes that this method assigns, and must first write the rows from which
+        they are derived. A method that declares keys must not use what other keys contribute to them. An exception
+        stops the node.
         """
-        return
 
-    def on_recovery(self, time_ms: int) -> None:
+    def on_recovery(self) -> None:
         """Adjust the tables after a restore, import or forced recovery, which may have lost acknowledged writes.
 
-        Use this to advance counters whose values must never be issued twice, such as fencing tokens. It runs before
-        the first operation of the new incarnation, and must be deterministic. An exception stops the node.
-
-        Args:
-            time_ms: The Unix time of the recovery. It is the same on all replicas, and differs each time that a backup
-                is restored.
+        Use this to advance counters whose values must never be issued twice, such as fencing tokens. `context.now_ms`
+        is the time of the recovery, which differs each time that a backup is restored. An exception stops the node.
         """
-        return
 
     def on_import(self) -> None:
-        """Adjust rows that were imported from JSON Lines. An export has no users, so their IDs will be reused."""
-        return
+        """Adjust rows that were imported from JSON Lines."""
 
-    def op_name(self, op: Any) -> str:
-        """Return the name of `op` for metrics and histories, such as "deposit".
+    _on_assignment: Callable[[str], object] = staticmethod(lambda name: None)
 
-        Args:
-            op: An instance of `op_type`.
+    if not TYPE_CHECKING:  # Type checkers would accept any attribute.
 
-        Returns:
-            One of `op_names`. The default is the lowercase class name.
-        """
-        return type(op).__name__.lower()
+        def __setattr__(self, name: str, value: object) -> None:
+            self._on_assignment(name)
+            object.__setattr__(self, name, value)
 
-    def describe(self, op: Any) -> str:
-        """Describe an operation for display.
 
-        Args:
-            op: The operation.
+class MetricsProvider:
+    """An optional base class for applications that export Prometheus metrics."""
 
-        Returns:
-            Text such as "deposit 50 into account 17", or "" to use the command-line syntax.
-        """
-        return ""
+    metrics: ClassVar[tuple[MetricSpec, ...]] = ()
+    """The metrics. To bound their number, never use values from clients as labels."""
 
-    @property
-    def op_names(self) -> tuple[str, ...]:
-        """All names that `op_name` can return."""
-        return tuple(struct.__name__.lower() for struct in get_union_members(self.op_type))
-
-    def outcome(self, result: Any) -> str:
-        """Classify a result for metrics.
-
-        Args:
-            result: A value returned by `apply`.
-
-        Returns:
-            "ok" if the operation succeeded, or "rejected" if the application declined it.
-        """
-        return "ok"
-
-    def retain_result(self, result: Any) -> Any:
-        """Return the value to store for retries of a write. Override this if write results can be large.
-
-        Args:
-            result: A value returned by `apply`, which is the reply to the first attempt.
-
-        Returns:
-            An instance of `result_type` of at most a few hundred bytes. The default is `result`.
-        """
-        return result
-
-    # Permissions. The operator has all permissions; `paxosctl user list` shows those of other users.
-
-    def required_permissions(self, op: Any) -> Sequence[str]:
-        """Return the permissions needed to execute `op`. They must not depend on the state.
-
-        Args:
-            op: The operation.
-
-        Returns:
-            Permissions that are all required. If there are none, any user may execute it. The default is
-            `ALL_PERMISSIONS`.
-        """
-        return (ALL_PERMISSIONS,)
-
-    def attach_users(self, users: UserTable) -> None:
-        """Receive the user table, with which `apply` can check permissions that depend on the state.
-
-        Args:
-            users: The replicated users. The application must not modify them.
-        """
-        return
-
-    def result_permissions(self, op: Any) -> Sequence[str]:
-        """Return the permissions needed to see the full result of `op`.
-
-        Args:
-            op: The operation.
-
-        Returns:
-            Permissions that are all required. A user who lacks one gets the result from `redact`. The default is empty.
-        """
-        return ()
-
-    def redact(self, op: Any, result: Any) -> Any:
-        """Remove the parts of a result that require `result_permissions`.
-
-        Args:
-            op: The operation.
-            result: Its full result.
-
-        Returns:
-            The instance of `result_type` to send instead.
-        """
-        return result
-
-    def subscribe_permissions(self, topic: str) -> Sequence[str]:
-        """Return the permissions needed to subscribe to `topic`. The default is `ALL_PERMISSIONS`.
-
-        Args:
-            topic: The topic name.
-        """
-        return (ALL_PERMISSIONS,)
-
-    # Admission control. Batches are limited by the total cost of their operations.
-
-    def cost(self, op: Any) -> int:
-        """Estimate the worst-case cost of `op` and its reply, for admission control.
-
-        This is called several times per command. It must be fast and depend only on `op`.
-
-        Args:
-            op: The operation.
-
-        Returns:
-            The cost as a multiple of a typical command (about 10 µs). The default is 1.
-        """
-        return 1
-
-    extra_cost: int = 0
-    """A local running total, to which `apply` adds work that `cost` cannot predict because it depends on the state.
-
-    The node defers further operations to the next reactor turn once this has used up the turn's budget.
-    """
-
-    def has_variable_cost(self, op: Any) -> bool:
-        """Return whether `op` can add so much to `extra_cost` that the node must check it before the next command.
-
-        This is used only if `cost` is overridden.
-
-        Args:
-            op: The operation.
-
-        Returns:
-            False by default.
-        """
-        return False
-
-    # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
-
-    has_exact_quota: ClassVar[bool] = False
-    """Whether the state quota is checked before every operation instead of periodically.
-
-    Set this if single operations can add megabytes. It needs `requires_leader` and a `size` that takes constant time.
-    """
-
-    def may_grow_state(self, op: Any) -> bool:
-        """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot.
-
-        Args:
-            op: An instance of `op_type`.
-
-        Returns:
-            By default, True unless the type of `op` is in `read_types`.
-        """
-        return type(op) not in self.read_types
-
-    def would_grow_state(self, op: Any) -> bool:
-        """Return whether `op` would grow the current state.
-
-        This is called only when a quota is exhausted. It may read the tables but must not modify them.
-
-        Args:
-            op: An instance of `op_type`.
-
-        Returns:
-            The result of `may_grow_state` by default.
-        """
-        return self.may_grow_state(op)
-
-    def size(self) -> int:
-        """Return the accounted size of the state in bytes, for quota enforcement.
-
-        It must depend only on the rows. It is called periodically and should take no more than about 0.1 ms.
-        """
-        return ROW_OVERHEAD_BYTES * sum(map(len, self.tables()))
-
-    # Interference. Leaderless engines order two commands only if their footprints conflict.
-
-    requires_leader: ClassVar[bool] = False
-    """Whether configurations with a leaderless engine are rejected."""
-
-    def footprint(self, op: Any) -> Footprint:
-        """Return the keys that `op` may read or write. They must not depend on the state.
-
-        Overestimating is safe. Operations that write the same row must share a key, even if they commute.
-
-        Args:
-            op: The operation.
-
-        Returns:
-            The footprint. The default conflicts with every other operation.
-        """
-        return Footprint(everything=True)
-
-    # Reads. They can bypass the log (see `paxos_twisted.replica.reads`), and must not write to any table.
-
-    read_types: tuple[type, ...] = ()
-    """The read-only operation types.
-
-    Their results can be large, so they are not cached even when a read goes through the log. A retry is executed again.
-    This is still linearizable, because a client retries only if it has not seen the first result.
-    """
-
-    def is_read(self, op: Any) -> bool:
-        """Return whether `op` is read-only.
-
-        Args:
-            op: An instance of `op_type`.
-
-        Returns:
-            Whether the type of `op` is in `read_types`.
-        """
-        return type(op) in self.read_types
-
-    # Time. Applications never read a clock; the proposing node stamps the time into the operation.
-
-    uses_timestamps: bool = False
-    """Whether operations are passed through `stamp` before they are proposed."""
-
-    def stamp(self, op: Any, now_ms: int) -> Any:
-        """Add a timestamp to an operation before it is proposed.
-
-        A retry gets a new timestamp. The request is applied at most once, so all replicas use the same one.
-
-        Args:
-            op: The operation as sent by the client.
-            now_ms: The cluster time in Unix milliseconds.
-
-        Returns:
-            The operation to write to the log.
-        """
-        return op
-
-    has_deadlines: bool = False
-    """Whether nodes should poll `due_operations`."""
-
-    def due_operations(self, now_ms: int) -> Sequence[Any]:
-        """Return the operations whose deadline has passed, for the node to propose.
-
-        This is called at most every 100 ms and sees only the applied state. An operation may be proposed repeatedly or
-        by several nodes, so it must be idempotent.
-
-        Args:
-            now_ms: The cluster time in Unix milliseconds.
-
-        Returns:
-            Hashable instances of `op_type`.
-        """
-        return ()
-
-    local_clock: Callable[[], float] = staticmethod(lambda: 0.0)
-    """The node's monotonic clock in seconds, for timers behind `due_operations`. Writes must not depend on it."""
-
-    def on_outage(self) -> None:
-        """Restart timers that are based on `local_clock`, because clients may have been unable to write.
-
-        A node with a leader-based engine calls this at startup, when the leader changes, and on every tick while it is
-        out of contact with a quorum. It must be fast and must not modify the tables.
-        """
-        return
-
-    delayable_operations: tuple[str, ...] = ()
-    """Names of the operations whose replies `paxosnode --reply-delay` delays."""
-
-    # Metrics. To bound cardinality, never use client-supplied values as labels.
-
-    metrics: tuple[MetricSpec, ...] = ()
-    """The metrics that the application exports."""
+    @cached_property
+    def counts(self) -> Counter[str]:
+        """Counters that methods may increment. They are not replicated, so only `collect_metrics` may read them."""
+        return Counter()
 
     def collect_metrics(self) -> Sequence[float | Mapping[str, int]]:
-        """Return the current metric values. This runs on every scrape and must be fast for any state size.
+        """Return the current values. This runs on every scrape and must be fast for any state size.
 
         Returns:
             One entry for each of `metrics`, in order: a number, or a mapping from label value to number.
         """
         return ()
 
-    # Subscriptions. A topic is an append-only list of events in the state, whose oldest events may be discarded.
-    # Positions start at 0 and are never reused.
 
-    event_type: Any = None
-    """The type of events, or None if subscriptions are not supported."""
+class QuotaPolicy:
+    """An optional base class for applications that refine how quotas apply to them."""
 
-    def affected_topics(self, op: Any, result: Any) -> Sequence[str]:
-        """Return the topics to which `op` appended events when it produced `result`.
+    def measure_content(self) -> int:
+        """Return the bytes that count against the state quota, beyond a fixed amount for each row.
+
+        The result must depend only on the rows. It is needed often, so maintain it like an index.
+        """
+        return 0
+
+    def would_grow_state(self, method: str, arguments: Mapping[str, Any]) -> bool:
+        """Return whether to reject a command while a quota is exhausted. This must not modify the tables.
 
         Args:
-            op: The applied operation.
-            result: The value that `apply` returned for it.
-
-        Returns:
-            Topic names that `read_events` accepts. The default is empty.
+            method: The name of a command that is not declared with `grows=False`.
+            arguments: Its arguments, by name.
         """
-        return ()
-
-    def read_events(self, topic: str, start: int, limit: int) -> tuple[int, Sequence[Any]]:
-        """Read consecutive events from a topic.
-
-        Args:
-            topic: The topic name.
-            start: The position of the first event. Negative values count from the end: -10 selects the last ten.
-            limit: The maximum number of events.
-
-        Returns:
-            The position of the first returned event, and the events. The position is greater than `start` if earlier
-            events were discarded. If there are no events, it is the position of the next event to deliver.
-        """
-        return max(start, 0), ()
+        return True
 
 
-def get_union_members(union_type: Any) -> tuple[type[Any], ...]:
-    """Return the members of a union type, or a one-element tuple for any other type."""
-    return get_args(union_type) or (union_type,)
+class MethodOptions(NamedTuple):
+    """The arguments of `command` or `query`."""
+
+    is_query: bool
+    keys: tuple[str, ...]
+    topics: tuple[str, ...]
+    permissions: tuple[str, ...]
+    cost: int | Callable[[Any], int]
+    grows: bool = False
+    is_internal: bool = False
+    is_default: bool = False
+    """Whether the decorator was used without parentheses."""
 
 
-def get_cost_function(application: Application) -> Callable[[Any], int] | None:
-    """Return the application's `cost` method, or None if it is not overridden and every cost is 1."""
-    return application.cost if type(application).cost is not Application.cost else None
+Strings = str | Sequence[str]
+
+
+@overload
+def command(function: Function, /) -> Function: ...
+@overload
+def command(
+    *,
+    internal: bool = False,
+    permissions: Strings = ALL_PERMISSIONS,
+    keys: Strings = (),
+    topics: Strings = (),
+    cost: int | Callable[[Any], int] = 1,
+    grows: bool = True,
+) -> Callable[[Function], Function]: ...
+def command(
+    function: Any = None,
+    /,
+    *,
+    internal: bool = False,
+    permissions: Strings = ALL_PERMISSIONS,
+    keys: Strings = (),
+    topics: Strings = (),
+    cost: int | Callable[[Any], int] = 1,
+    grows: bool = True,
+) -> Any:
+    """Mark a method that may change the state. Its parameters and its return value need type annotations.
+
+    Args:
+        function: The method, if the decorator is used without options.
+        internal: Whether only timers run it. Clients cannot.
+        permissions: What the caller needs, such as "account {number}", in which arguments are substituted. With `()`,
+            any user may call it. By default, only users who have all permissions may.
+        keys: The parameters that identify the rows that it accesses, so that EPaxos need not order commands with
+            different keys. Each is an `int`, a `str` or a sequence of them. The method can then access only rows whose
+            key, or first element of the key, is one of those values. By default, it conflicts with every other method.
+        topics: With `keys`, the names of the topics that it accesses, in which arguments are substituted.
+        cost: Its duration as a multiple of 10 µs, for admission control. This may be a function of an object that has
+            the arguments as attributes.
+        grows: Whether it can enlarge the state. If not, it still works when a quota or the disk is full.
+    """
+    options = MethodOptions(False, _to_tuple(keys), _to_tuple(topics), _to_tuple(permissions), cost, grows, internal)
+    return _decorate(function, options)
+
+
+@overload
+def query(function: Function, /) -> Function: ...
+@overload
+def query(
+    *,
+    permissions: Strings = ALL_PERMISSIONS,
+    keys: Strings = (),
+    topics: Strings = (),
+    cost: int | Callable[[Any], int] = 1,
+) -> Callable[[Function], Function]: ...
+def query(
+    function: Any = None,
+    /,
+    *,
+    permissions: Strings = ALL_PERMISSIONS,
+    keys: Strings = (),
+    topics: Strings = (),
+    cost: int | Callable[[Any], int] = 1,
+) -> Any:
+    """Mark a method that only reads. It is linearizable, but runs on one replica and needs no log entry.
+
+    Args:
+        function: The method, if the decorator is used without options.
+        permissions: As for `command`.
+        keys: As for `command`.
+        topics: As for `command`.
+        cost: As for `command`.
+    """
+    return _decorate(function, MethodOptions(True, _to_tuple(keys), _to_tuple(topics), _to_tuple(permissions), cost))
+
+
+def _to_tuple(strings: Strings) -> tuple[str, ...]:
+    return (strings,) if isinstance(strings, str) else tuple(strings)
+
+
+def _decorate(function: Any, options: MethodOptions) -> Any:
+    def mark(method: Any) -> Any:
+        if not callable(method) or isinstance(method, staticmethod):
+            raise TypeError(f"@command and @query apply to ordinary methods, and take options by keyword: {method!r}")
+        setattr(method, OPTIONS_ATTRIBUTE, options._replace(is_default=function is not None))
+        return method
+
+    return mark if function is None else mark(function)

@@ -26,6 +26,15 @@ class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
         return cls(phase, format_failure(error, context), type(error).__name__)
 
 
+def reraise_if_nondeterministic(error: Exception) -> None:
+    """Re-raise `error` if it may occur on only some replicas. That stops the node, which would otherwise diverge.
+
+    An `OSError` without an errno, such as `PermissionError("not the owner")`, does not come from the operating system.
+    """
+    if isinstance(error, MemoryError | RecursionError) or (isinstance(error, OSError) and type(error.errno) is int):
+        raise error
+
+
 def format_failure(error: BaseException, context: object) -> str:
     """Format an exception and the value being processed for `ApplicationFailed.text`."""
     formatted_traceback = "".join(traceback.format_exception(error))

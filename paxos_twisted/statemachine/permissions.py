@@ -3,15 +3,15 @@
 from typing import Any
 
 from paxos_twisted.protocol.command import Rejection
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.sessions import FORBIDDEN
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import UserTable
 
 
 class PermissionFilter:
     """Filter that tailors results to the permissions of the requesting user."""
 
-    def __init__(self, application: Application, users: UserTable) -> None:
+    def __init__(self, application: StateMachine, users: UserTable) -> None:
         self._application = application
         self._users = users
 

@@ -1,6 +1,6 @@
 """The replicated state machine, which applies decided commands, and its snapshots."""
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Annotated, Any, Final, cast
 from zlib import crc32
@@ -10,7 +10,7 @@ from blake3 import blake3
 from msgspec import Meta
 
 from paxos_twisted.common.incarnation import extract_start_ms
-from paxos_twisted.common.limits import LIMITS, Limits
+from paxos_twisted.common.limits import LIMITS, SNAPSHOT_CHUNK_BYTES_MAX, Limits
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.protocol.command import (
     CLIENT_ID_MAX,
@@ -24,17 +24,17 @@ from paxos_twisted.protocol.command import (
     Rejection,
     SettingsChange,
     UserChange,
-    make_request_type,
+    make_entry_type,
     wrap_in_array,
 )
-from paxos_twisted.statemachine.application import Application, Message, get_union_members
 from paxos_twisted.statemachine.effects import ChecksumBase, ReplayMismatchError, checksum_effects
-from paxos_twisted.statemachine.failures import ApplicationFailed
+from paxos_twisted.statemachine.failures import ApplicationFailed, reraise_if_nondeterministic
 from paxos_twisted.statemachine.idempotency import IdempotencyStore, compute_fingerprint
 from paxos_twisted.statemachine.permissions import PermissionFilter
 from paxos_twisted.statemachine.quotas import QuotaTracker
 from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, RejectionCode, SessionManager
 from paxos_twisted.statemachine.settings import ReplicatedSettings
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.table import EncodedRows, ShardedTable, UndoEntry, roll_back
 from paxos_twisted.statemachine.users import NO_USER, UserTable, extract_user_id
 from paxos_twisted.statemachine.versions import get_installed_versions
@@ -52,6 +52,9 @@ IDEMPOTENCY_KEYS_TABLE_ID, IDEMPOTENCY_COUNTERS_TABLE_ID = 245, 244
 SESSION_HORIZONS_TABLE_ID, SESSION_COUNTERS_TABLE_ID = 247, 246
 """Snapshot IDs of the auxiliary tables of the `SessionManager`."""
 
+SECTION_BYTES_MAX: Final = SNAPSHOT_CHUNK_BYTES_MAX - 2 * LIMITS.chunk_bytes
+"""Size at which a section is split over several chunks, because a single row or session can be larger."""
+
 Chunk = bytes | memoryview
 """An encoded part of a snapshot."""
 
@@ -68,9 +71,6 @@ RECENT_READS_MAX: Final = 4096
 """Number of logged reads that a replica remembers in order to recognize their retries."""
 
 _OTHER_VERSION_HINT: Final = "use the version that wrote the data to export it"
-
-NONDETERMINISTIC_ERRORS: Final = (MemoryError, RecursionError, OSError)
-"""Exceptions that may occur on only some replicas. They stop the node, which would otherwise diverge."""
 
 
 class _QuotaExceededError(Exception):
@@ -104,13 +104,13 @@ class ReplicatedState:
         session_ttl_slots: Initial number of idle slots after which a session expires.
         is_ordered: Whether all replicas apply commands in the same total order. If not, session age is measured in
             generations.
-        state_quota_mib: Initial limit on `Application.size`, or None for the default.
+        state_quota_mib: Initial limit on `StateMachine.size`, or None for the default.
         limits: Resource limits.
     """
 
     def __init__(
         self,
-        application: Application,
+        application: StateMachine,
         session_ttl_slots: int,
         *,
         is_ordered: bool = True,
@@ -123,13 +123,10 @@ class ReplicatedState:
         self.application_version = self.installed_versions.newest
         self.limits = limits
         self.is_ordered = is_ordered
-        self._result_decoder = _make_result_decoder(application)
-        self._normalize_op = self._strip_timestamp if application.uses_timestamps else None
         self.sessions = SessionManager(
             application.result_type,
             session_ttl_slots,
             uses_generations=not is_ordered,
-            normalize_op=self._normalize_op,
             limits=limits,
         )
         self.idempotency = IdempotencyStore(limits)
@@ -167,20 +164,15 @@ class ReplicatedState:
         """Observer of each `HashCheckpoint`. The slot is `NO_SLOT` if replicas number commands differently."""
         self._recent_reads: OrderedDict[bytes, None] = OrderedDict()  # Encoded (client, seq). Not replicated.
         self._undo_log: list[UndoEntry] = []  # Rows modified by the current operation.
-        self._attach_application()
         self.failures: list[ApplicationFailed] = []
         """Application exceptions that have not been reported yet. The consumer clears the list."""
+        self._attach_application()
 
     def _attach_application(self) -> None:
         """Set up everything that depends on the active version of the application."""
         application = self.application
         command_type = (
-            make_request_type(application.op_type)
-            | HashCheckpoint
-            | Reconfiguration
-            | UserChange
-            | SettingsChange
-            | None
+            make_entry_type(application.op_type) | HashCheckpoint | Reconfiguration | UserChange | SettingsChange | None
         )
         if not self.is_ordered:
             command_type |= Barrier
@@ -189,10 +181,11 @@ class ReplicatedState:
         )
         """Decoder for a run that has been passed through `wrap_in_array`."""
         self._decode_result = msgspec.msgpack.Decoder(application.result_type).decode
-        is_retained_as_is = type(application).retain_result is Application.retain_result
+        is_retained_as_is = type(application).retain_result is StateMachine.retain_result
         self._retain_result = None if is_retained_as_is else application.retain_result
         self._permissions = PermissionFilter(application, self.users)
         application.attach_users(self.users)
+        application.get_user_name, application.on_failure = self.users.get_name, self.failures.append
         for table in application.tables():
             table.undo_log = self._undo_log
             table.shard_rows = self.limits.shard_rows
@@ -205,7 +198,6 @@ class ReplicatedState:
         """
         if version is not None and version != self.application_version:
             self.application = self.installed_versions.switch(self.application, version)
-            self._result_decoder = _make_result_decoder(self.application)
             self.application_version = version
             self._attach_application()
 
@@ -263,17 +255,17 @@ class ReplicatedState:
     def read(self, op: Any, client: int, wall_time_ms: Callable[[], int]) -> Any:
         """Execute a read against the applied state. Return a `Rejection` if it is forbidden or raises."""
         try:
-            if self._normalize_op is not None:
-                op = self.application.stamp(op, wall_time_ms())
+            if self.application.uses_time:
+                self.application.time_ms = wall_time_ms()
             if client > CLIENT_ID_MAX and not self.users.has_permission(
                 extract_user_id(client), self.application.required_permissions(op)
             ):
                 return self._permissions.make_rejection(op)
-            result = self._execute(op, client)
+            result = self.application.apply(op, client)
             assert not self._undo_log, "a read-only operation modified the state"
             return result if client <= CLIENT_ID_MAX else self._permissions.redact(extract_user_id(client), op, result)
         except Exception as error:
-            _reraise_if_nondeterministic(error)
+            reraise_if_nondeterministic(error)
             if self._undo_log:
                 roll_back(self._undo_log)
                 self._rebuild_indexes()
@@ -303,11 +295,11 @@ class ReplicatedState:
     def _apply_command(self, position: Slot, command: Command[Any], execute: Callable[[Any, int], Any]) -> Any:
         """Apply a client's command at a slot or generation, unless it is a duplicate or a read that nobody awaits."""
         op, undo_log = command.op, self._undo_log
-        should_cache, is_keyed = type(op) not in self.application.read_types, type(command) is KeyedCommand
+        should_cache, is_keyed = type(op) not in self.application.read_types, isinstance(command, KeyedCommand)
         # The shortcut halves the cost. It does not count results, which is needed to schedule barriers.
         claimed = self.sessions.claim(position, command) if should_cache and self.is_ordered and not is_keyed else None
         if claimed is not None:
-            op_checksum = crc32(_encode(op if self._normalize_op is None else self._normalize_op(op)))
+            op_checksum = crc32(_encode(op))
         elif (result := self.sessions.find(command)) is not None:
             self.duplicates += 1
             return self._permissions.annotate_rejection(command, result)
@@ -318,6 +310,8 @@ class ReplicatedState:
                 self._recent_reads.popitem(last=False)
             if not self.is_awaited(command.client):
                 return None
+        if self.application.uses_time:
+            self.application.time_ms = getattr(command, "time_ms", 0)
         try:
             if is_keyed and not self.application.is_read(op):
                 result = self._execute_once(cast("KeyedCommand[Any]", command))
@@ -382,17 +376,7 @@ class ReplicatedState:
         """Return the function that executes operations. It is valid until the quota status or the users change."""
         if self.is_full or self.users.has_users or self.application.has_exact_quota:
             return self._execute_if_allowed
-        return self.application.apply if self._result_decoder is None else self._execute
-
-    def _execute(self, op: Any, client: int) -> Any:
-        """Apply an operation. An invalid `Message` result raises, because caching it would break later snapshots."""
-        result = self.application.apply(op, client)
-        if self._result_decoder is None:
-            return result
-        try:
-            return self._result_decoder.decode(_encode(result))
-        except (msgspec.ValidationError, OverflowError) as error:
-            raise TypeError(f"apply returned a {type(result).__name__} that is not a valid result: {error}") from None
+        return self.application.apply
 
     def _execute_if_allowed(self, op: Any, client: int) -> Any:
         user_id = extract_user_id(client)
@@ -400,7 +384,7 @@ class ReplicatedState:
             raise _PermissionDeniedError
         if self._is_over_quota(user_id) and self.application.would_grow_state(op):
             raise _QuotaExceededError
-        result = self._execute(op, client)
+        result = self.application.apply(op, client)
         if self._undo_log and type(op) not in self.application.read_types:  # A read's writes are rolled back.
             self.quotas.record_writes(user_id, self._undo_log)
         return self._permissions.redact(user_id, op, result) if user_id else result
@@ -412,7 +396,7 @@ class ReplicatedState:
             raise _PermissionDeniedError
         user = self.users.get_name(user_id)
         key = user, command.idempotency_key
-        fingerprint = compute_fingerprint(op if self._normalize_op is None else self._normalize_op(op))
+        fingerprint = compute_fingerprint(op)
         record = self.idempotency.records.get(key)
         if record is not None:
             if record.fingerprint != fingerprint:
@@ -422,7 +406,7 @@ class ReplicatedState:
             raise _KeysFullError
         if self._is_over_quota(user_id) and self.application.would_grow_state(op):
             raise _QuotaExceededError
-        result = self._execute(op, command.client)
+        result = self.application.apply(op, command.client)
         # Everything that can raise comes first, because a rollback covers only the application's tables.
         encoded = _encode(self.application.retain_result(result))
         redacted = self._permissions.redact(user_id, op, result)
@@ -460,7 +444,7 @@ class ReplicatedState:
         try:
             return self.application.size()
         except Exception as error:
-            _reraise_if_nondeterministic(error)
+            reraise_if_nondeterministic(error)
             if not self.failures:
                 self.failures.append(ApplicationFailed.from_exception("apply", error, "computing the state size"))
             return None
@@ -475,7 +459,7 @@ class ReplicatedState:
             return RejectionCode.KEY_REUSED
         if isinstance(error, _KeysFullError):
             return RejectionCode.KEYS_FULL
-        _reraise_if_nondeterministic(error)
+        reraise_if_nondeterministic(error)
         roll_back(self._undo_log)
         self._rebuild_indexes()
         self.failures.append(ApplicationFailed.from_exception("apply", error, command))
@@ -485,14 +469,6 @@ class ReplicatedState:
         """Rebuild the application's indexes. If they are tables, those writes must not count as an operation's."""
         self.application.rebuild_indexes()
         self._undo_log.clear()
-
-    def _strip_timestamp(self, op: Any) -> Any:
-        """Zero the timestamp of `op`, so that retries have the same checksum."""
-        try:
-            return self.application.stamp(op, 0)
-        except Exception as error:
-            _reraise_if_nondeterministic(error)
-            return op
 
     def finish_epoch(self, reconfiguration: Reconfiguration) -> None:
         """Convert the state after a reconfiguration into the initial state of the next epoch."""
@@ -618,6 +594,7 @@ class SnapshotLoader:
         """Total size of the chunks in bytes."""
         self._hasher = StateDigest(slot)
         self._engine_state_parts: list[bytes] = []
+        self._partial: list[bytes] = []  # The pieces of a split section.
         self._error: Exception | None = None  # First error from loading a row.
 
     def add(self, chunk: Chunk) -> None:
@@ -636,10 +613,13 @@ class SnapshotLoader:
             for table_id, count, body in sections:
                 if table_id == ENGINE_STATE_ID:
                     self._engine_state_parts.append(body)
+                elif not count:
+                    self._partial.append(body)
                 elif self._error is None:
                     if table_id not in self.tables:
                         raise ValueError(f"this version does not support table {table_id}; {_OTHER_VERSION_HINT}")
-                    self.tables[table_id].load((count, body))
+                    self.tables[table_id].load((count, b"".join((*self._partial, body))))
+                    self._partial.clear()
         except (*_DECODE_ERRORS, KeyError) as error:
             self._error = error  # Deferred, since the digest distinguishes corruption from incompatibility.
 
@@ -677,6 +657,7 @@ class SnapshotBuilder:
         self._chunk_bytes = state.limits.chunk_bytes
         self._tables = [(table_id, table.freeze()) for table_id, table in state.tables().items()]
         self._hasher = StateDigest(self.slot)
+        self._pieces: deque[_Section] = deque()  # The rest of a split section.
         self._engine_state = memoryview(b"")  # A view, so that taking a chunk does not copy the rest.
 
     def set_engine_state(self, engine_state: bytes) -> None:
@@ -694,7 +675,7 @@ class SnapshotBuilder:
             body, self._engine_state = self._engine_state[: self._chunk_bytes], self._engine_state[self._chunk_bytes :]
             sections.append((ENGINE_STATE_ID, 0, bytes(body)))
             size = len(body)
-        while self._tables and size < self._chunk_bytes:
+        while self._tables and size < self._chunk_bytes and not self._pieces:
             table_id, view = self._tables[0]
             row_groups: list[EncodedRows] = []
             for rows in view:
@@ -708,6 +689,12 @@ class SnapshotBuilder:
                 sections.append(
                     (table_id, sum([count for count, _ in row_groups]), b"".join([body for _, body in row_groups]))
                 )
+        if sections and len(sections[-1][2]) > SECTION_BYTES_MAX:
+            table_id, count, data = sections.pop()
+            *heads, tail = (data[start : start + SECTION_BYTES_MAX] for start in range(0, len(data), SECTION_BYTES_MAX))
+            self._pieces += [*((table_id, 0, head) for head in heads), (table_id, count, tail)]
+        if self._pieces:
+            sections.append(self._pieces.popleft())
         if not sections:
             return None
         self._hasher.add(sections)
@@ -718,18 +705,23 @@ class SnapshotBuilder:
         assert not self._tables
         return self._hasher.digest()
 
+    def table_digests(self) -> dict[int, bytes]:
+        """Return a short digest of each nonempty table, by ID, to locate a difference. This is valid with `digest`."""
+        return {table_id: table_hash.digest(4) for table_id, table_hash in self._hasher.table_hashes.items()}
+
 
 class StateDigest:
     """Incremental state hash that is independent of chunk boundaries."""
 
     def __init__(self, slot: Slot) -> None:
         self._slot = slot
-        self._hashes: dict[int, blake3] = {}  # By table ID.
+        self.table_hashes: dict[int, blake3] = {}
+        """The hash of each table so far, by ID."""
 
     def add(self, sections: "list[_Section]") -> None:
         """Hash the sections of a decoded chunk."""
         for table_id, _, body in sections:
-            self._hashes.setdefault(table_id, blake3()).update(body)
+            self.table_hashes.setdefault(table_id, blake3()).update(body)
 
     def add_chunk(self, chunk: Chunk) -> None:
         """Decode and hash a chunk.
@@ -745,7 +737,7 @@ class StateDigest:
     def digest(self) -> str:
         """Return the hex BLAKE3 digest of the slot and all sections added so far."""
         combined = blake3(self._slot.to_bytes(8, "big", signed=True))
-        for table_id, table_hash in sorted(self._hashes.items()):
+        for table_id, table_hash in sorted(self.table_hashes.items()):
             combined.update(bytes([table_id]) + table_hash.digest())
         return combined.hexdigest()
 
@@ -793,25 +785,16 @@ def replay(
             raise ReplayMismatchError(slot, state.applied)
 
 
-def _make_result_decoder(application: Application) -> msgspec.msgpack.Decoder[Any] | None:
-    """Return a decoder that validates results, or None if they are plain structs, as in the built-in applications."""
-    is_validated = any(Message in getattr(cls, "__mro__", ()) for cls in get_union_members(application.result_type))
-    return msgspec.msgpack.Decoder(application.result_type) if is_validated else None
-
-
-def _reraise_if_nondeterministic(error: Exception) -> None:
-    """Re-raise `error` if it may not occur on every replica."""
-    if isinstance(error, NONDETERMINISTIC_ERRORS):
-        raise error
-
-
 def is_rejection(result: Any) -> bool:
     """Return whether `result` is a `Rejection` rather than an application result."""
     return type(result) is Rejection
 
 
 _Section = tuple[Annotated[int, Meta(ge=0, le=255)], Annotated[int, Meta(ge=0, lt=2**32)], bytes]
-"""A chunk section: `(table ID, row count, encoded rows)` or `(ENGINE_STATE_ID, 0, data)`."""
+"""A chunk section: `(table ID, row count, encoded rows)` or `(ENGINE_STATE_ID, 0, data)`.
+
+With a row count of 0, the rows continue in the next section.
+"""
 
 _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
 """Exceptions caused by malformed data: wrong types, invalid UTF-8, excessive nesting or unsorted rows."""

@@ -35,7 +35,7 @@ used again, which takes about a tenth of the memory.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from enum import IntEnum
 from itertools import islice
 from typing import Any, Final, Generic, Self, TypeVar
@@ -151,7 +151,6 @@ class SessionManager:
         result_type: The type of the cached results.
         ttl_slots: Number of idle slots after which a session expires.
         uses_generations: Whether session age is measured in generations instead of slots.
-        normalize_op: Removes the proposer's timestamp from an operation, if the application uses timestamps.
         limits: Resource limits.
     """
 
@@ -161,7 +160,6 @@ class SessionManager:
         ttl_slots: int,
         *,
         uses_generations: bool = False,
-        normalize_op: Callable[[Any], Any] | None = None,
         limits: Limits = LIMITS,
     ) -> None:
         self.limits = limits
@@ -177,7 +175,6 @@ class SessionManager:
         self.ttl_slots = ttl_slots
         self.uses_generations = uses_generations
         """Whether age is measured in generations, so that `end_generation` replaces `expire`."""
-        self._normalize_op = normalize_op
         self.new_session_count = 0
         """Backlog of new sessions. Each barrier reduces it by half of `Limits.sessions_per_barrier`."""
         self._results_added = 0  # Net number of results cached since the last barrier.
@@ -199,8 +196,8 @@ class SessionManager:
 
     def compute_op_checksum(self, command: Command[Any]) -> int:
         """Return a checksum that identifies the command's operation."""
-        checksum = crc32(_encode(command.op if self._normalize_op is None else self._normalize_op(command.op)))
-        return crc32(command.idempotency_key.encode(), checksum) if type(command) is KeyedCommand else checksum
+        checksum = crc32(_encode(command.op))
+        return crc32(command.idempotency_key.encode(), checksum) if isinstance(command, KeyedCommand) else checksum
 
     def find(self, command: Command[Any]) -> Any:
         """Return the cached result or a `Rejection` for `command`, or None if it should be applied."""

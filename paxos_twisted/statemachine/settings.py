@@ -26,7 +26,7 @@ class ReplicatedSettings:
 
     @property
     def state_quota_bytes(self) -> int:
-        """The limit on `Application.size`."""
+        """The limit on `StateMachine.size`."""
         return self.table.get("state_quota_bytes") or self._initial_quota_bytes
 
     @property

@@ -14,15 +14,15 @@ microseconds.
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import ItemsView, Iterable, Iterator, MutableMapping
-from itertools import chain, takewhile
+from itertools import chain, islice, takewhile
 from operator import itemgetter
-from typing import Any, Final, Generic, Protocol, Self, TypeVar, get_args, overload
+from typing import Any, Final, Generic, Protocol, Self, TypeVar, cast, get_args, overload
 
 import msgspec
 
 from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES
 from paxos_twisted.protocol.command import wrap_in_array
-from paxos_twisted.statemachine.table_schema import make_row_decoder
+from paxos_twisted.statemachine.table_schema import check_extension, check_row_types, is_comparable, make_normalizer
 
 
 class Comparable(Protocol):
@@ -34,6 +34,7 @@ class Comparable(Protocol):
 Key = TypeVar("Key", bound=Comparable)
 Row = TypeVar("Row")
 Default = TypeVar("Default")
+NewRow = TypeVar("NewRow")
 
 _encode = msgspec.msgpack.Encoder().encode
 _get_key = itemgetter(0)
@@ -52,6 +53,58 @@ EncodedRows = tuple[int, bytes]
 
 UndoEntry = tuple["Table[Any, Any]", Any, Any]
 """A table, a key and the previous row, or `ABSENT`."""
+
+
+class AccessScope:
+    """The rows that the running method of an `Application` may access.
+
+    EPaxos orders commands by their declared keys, so replicas would diverge if one accessed another row. The check
+    applies with every engine, so that a mistake shows at once.
+    """
+
+    __slots__ = ("is_read_only", "is_restricted", "keys", "method")
+
+    def __init__(self) -> None:
+        self.method = ""
+        self.keys: tuple[int | str, ...] | None = None
+        """The permitted keys or first elements of keys, or None for all."""
+        self.is_read_only = self.is_restricted = False
+
+    def enter(self, method: str, keys: tuple[int | str, ...] | None, *, is_read_only: bool) -> None:
+        """Restrict access until `leave` is called."""
+        self.method, self.keys, self.is_read_only = method, keys, is_read_only
+        self.is_restricted = is_read_only or keys is not None
+
+    def leave(self) -> None:
+        """Permit all access."""
+        self.keys, self.is_read_only, self.is_restricted = None, False, False
+
+    def check_key(self, table: "Table[Any, Any]", key: Any) -> None:
+        """Raise `RuntimeError` unless a row may be read."""
+        if (
+            self.keys is not None
+            and (key[0] if type(key) is tuple and key else key) not in self.keys
+            and not table.shared
+        ):
+            raise RuntimeError(
+                f"{self.method} accesses row {key!r} of {table.name!r}, but its keys and topics are {self.keys}"
+            )
+
+    def check_write(self, table: "Table[Any, Any]", key: Any) -> None:
+        """Raise `RuntimeError` unless a row may be written."""
+        if self.is_read_only:
+            raise RuntimeError(f"{self.method} must not modify {table.name!r}, because it is not a command")
+        if table.shared and self.keys is not None:
+            raise RuntimeError(f"{self.method} declares keys or topics, so it cannot modify the shared {table.name!r}")
+        self.check_key(table, key)
+
+    def check_all(self, table: "Table[Any, Any]") -> None:
+        """Raise `RuntimeError` unless all rows may be read."""
+        if self.keys is not None and not table.shared:
+            raise RuntimeError(f"{self.method} declares keys or topics, so it cannot access all of {table.name!r}")
+
+
+_UNRESTRICTED: Final = AccessScope()
 
 
 class ShardedTable(Generic[Key, Row]):
@@ -162,6 +215,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         name: A name that is unique within the application.
         key_type: The type of the keys: `int`, `str`, `bytes` or a tuple of those, such as `tuple[str, int]`.
         value_type: The type of the rows: a scalar, a tuple, a `Record` or a union of those.
+        shared: Whether methods that declare keys may read all rows, as for settings. They then cannot write any.
         validate: Whether to check the types and every assignment. Without the checks, writes are faster, but a row of
             the wrong type makes snapshots unusable, and mutable rows must be changed through `get_for_update`.
 
@@ -171,9 +225,29 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
 
     # The shards differ between replicas, so no result, exception or undo entry may depend on them.
 
-    __slots__ = ("_bounds", "_decode_row", "_key_changes", "is_charged", "row_overhead_bytes", "shard_rows", "undo_log")
+    __slots__ = (
+        "_bounds",
+        "_key_changes",
+        "_normalize",
+        "is_charged",
+        "row_overhead_bytes",
+        "scope",
+        "shard_rows",
+        "shared",
+        "undo_log",
+    )
 
-    def __init__(self, name: str, key_type: Any, value_type: Any, *, validate: bool = True) -> None:
+    @overload
+    def __init__(
+        self, name: str, key_type: type[Key], value_type: type[Row], *, shared: bool = False, validate: bool = True
+    ) -> None: ...
+    @overload
+    def __init__(
+        self, name: str, key_type: Any, value_type: Any, *, shared: bool = False, validate: bool = True
+    ) -> None: ...
+    def __init__(
+        self, name: str, key_type: Any, value_type: Any, *, shared: bool = False, validate: bool = True
+    ) -> None:
         super().__init__(name, tuple[key_type, value_type], [{}])
         self._bounds: list[Any] = []
         """Shard boundaries: keys of shard i < `bounds[i]` <= keys of shard i + 1."""
@@ -184,9 +258,42 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         self.is_charged = True
         """Whether rows count against the quota of the user who wrote them."""
         self.row_overhead_bytes = ROW_OVERHEAD_BYTES
-        """The charge per row beyond its encoded size. If `Application.size` counts more, a user can fill the state."""
-        self._decode_row = make_row_decoder(name, key_type, value_type) if validate else None
+        """The charge per row beyond its encoded size. If `StateMachine.size` counts more, a user can fill the state."""
+        if validate:
+            check_row_types(name, key_type, value_type)
+        self._normalize = make_normalizer(self.row_type) if validate else None
         self._key_changes = 0  # Lets iterators detect insertions and deletions.
+        self.scope = _UNRESTRICTED
+        self.shared = shared
+
+    def extend_rows(self, value_type: type[NewRow]) -> "Table[Key, NewRow]":
+        """Add fields to the rows. Call this in the `__init__` of a new version of an application.
+
+        Existing rows get the defaults of the new fields, and so do those that inherited methods create.
+
+        Args:
+            value_type: A subclass of the current `Record`, which adds fields with defaults.
+
+        Returns:
+            This table, with its new type.
+
+        Raises:
+            TypeError: `value_type` is not such a subclass.
+        """
+        key_type, old_type = get_args(self.row_type)
+        check_extension(old_type, value_type)
+        self.row_type = tuple[key_type, value_type]  # type: ignore[valid-type]
+        check_row_types(self.name, key_type, value_type)
+        self._normalize = make_normalizer(self.row_type)
+        self.replace_contents(self.convert(self))
+        return cast("Table[Key, NewRow]", self)
+
+    def convert(self, old: "Table[Key, Any]") -> Self:
+        """Return a copy of `old` with this table's row type, which must extend that of `old`."""
+        table, rows = self.make_empty(), iter(old.items())
+        while group := list(islice(rows, self.shard_rows)):
+            table._append(msgspec.msgpack.decode(_encode(group), type=list[self.row_type]))  # type: ignore[name-defined]
+        return table
 
     @overload
     def get(self, key: Key, /) -> Row | None: ...
@@ -204,12 +311,16 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         Returns:
             The row or `default`.
         """
+        if self.scope.keys is not None:
+            self.scope.check_key(self, key)
         try:
             return self._shards[bisect_right(self._bounds, key)].get(key, default)
         except TypeError:  # A key of another type, which would raise only on replicas that have several shards.
             return default
 
     def __getitem__(self, key: Key) -> Row:
+        if self.scope.keys is not None:
+            self.scope.check_key(self, key)
         try:
             return self._shards[bisect_right(self._bounds, key)][key]
         except TypeError:
@@ -219,7 +330,9 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         return self.get(key, ABSENT) is not ABSENT
 
     def __setitem__(self, key: Key, row: Row) -> None:
-        if self._decode_row is not None:
+        if self.scope.is_restricted:
+            self.scope.check_write(self, key)
+        if self._normalize is not None:
             key, row = self._validate(key, row)
         index = bisect_right(self._bounds, key)
         shard = self._copy_shard(index) if self._is_shared[index] else self._shards[index]
@@ -233,8 +346,10 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         shard[key] = row
 
     def __delitem__(self, key: Key) -> None:
+        if self.scope.is_restricted:
+            self.scope.check_write(self, key)
         previous = self[key]
-        if self._decode_row is not None:
+        if self._normalize is not None:
             self._validate(key, previous)  # A rollback could not restore key 1 if it was deleted as 1.0.
         index = bisect_right(self._bounds, key)
         shard = self._copy_shard(index) if self._is_shared[index] else self._shards[index]
@@ -248,11 +363,16 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     def __iter__(self) -> Iterator[Key]:
         return map(_get_key, self.scan())
 
+    def __len__(self) -> int:
+        self.scope.check_all(self)
+        return super().__len__()
+
     def __bool__(self) -> bool:
+        self.scope.check_all(self)
         return any(self._shards)
 
     def __repr__(self) -> str:
-        return f"<Table {self.name!r} with {len(self)} rows>"
+        return f"<Table {self.name!r} with {super().__len__()} rows>"
 
     def items(self) -> ItemsView[Key, Row]:
         """Return a view of the `(key, row)` pairs in ascending key order."""
@@ -270,6 +390,9 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
             start: The inclusive lower bound.
             stop: The exclusive upper bound. If it is less than `start`, nothing is removed.
         """
+        self.scope.check_all(self)
+        self.scope.check_write(self, start)
+        self._check_bounds(start, stop)
         if stop < start:
             return
         first, last = bisect_right(self._bounds, start), bisect_right(self._bounds, stop)
@@ -285,15 +408,28 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     def scan(self, start: Key | None = None) -> Iterator[tuple[Key, Row]]:
         """Iterate over the rows from `start` onward, without visiting the earlier ones.
 
+        In a method that declares keys, this ends with the last row whose key has the same first element as `start`.
+
         Args:
             start: The inclusive lower bound, which need not exist in the table, or None for all rows.
 
-        Yields:
-            `(key, row)` pairs in ascending key order.
+        Returns:
+            An iterator of `(key, row)` pairs in ascending key order.
 
         Raises:
             RuntimeError: A key was added or deleted during iteration.
         """
+        if start is not None:
+            self._check_bounds(start)
+        if self.scope.keys is None or self.shared:
+            return self._scan(start)
+        if type(start) is not tuple:
+            self.scope.check_all(self)
+        self.scope.check_key(self, start)
+        first: Any = start
+        return takewhile(lambda item: cast(Any, item[0])[0] == first[0], self._scan(start))
+
+    def _scan(self, start: Key | None) -> Iterator[tuple[Key, Row]]:
         shards, key_changes = self._shards, self._key_changes
         for index in range(0 if start is None else bisect_right(self._bounds, start), len(shards)):
             keys = sorted(shards[index])
@@ -307,6 +443,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
 
         Their order differs between replicas, so no result may depend on it. Do not modify the table meanwhile.
         """
+        self.scope.check_all(self)
         return chain.from_iterable(shard.items() for shard in self._shards)
 
     def get_for_update(self, key: Key) -> Row | None:
@@ -340,7 +477,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
                 self._shards[-1] = shard
 
     def make_empty(self) -> Self:
-        table = type(self)(self.name, *get_args(self.row_type), validate=self._decode_row is not None)
+        table = type(self)(self.name, *get_args(self.row_type), validate=self._normalize is not None)
         table.shard_rows = self.shard_rows
         return table
 
@@ -348,11 +485,17 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         super().replace_contents(other)
         self._bounds = other._bounds
 
+    def _check_bounds(self, *bounds: Key) -> None:
+        """Raise `TypeError` for a bound of another type. Whether comparing it raises would depend on the shards."""
+        for bound in bounds if self._normalize is not None else ():
+            if not is_comparable(get_args(self.row_type)[0], bound):
+                raise TypeError(f"{bound!r} cannot be compared with the keys of table {self.name!r}")
+
     def _validate(self, key: Key, row: Row) -> tuple[Key, Row]:
         """Return the key and row as a snapshot would restore them, or raise `TypeError`."""
-        assert self._decode_row is not None
+        assert self._normalize is not None
         try:
-            pair: tuple[Key, Row] = self._decode_row(_encode((key, row)))
+            pair: tuple[Key, Row] = self._normalize((key, row))[0]
         except (msgspec.ValidationError, OverflowError, TypeError) as error:
             raise TypeError(f"invalid (key, row) pair for table {self.name!r}: {error}") from None
         return pair

@@ -1,22 +1,25 @@
 """The key and row types that a table accepts."""
 
 from collections.abc import Callable, Iterator
-from functools import cache
+from datetime import date, datetime
+from itertools import repeat
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 from msgspec import inspect
 
-_SORTABLE_TYPES: Final = (
-    inspect.BoolType,
-    inspect.IntType,
-    inspect.StrType,
-    inspect.BytesType,
-    inspect.UUIDType,
-    inspect.DateType,
-    inspect.TupleType,
-    inspect.VarTupleType,
-)
+from paxos_twisted.common.caching import cache_by_class
+
+_PYTHON_TYPES: Final[dict[type, type]] = {
+    inspect.BoolType: bool,
+    inspect.IntType: int,
+    inspect.StrType: str,
+    inspect.BytesType: bytes,
+    inspect.UUIDType: UUID,
+    inspect.DateType: date,
+}
+_SORTABLE_TYPES: Final = (*_PYTHON_TYPES, inspect.TupleType, inspect.VarTupleType)
 _IMMUTABLE_TYPES: Final = (
     *_SORTABLE_TYPES,
     inspect.NoneType,
@@ -33,9 +36,9 @@ _IMMUTABLE_TYPES: Final = (
 """Frozen sets are excluded because the order of their encoding differs between processes."""
 
 
-@cache
-def make_row_decoder(table: str, key_type: Any, value_type: Any) -> Callable[[bytes], Any]:
-    """Return a decoder for a table's `(key, row)` pairs.
+@cache_by_class
+def check_row_types(table: str, key_type: Any, value_type: Any) -> None:
+    """Check the types of a table.
 
     Raises:
         TypeError: The keys have no total order, or some part of a row can be modified in place.
@@ -52,13 +55,93 @@ def make_row_decoder(table: str, key_type: Any, value_type: Any) -> Callable[[by
                 f"the rows of table {table!r} cannot contain {_describe(part)}: they must be immutable and have a "
                 "fixed encoding; use a tuple, a Record or another table"
             )
-    return msgspec.msgpack.Decoder(tuple[key_type, value_type]).decode
 
 
-def contains_set(annotation: Any) -> bool:
-    """Return whether a type has a set or frozen set at any depth."""
+@cache_by_class
+def make_normalizer(annotation: Any) -> Callable[[Any], tuple[Any, int]]:
+    """Return a function that converts a value to what a snapshot would restore, and also returns its encoded size.
+
+    The function raises `msgspec.ValidationError`, `TypeError`, `ValueError` or `OverflowError` for an invalid value.
+    """
+    parts = list(_walk(inspect.type_info(annotation), set()))
+    # A set passes for a tuple, so it must be sorted. That would also reorder the items of a dictionary.
+    has_dict = any(isinstance(part, inspect.DictType | inspect.TypedDictType | inspect.AnyType) for part in parts)
+    encode = msgspec.msgpack.Encoder(order=None if has_dict else "deterministic").encode
+    decode = msgspec.msgpack.Decoder(annotation).decode
+    # Decoding inserts defaults without converting them, such as 0 for a `Decimal`.
+    has_inexact_default = any(
+        type(field.default) is not _PYTHON_TYPES.get(type(field.type)) for field in _list_optional_fields(parts)
+    )
+
+    def normalize(value: Any) -> tuple[Any, int]:
+        encoded = encode(value)
+        return decode(encode(decode(encoded)) if has_inexact_default else encoded), len(encoded)
+
+    return normalize
+
+
+def _list_optional_fields(parts: list[inspect.Type]) -> list[inspect.Field]:
+    return [field for part in parts for field in getattr(part, "fields", ()) if not field.required]
+
+
+def is_comparable(key_type: Any, bound: Any) -> bool:
+    """Return whether `bound` can be compared with every key. It may be a prefix of a tuple."""
+    return _has_shape(_get_type_info(key_type), bound)
+
+
+_get_type_info = cache_by_class(inspect.type_info)
+
+
+def _has_shape(info: inspect.Type, value: Any) -> bool:
+    if isinstance(info, inspect.Metadata):
+        return _has_shape(info.type, value)
+    if isinstance(info, inspect.TupleType | inspect.VarTupleType):
+        items = info.item_types if isinstance(info, inspect.TupleType) else repeat(info.item_type)
+        return isinstance(value, tuple) and all(map(_has_shape, items, value))
+    return isinstance(value, _PYTHON_TYPES[type(info)]) and not isinstance(value, datetime)
+
+
+def check_extension(old_type: Any, new_type: Any) -> None:
+    """Check that rows of `old_type` decode as `new_type`, and then have the same encoding on all replicas.
+
+    Raises:
+        TypeError: `new_type` does not merely add fields to the `Record` `old_type`, or a default has the wrong type.
+    """
+    is_subclass = isinstance(old_type, type) and isinstance(new_type, type) and issubclass(new_type, old_type)
+    if not (is_subclass and issubclass(old_type, msgspec.Struct) and new_type.__struct_config__.tag is None):
+        raise TypeError(f"{new_type!r} must be a subclass of the Record {old_type!r}")
+    old_fields, encode = msgspec.structs.fields(old_type), msgspec.msgpack.encode
+    if msgspec.structs.fields(new_type)[: len(old_fields)] != old_fields:
+        raise TypeError(f"{new_type.__name__} must not redefine the fields of {old_type.__name__}")
+    for field in msgspec.structs.fields(new_type)[len(old_fields) :]:
+        try:
+            encoded = encode(field.default)
+            is_exact = encode(msgspec.msgpack.decode(encoded, type=field.type)) == encoded
+        except (TypeError, msgspec.ValidationError):
+            is_exact = False
+        if not is_exact:
+            raise TypeError(f"the new field {new_type.__name__}.{field.name} needs a default of exactly its type")
+
+
+def check_message_type(annotation: Any) -> None:
+    """Raise `TypeError` if values of a type cannot be encoded, or not in the same way on all replicas."""
+    parts = list(_walk(inspect.type_info(annotation), set()))
+    for field in _list_optional_fields(parts):
+        try:
+            msgspec.msgpack.encode(None if field.default is msgspec.NODEFAULT else field.default)
+        except (TypeError, ValueError, OverflowError) as error:
+            raise TypeError(f"the default of {field.name} cannot be encoded: {error}") from None
+    for part in parts:
+        if isinstance(part, inspect.SetType | inspect.FrozenSetType):
+            raise TypeError("the order of a set differs between replicas; use a tuple or a list")
+        if isinstance(part, inspect.CustomType):
+            raise TypeError(f"{_describe(part)} cannot be encoded; use a Record, a dataclass or a built-in type")
+
+
+def is_flat(annotation: Any) -> bool:
+    """Return whether all values of a type are immutable, and are nested no deeper than the type itself."""
     parts = _walk(inspect.type_info(annotation), set())
-    return any(isinstance(part, inspect.SetType | inspect.FrozenSetType) for part in parts)
+    return all(isinstance(part, _IMMUTABLE_TYPES) and not isinstance(part, inspect.NamedTupleType) for part in parts)
 
 
 def _walk(info: inspect.Type, visited: set[int]) -> Iterator[inspect.Type]:

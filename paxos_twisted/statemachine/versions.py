@@ -8,12 +8,13 @@ they were kept, which would not be possible with a condition inside `apply`. See
 import inspect
 from functools import cache
 from itertools import pairwise
-from typing import Final
+from typing import Any, Final, get_args
 
 from paxos_twisted.protocol.command import ApplicationVersion
-from paxos_twisted.statemachine.application import Application, get_union_members
 from paxos_twisted.statemachine.fingerprint import compute_fingerprint
-from paxos_twisted.statemachine.table_schema import contains_set
+from paxos_twisted.statemachine.state_machine import StateMachine, get_union_members
+from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.table_schema import check_extension
 
 _GUIDE: Final = "See docs/application-upgrades.md"
 
@@ -28,9 +29,11 @@ class InstalledVersions:
     Construction reads source files. Use `get_installed_versions`, which does so once per process.
     """
 
-    def __init__(self, newest_class: type[Application]) -> None:
+    def __init__(self, newest_class: type[StateMachine]) -> None:
         self._classes = _find_classes(newest_class)
-        self._fingerprints = {number: compute_fingerprint(cls) for number, cls in self._classes.items()}
+        self._fingerprints = {
+            number: compute_fingerprint(cls.definition or cls) for number, cls in self._classes.items()
+        }
         self.newest = ApplicationVersion(newest_class.version, self._fingerprints[newest_class.version])
         """The version of a new cluster."""
         self.supported = [
@@ -60,10 +63,11 @@ class InstalledVersions:
             f"{problem}, but class {name} or code that it uses was edited (fingerprint {actual}), which could change "
             f"earlier results. Revert the edit, and make the change in a subclass with `version = {number + 1}`. If "
             f'the edit cannot affect any result or state, add `harmless_edits = {{"{version.fingerprint}": '
-            f'"{actual}"}}` to class {name} instead. {_GUIDE}'
+            f'"{actual}"}}` to class {name} instead. {_GUIDE}. To discard a local cluster\'s data while you '
+            "experiment, run `paxoscluster up --fresh`"
         )
 
-    def switch(self, application: Application, version: ApplicationVersion) -> Application:
+    def switch(self, application: StateMachine, version: ApplicationVersion) -> StateMachine:
         """Return an instance of `version`, which replaces `application`.
 
         A later version takes over the rows. An earlier one starts empty, ready for older data to be loaded.
@@ -77,9 +81,10 @@ class InstalledVersions:
             return application
         successor = self._classes[version.number]()
         successor.name, successor.format = application.name, application.format
+        successor.get_user_name = application.get_user_name
         if version.number > application.version:
             for table, previous in zip(successor.tables(), application.tables(), strict=False):
-                table.replace_contents(previous)
+                table.replace_contents(previous if previous.row_type == table.row_type else table.convert(previous))
             successor.rebuild_indexes()
         return successor
 
@@ -87,45 +92,48 @@ class InstalledVersions:
 _load_versions = cache(InstalledVersions)
 
 
-def get_installed_versions(application: Application) -> InstalledVersions:
+def get_installed_versions(application: StateMachine) -> InstalledVersions:
     """Return the versions up to that of `application`."""
     return _load_versions(type(application))
 
 
-def check_version_history(newest_class: type[Application]) -> None:
+def check_version_history(newest_class: type[StateMachine]) -> None:
     """Check that each version can take over the rows, cached results and retried requests of its predecessor.
 
     Raises:
         ValueError: A version number is invalid, or a version removes or changes something that must be kept.
-            Also raised if an operation or result contains a set, because a retry would not match on another replica.
     """
-    for attribute in "op_type", "result_type":
-        if contains_set(getattr(newest_class, attribute, None)):
-            raise ValueError(
-                f"{newest_class.__name__}.{attribute} cannot contain a set, because its order differs between "
-                "replicas; use a tuple or a list"
-            )
     for old_class, new_class in pairwise(_find_classes(newest_class).values()):
         old, new = old_class(), new_class()
-        old_tables, new_tables = ([(table.name, table.row_type) for table in app.tables()] for app in (old, new))
+        old_tables, new_tables = list(old.tables()), list(new.tables())
         old_ops = {*get_union_members(old.op_type)}
         is_kept = {
             "all operation types": old_ops <= {*get_union_members(new.op_type)},
             "all result types": {*get_union_members(old.result_type)} <= {*get_union_members(new.result_type)},
             "the read types": old_ops & {*old.read_types} == old_ops & {*new.read_types},
-            "the names, types and order of the tables": new_tables[: len(old_tables)] == old_tables,
-            "the timestamps": new.uses_timestamps or not old.uses_timestamps,
+            "the names, types and order of the tables": len(new_tables) >= len(old_tables)
+            and all(map(_can_take_over, new_tables, old_tables)),
         }
         if missing := " and ".join(aspect for aspect in is_kept if not is_kept[aspect]):
             raise ValueError(f"{new_class.__name__} must keep {missing} of {old_class.__name__}. {_GUIDE}")
 
 
-def _find_classes(newest_class: type[Application]) -> dict[int, type[Application]]:
+def _can_take_over(new: Table[Any, Any], old: Table[Any, Any]) -> bool:
+    (new_key, new_row), (old_key, old_row) = get_args(new.row_type), get_args(old.row_type)
+    try:
+        if new_row != old_row:
+            check_extension(old_row, new_row)
+    except TypeError:
+        return False
+    return (new.name, new_key) == (old.name, old_key)
+
+
+def _find_classes(newest_class: type[StateMachine]) -> dict[int, type[StateMachine]]:
     """Return the most derived class of each version, oldest first."""
-    classes: dict[int, type[Application]] = {}
+    classes: dict[int, type[StateMachine]] = {}
     for cls in reversed(newest_class.__mro__):
         is_complete = not inspect.isabstract(cls) and hasattr(cls, "op_type")
-        if issubclass(cls, Application) and (is_complete or cls is newest_class):
+        if issubclass(cls, StateMachine) and (is_complete or cls is newest_class):
             minimum = max(classes, default=1)
             if type(cls.version) is not int or cls.version < minimum:
                 raise ValueError(f"{cls.__name__}.version must be an integer of at least {minimum}: {cls.version!r}")

@@ -24,9 +24,9 @@ sys.path.insert(0, str(ROOT))  # The package is not installed in the other inter
 
 import msgspec  # noqa: E402 - see above
 
-from paxos_twisted.apps.auction import state_machine as auction  # noqa: E402
+from paxos_twisted.apps.auction import operations as auction  # noqa: E402
 from paxos_twisted.apps.bank import state_machine as bank  # noqa: E402
-from paxos_twisted.apps.chat import state_machine as chat  # noqa: E402
+from paxos_twisted.apps.chat import operations as chat  # noqa: E402
 from paxos_twisted.apps.etcd.generator import EtcdOpGenerator  # noqa: E402
 from paxos_twisted.apps.generator import WorkloadProfile  # noqa: E402
 from paxos_twisted.apps.kv import state_machine as kv  # noqa: E402
@@ -34,6 +34,7 @@ from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS  # noqa: E402
 from paxos_twisted.common.types import ClientId, Slot  # noqa: E402
 from paxos_twisted.protocol.command import Command  # noqa: E402
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks  # noqa: E402
+from tests.apps.helpers import stamp  # noqa: E402
 
 RECORDED_APPS: Final = (*BUILTIN_APPS, "etcd")
 LOG_DIR: Final = Path(__file__).parent / "recorded"
@@ -148,10 +149,8 @@ class EdgeCaseGenerator:
         room, number = self.random_name(64), self.rng.randrange(300)
         return self.rng.choice(
             (
-                chat.Post(
-                    room, number.to_bytes(16, "big"), self.random_text(0, 9), self.random_text(0, 90), NOW_MS + number
-                ),
-                chat.Post(room, number.to_bytes(16, "little"), self.random_text(0, 64), self.random_text(0, 9), NOW_MS),
+                chat.Post(room, number.to_bytes(16, "big"), self.random_text(0, 9), self.random_text(0, 90)),
+                chat.Post(room, number.to_bytes(16, "little"), self.random_text(0, 64), self.random_text(0, 9)),
                 chat.History(room, self.rng.choice((-100, 0, 3, 2**60)), self.rng.choice((1, 100))),
                 chat.Rooms(self.rng.choice(("", room))),
                 chat.Remove(room),
@@ -159,16 +158,16 @@ class EdgeCaseGenerator:
         )
 
     def auction(self) -> Any:
-        name, timestamp_ms = self.random_name(64), NOW_MS + self.rng.randrange(10**6)
+        name = self.random_name(64)
         return self.rng.choice(
             (
-                auction.Start(name, self.rng.choice((0, 1, 45_000, 366 * 24 * 3600 * 1000)), timestamp_ms),
-                auction.Start(name, 0, timestamp_ms),
-                auction.Bid(name, self.random_text(0, 64), self.random_number(), timestamp_ms),
-                auction.Bid(name, "ann", self.rng.randrange(10**6), timestamp_ms),
-                auction.Status(name, self.rng.choice(("", "ann")), timestamp_ms),
-                auction.Close(name, 0, timestamp_ms),
-                auction.Auctions(self.rng.choice(("", name)), timestamp_ms),
+                auction.Start(name, self.rng.choice((0, 1, 45_000, 366 * 24 * 3600 * 1000))),
+                auction.Start(name, 0),
+                auction.Bid(name, self.random_text(0, 64), self.random_number()),
+                auction.Bid(name, "ann", self.rng.randrange(10**6)),
+                auction.Status(name, self.rng.choice(("", "ann"))),
+                auction.Close(name),
+                auction.Auctions(self.rng.choice(("", name))),
                 auction.Remove(name),
             )
         )
@@ -201,6 +200,9 @@ def record() -> None:
         rng = random.Random(name)
         make_op = getattr(EdgeCaseGenerator(rng), name)
         log: list[Command[Any] | None] = list(generate_commands(make_op, rng))
+        if APPLICATIONS[name].state_machine().uses_time:
+            times = (NOW_MS + 500 * slot + rng.randrange(10_000) for slot in range(len(log)))
+            log = [command and stamp(command, time_ms) for command, time_ms in zip(log, times, strict=True)]
         runs = [msgspec.msgpack.encode(log[start : start + 50]) for start in range(0, len(log), 50)]
         (LOG_DIR / f"{name}.log").write_bytes(zlib.compress(msgspec.msgpack.encode(runs), 9))
 

@@ -2,31 +2,24 @@
 
 from random import Random
 
-import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.auction.limits import AUCTION_BID_MAX, AUCTION_EVENTS_MAX, AUCTIONS_LISTED_MAX
+from paxos_twisted.apps.auction.operations import AuctionOp, Auctions, Bid, Close, Remove, Start, Status
 from paxos_twisted.apps.auction.state_machine import (
     DEFAULT_DURATION_MS,
-    AuctionError,
-    AuctionHouse,
     AuctionList,
-    AuctionOp,
-    Auctions,
     AuctionStatus,
-    Bid,
     BidResult,
-    Close,
-    Remove,
-    Start,
-    Status,
-    hash_bucket,
 )
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import Command
+from paxos_twisted.statemachine.adapter import TimerFired
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from tests.apps.helpers import apply_at, make_auction_house, observe_topics, stamp
 
 T0 = 1_700_000_000_000
 """An arbitrary start time in Unix milliseconds."""
@@ -36,13 +29,14 @@ class AuctionHarness:
     """An auction house with a manual clock. It starts the auction "vase" unless `duration_ms` is None."""
 
     def __init__(self, duration_ms: int | None = DEFAULT_DURATION_MS) -> None:
-        self.machine = AuctionHouse()
+        self.machine = make_auction_house()
+        self.topic = self.machine.topics.find("vase")
         self.now = T0
         if duration_ms is not None:
             assert isinstance(self.apply(Start("vase", duration_ms)), AuctionStatus)
 
     def apply(self, op: AuctionOp, client: int = 7) -> object:
-        return self.machine.apply(self.machine.stamp(op, self.now), client)
+        return apply_at(self.machine, op, self.now, client)
 
     def bid(self, amount: int, bidder: str = "ann", offset_ms: int | None = None) -> BidResult:
         self.now = self.now if offset_ms is None else T0 + offset_ms
@@ -57,7 +51,7 @@ class AuctionHarness:
         return result
 
     def events(self, start: int = 0) -> list[tuple[str, int, str]]:
-        return [(event.kind, event.highest, event.bidder) for event in self.machine.read_events("vase", start, 1000)[1]]
+        return [(event.kind, event.highest, event.bidder) for event in self.topic.read(start, 1000)[1]]
 
 
 # Bids
@@ -76,7 +70,7 @@ def test_bid_succeeds_only_above_highest_bid() -> None:
     assert house.bid(9, "bob") == BidResult("fail", 10, "ann", True, "low")
     assert house.bid(11, "bob") == BidResult("success", 11, "bob", True)
     assert house.bid(12, "bob").outcome == "success", "bidders may raise their own bids"
-    assert house.machine.bid_counts == {"success": 3, "fail": 1, "exception": 0}
+    assert house.machine.collect_metrics()[-1] == {"success": 3, "fail": 1, "exception": 0}
 
 
 def test_only_first_of_equal_bids_succeeds() -> None:
@@ -98,9 +92,8 @@ def test_out_of_range_bid_is_an_exception(amount: int) -> None:
 def test_operations_on_missing_auction_fail() -> None:
     house = AuctionHarness(None)
     assert house.bid(5) == BidResult("exception", 0, "", False, "unknown")
-    assert house.apply(Status("vase")) == AuctionError("unknown")
-    assert house.apply(Close("vase")) == AuctionError("unknown")
-    assert house.apply(Remove("vase")) == AuctionError("unknown")
+    for op in Status("vase"), Close("vase"), Remove("vase"):
+        assert house.apply(op) == Declined("unknown", "auction 'vase' does not exist")
 
 
 # Closing
@@ -120,14 +113,12 @@ def test_expired_auction_is_due_and_close_is_idempotent() -> None:
     house = AuctionHarness()
     house.bid(10, "ann", offset_ms=100)
     assert house.machine.due_operations(T0 + 44_999) == []
-    due = house.machine.due_operations(T0 + 45_000)
-    assert due == [Close("vase", T0 + 45_000)]
+    (due,) = house.machine.due_operations(T0 + 45_000)
     house.now = T0 + 45_020
-    first, second = house.apply(due[0]), house.apply(due[0])
-    assert first == second
-    assert isinstance(first, AuctionStatus) and not first.is_live and first.ended == T0 + 45_000
+    assert house.apply(due) == house.apply(due) == TimerFired()
     assert house.machine.due_operations(T0 + 10**9) == []
     assert [kind for kind, _, _ in house.events()] == ["started", "bid", "closed"]
+    assert house.status().ended == T0 + 45_000
 
 
 def test_stale_close_does_not_end_next_edition() -> None:
@@ -136,8 +127,8 @@ def test_stale_close_does_not_end_next_edition() -> None:
     house.now = T0 + 45_000
     house.apply(due)
     assert isinstance(house.apply(Start("vase", 10_000)), AuctionStatus)
-    late = house.apply(due)
-    assert isinstance(late, AuctionStatus) and late.is_live and late.edition == 2
+    house.apply(due)
+    assert (house.status().is_live, house.status().edition) == (True, 2)
 
 
 def test_auction_stays_closed_under_leader_with_slower_clock() -> None:  # [scenario 74]
@@ -180,7 +171,7 @@ def test_auction_can_be_closed_before_deadline() -> None:
 def test_only_finished_auction_can_be_restarted() -> None:
     house = AuctionHarness()
     house.bid(10, "ann")
-    assert isinstance(house.apply(Start("vase")), AuctionError)
+    assert isinstance(house.apply(Start("vase")), Declined)
     house.now = T0 + 50_000  # Expired, but not yet closed.
     restarted = house.apply(Start("vase", 1_000))
     assert restarted == AuctionStatus("vase", 2, True, 0, "", False, 0, T0 + 50_000, T0 + 51_000, 0, 1_000)
@@ -199,16 +190,13 @@ def test_auctions_are_independent_and_listing_is_paginated() -> None:
     assert isinstance(rest, AuctionList) and rest.is_last_page and len(rest.auctions) == 11
 
 
-def test_hash_collisions_do_not_block_new_auctions() -> None:
+def test_only_closed_auction_can_be_removed() -> None:
     house = AuctionHarness()
-    bucket = hash_bucket("vase")
-    for name in [name for name in (f"lot-{i}" for i in range(40_000)) if hash_bucket(name) == bucket]:
-        assert isinstance(house.apply(Start(name)), AuctionStatus)
-    assert house.apply(Remove("vase")) == AuctionError("open")
+    assert house.apply(Remove("vase")) == Declined("open", "auction 'vase' is open; close it before you remove it")
     house.apply(Close("vase"))
     assert isinstance(house.apply(Remove("vase")), AuctionStatus)
     assert isinstance(house.apply(Start("vase")), AuctionStatus)
-    assert [position for (name, position), _ in house.machine.events.items() if name == "vase"] == [2]
+    assert list(house.topic.family.events) == [("vase", 2)]
 
 
 # Subscriptions
@@ -224,7 +212,7 @@ def test_every_change_emits_event_with_unique_position() -> None:
     assert house.events() == expected
     house.apply(Remove("vase"))
     house.apply(Start("vase"))
-    assert house.machine.read_events("vase", 4, 10)[0] == 4
+    assert house.topic.read(4, 10)[0] == 4
     assert house.events(4) == [("started", 0, "")]
 
 
@@ -232,15 +220,15 @@ def test_event_retention_is_bounded() -> None:
     house = AuctionHarness()
     for amount in range(1, AUCTION_EVENTS_MAX + 10):
         house.bid(amount)
-    first, events = house.machine.read_events("vase", 0, 1000)
+    first, events = house.topic.read(0, 1000)
     assert (first, len(events)) == (10, AUCTION_EVENTS_MAX)
-    assert len(house.machine.events) == AUCTION_EVENTS_MAX
-    assert house.machine.read_events("vase", -1, 10)[0] == first + AUCTION_EVENTS_MAX - 1
+    assert len(house.topic.family.events) == AUCTION_EVENTS_MAX
+    assert house.topic.read(-1, 10)[0] == first + AUCTION_EVENTS_MAX - 1
 
 
-def test_possible_changes_notify_subscribers() -> None:
+def test_changes_notify_subscribers() -> None:
     house = AuctionHarness()
-    get_topics = house.machine.affected_topics
+    topics = observe_topics(house.machine)
     bid = Bid("vase", "ann", 5)
     for op, offset_ms, notifies in (
         (bid, 0, True),
@@ -253,7 +241,9 @@ def test_possible_changes_notify_subscribers() -> None:
         (Remove("lot"), 0, False),
     ):
         house.now = T0 + offset_ms
-        assert (get_topics(op, house.apply(op)) == ("vase",)) is notifies, op
+        topics.clear()
+        house.apply(op)
+        assert topics == ["vase"] * notifies, op
 
 
 # Invariants and replication
@@ -273,24 +263,24 @@ ops = st.one_of(
 def test_invariants_hold_under_clock_skew(
     steps: list[tuple[AuctionOp, int]],
 ) -> None:
-    house = AuctionHouse()
+    house = make_auction_house()
     now = T0
     ended: dict[tuple[str, int], tuple[int, str]] = {}
     highest: dict[tuple[str, int], int] = {}
     for op, step in steps:
         now += step  # A negative step simulates another node's clock.
-        result = house.apply(house.stamp(op, now), 1)
-        for close in house.due_operations(now):
-            house.apply(house.stamp(close, now), 1)
-        for name, auction in house.auctions.items():
+        result = apply_at(house, op, now)
+        for timer in house.due_operations(now):
+            apply_at(house, timer, now)
+        for name, auction in house.application.catalog.items():
             key = name, auction.edition
             assert auction.highest >= highest.get(key, 0)
             highest[key] = auction.highest
             assert (auction.highest > 0) == (auction.bids > 0) == bool(auction.bidder)
             if key in ended:
                 assert (auction.highest, auction.bidder) == ended[key]
-                assert not auction.is_live
-            elif not auction.is_live:
+                assert auction.ended
+            elif auction.ended:
                 ended[key] = auction.highest, auction.bidder
             assert not auction.deadline or auction.started < auction.deadline
             assert auction.ended == 0 or auction.started <= auction.ended
@@ -315,32 +305,30 @@ def test_replicas_agree_and_snapshot_restores_state(seed: int) -> None:
                 Remove(name),
             ]
         )
-        commands.append(Command(ClientId(rng.randrange(3)), -1, number + 1, 1, AuctionHouse().stamp(op, T0 + number)))
-    batched, sequential = ReplicatedState(AuctionHouse(), 10**6), ReplicatedState(AuctionHouse(), 10**6)
+        commands.append(stamp(Command(ClientId(rng.randrange(3)), -1, number + 1, 1, op), T0 + number))
+    batched, sequential = ReplicatedState(make_auction_house(), 10**6), ReplicatedState(make_auction_house(), 10**6)
     assert batched.apply(0, commands) == [
         result for command in commands for result in sequential.apply(sequential.applied + 1, [command])
     ]
     chunks = list(iter_snapshot_chunks(batched))
     digest = compute_snapshot_digest(batched.applied, chunks)
     assert digest == compute_snapshot_digest(sequential.applied, list(iter_snapshot_chunks(sequential)))
-    restored = ReplicatedState(AuctionHouse(), 10**6)
+    restored = ReplicatedState(make_auction_house(), 10**6)
     restored.install(batched.applied, chunks, digest)
-    bid: Command[AuctionOp] = Command(ClientId(9), -1, 1, 1, Bid("a", "z", 50, T0 + 70))
+    bid = stamp(Command(ClientId(9), -1, 1, 1, Bid("a", "z", 50)), T0 + 70)
     assert batched.apply(60, [bid]) == restored.apply(60, [bid])
 
 
 def test_retried_bid_returns_original_result() -> None:  # [rule 83, scenario 73]
-    state = ReplicatedState(AuctionHouse(), 10**6)
-    bid = Bid("vase", "ann", 10, T0)
-    state.apply(0, [Command(ClientId(1), -1, 1, 1, Start("vase", 0, T0))])
-    repeated = msgspec.structs.replace(bid, timestamp_ms=T0 + 5_000)  # Restamped by a new leader.
-    first, second = state.apply(1, [Command(ClientId(2), -1, 1, 1, bid), Command(ClientId(2), -1, 1, 1, repeated)])
+    state = ReplicatedState(make_auction_house(), 10**6)
+    bid = Command(ClientId(2), -1, 1, 1, Bid("vase", "ann", 10))
+    state.apply(0, [stamp(Command(ClientId(1), -1, 1, 1, Start("vase", 0)), T0)])
+    first, second = state.apply(1, [stamp(bid, T0), stamp(bid, T0 + 5_000)])  # Restamped by a new leader.
     assert first == second == BidResult("success", 10, "ann", True)
 
 
-def test_operation_names_timestamps_and_read_flags() -> None:
-    house = AuctionHouse()
-    all_ops: list[AuctionOp] = [Start("a"), Bid("a", "b", 1), Status("a"), Close("a"), Auctions(), Remove("a")]
-    assert tuple(house.op_name(op) for op in all_ops) == house.op_names
-    assert [getattr(house.stamp(op, 5), "timestamp_ms", None) for op in all_ops] == [5, 5, 5, 5, 5, None]
-    assert [house.is_read(op) for op in all_ops] == [False, False, False, False, True, False]
+def test_operation_names_and_read_flags() -> None:
+    house = make_auction_house()
+    all_ops: list[AuctionOp] = [Start("a"), Bid("a", "b", 1), Status("a"), Close("a"), Remove("a"), Auctions()]
+    assert (*map(house.op_name, all_ops), "timer") == house.op_names
+    assert [house.is_read(op) for op in all_ops] == [False, False, False, False, False, True]

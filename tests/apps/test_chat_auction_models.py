@@ -9,42 +9,22 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.auction.model import AuctionModel
-from paxos_twisted.apps.auction.state_machine import (
-    AuctionError,
-    AuctionHouse,
-    AuctionList,
-    AuctionOp,
-    Auctions,
-    AuctionStatus,
-    Bid,
-    BidResult,
-    Close,
-    Remove,
-    Start,
-    Status,
-)
+from paxos_twisted.apps.auction.operations import AuctionOp, Auctions, Bid, Close, Remove, Start, Status
+from paxos_twisted.apps.auction.state_machine import AuctionList, AuctionStatus, BidResult
 from paxos_twisted.apps.chat.model import ChatModel
-from paxos_twisted.apps.chat.state_machine import (
-    Chat,
-    ChatError,
-    ChatOp,
-    History,
-    Message,
-    Page,
-    Post,
-    Posted,
-    RoomList,
-    Rooms,
-)
-from paxos_twisted.apps.chat.state_machine import Remove as RemoveRoom
+from paxos_twisted.apps.chat.operations import ChatOp, History, Post, Rooms
+from paxos_twisted.apps.chat.operations import Remove as RemoveRoom
+from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, RoomList
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import History as Recorder
 from paxos_twisted.checker.history import read_history, write_history
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_loaded_history
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
+from tests.apps.helpers import apply_at, make_auction_house, make_chat
 from tests.example_counts import scale_examples
 
 Row = tuple[Any, Any, int, int]
@@ -75,8 +55,8 @@ def make_post(number: int, room: str = "hall") -> Post:
     return Post(room, number.to_bytes(16, "big"), "ann", f"message {number}")
 
 
-def make_message(number: int) -> Message:
-    return Message(number.to_bytes(16, "big"), 77, "ann", f"message {number}")
+def make_message(number: int) -> ChatMessage:
+    return ChatMessage(number.to_bytes(16, "big"), 77, "ann", f"message {number}")
 
 
 def make_status(is_live: bool, highest: int, bidder: str = "ann", bids: int = 1, **overrides: Any) -> AuctionStatus:
@@ -171,7 +151,7 @@ INVALID_HISTORIES = [
     pytest.param("chat", [(make_post(1), RoomList((), True), 0, 1)], id="wrong chat result type"),
     pytest.param(
         "chat",
-        [(make_post(1), Posted(0), 0, 1), (make_post(2), ChatError("name"), 2, 3)],
+        [(make_post(1), Posted(0), 0, 1), (make_post(2), Declined("name", ""), 2, 3)],
         id="name of existing room is rejected",
     ),
     pytest.param(
@@ -224,7 +204,7 @@ INVALID_HISTORIES = [
         [STARTED, (Status("vase"), make_status(True, 0, "", 0, started=101), 2, 3)],
         id="start time changes",
     ),
-    pytest.param("auction", [(Bid("vase", "ann", 5), AuctionError("no"), 0, 1)], id="wrong auction result type"),
+    pytest.param("auction", [(Bid("vase", "ann", 5), Declined("no", ""), 0, 1)], id="wrong auction result type"),
 ]
 
 
@@ -275,7 +255,7 @@ def generate_auction_op(rng: Random) -> AuctionOp:
 
 
 def generate_rows(
-    rng: Random, application: Application, generate_op: Callable[[Random], Any], prior_ops: int = 0
+    rng: Random, application: StateMachine, generate_op: Callable[[Random], Any], prior_ops: int = 0
 ) -> list[Row]:
     """Generate a linearizable history that starts after `prior_ops` unrecorded operations."""
     rows: list[Row] = []
@@ -283,10 +263,10 @@ def generate_rows(
         op = generate_op(rng)
         if number < prior_ops and isinstance(op, Post):  # The model assumes that the history's message IDs are new.
             op = msgspec.structs.replace(op, id=(100 + number).to_bytes(16, "big"))
-        result = application.apply(application.stamp(op, 1000 + number + rng.randrange(-2, 3)), 0)
-        for close in application.due_operations(1000 + number):
+        result = apply_at(application, op, 1000 + number + rng.randrange(-2, 3))
+        for timer in application.due_operations(1000 + number):
             if rng.random() < 0.5:
-                application.apply(application.stamp(close, 1000 + number), 0)
+                apply_at(application, timer, 1000 + number)
         if number >= prior_ops:
             effect_time = 100 * number
             observed = None if rng.random() < 0.1 else result
@@ -301,9 +281,9 @@ def generate_rows(
 def test_generated_history_passes(name: str, prior_ops: int, seed: int) -> None:
     rng = Random(seed)
     rows = (
-        generate_rows(rng, Chat(), generate_chat_op, prior_ops)
+        generate_rows(rng, make_chat(), generate_chat_op, prior_ops)
         if name == "chat"
-        else generate_rows(rng, AuctionHouse(), generate_auction_op, prior_ops)
+        else generate_rows(rng, make_auction_house(), generate_auction_op, prior_ops)
     )
     assert check_rows(name, rows, fresh=not prior_ops) is Outcome.OK
 
@@ -312,7 +292,9 @@ def test_generated_history_passes(name: str, prior_ops: int, seed: int) -> None:
 @settings(max_examples=scale_examples(60))
 def test_lost_acknowledged_bid_is_detected(seed: int) -> None:
     rng = Random(seed)
-    rows = [row for row in generate_rows(rng, AuctionHouse(), generate_auction_op) if not isinstance(row[0], Auctions)]
+    rows = [
+        row for row in generate_rows(rng, make_auction_house(), generate_auction_op) if not isinstance(row[0], Auctions)
+    ]
     last = max(end for *_, end in rows)
     base: list[Row] = [
         (
@@ -341,7 +323,7 @@ class UnrankedAuctionModel(AuctionModel):
 def test_ranking_does_not_change_verdict(prior_ops: int, seed: int) -> None:
     """Randomly moving operations in time makes some of the histories invalid."""
     rng = Random(seed)
-    rows = generate_rows(rng, AuctionHouse(), generate_auction_op, prior_ops)
+    rows = generate_rows(rng, make_auction_house(), generate_auction_op, prior_ops)
     for _ in range(rng.randrange(3)):
         index, other = rng.randrange(len(rows)), rng.randrange(len(rows))
         rows[index] = (*rows[index][:2], *rows[other][2:])
@@ -352,28 +334,22 @@ def test_ranking_does_not_change_verdict(prior_ops: int, seed: int) -> None:
 
 @pytest.mark.parametrize("prior_ops", [0, 1], ids=["empty state", "unknown state"])
 def test_lower_bid_may_succeed_after_restart(prior_ops: int) -> None:
-    house = AuctionHouse()
-    ops = [
-        Start("vase", 0, 1),
-        Bid("vase", "ann", 9, 1),
-        Close("vase", 0, 2),
-        Start("vase", 0, 3),
-        Bid("vase", "bob", 3, 3),
-    ]
-    rows: list[Row] = [(op, house.apply(op, 0), index, 100 + index) for index, op in enumerate(ops)]
+    house = make_auction_house()
+    ops = [Start("vase", 0), Bid("vase", "ann", 9), Close("vase"), Start("vase", 0), Bid("vase", "bob", 3)]
+    rows: list[Row] = [(op, apply_at(house, op, 1 + index), index, 100 + index) for index, op in enumerate(ops)]
     assert check_rows("auction", rows[prior_ops:], fresh=not prior_ops) is Outcome.OK
 
 
 @pytest.mark.stage("checks")
 def test_hundreds_of_concurrent_bids_get_a_verdict() -> None:
     """Model a partitioned primary, after which 400 queued requests complete out of order."""
-    rng, house = Random(1), AuctionHouse()
-    house.apply(Start("vase", 0, 1), 0)
+    rng, house = Random(1), make_auction_house()
+    apply_at(house, Start("vase", 0), 1)
     ops: list[AuctionOp] = []
     for number in range(400):
-        ops.append(Status("vase", "ann", 1) if number % 5 == 4 else Bid("vase", "ann", number + rng.randrange(20), 1))
+        ops.append(Status("vase", "ann") if number % 5 == 4 else Bid("vase", "ann", number + rng.randrange(20)))
     order = sorted(range(400), key=lambda index: index + rng.randrange(400))
-    results = {index: house.apply(ops[index], 0) for index in order}
+    results = {index: apply_at(house, ops[index], 1) for index in order}
     rows: list[Row] = [(op, results[index], index, 1000 + order.index(index)) for index, op in enumerate(ops)]
     assert check_rows("auction", rows, fresh=False) is Outcome.OK
     stale: Row = (Bid("vase", "ann", 1), make_failure(1), 2000, 2001)

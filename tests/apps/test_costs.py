@@ -8,15 +8,16 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted.apps.auction import state_machine as auction
+from paxos_twisted.apps.auction import operations as auction
 from paxos_twisted.apps.auction.limits import AUCTIONS_LISTED_MAX
-from paxos_twisted.apps.chat import state_machine as chat
+from paxos_twisted.apps.chat import operations as chat
 from paxos_twisted.apps.chat.limits import CHAT_PAGE_MESSAGES_MAX
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.kv.limits import KV_PAGE_KEYS_MAX
-from paxos_twisted.common.types import Slot
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine.state_machine import StateMachine
+from tests.apps.helpers import apply_at, make_auction_house, make_chat, stamp
 
 STEPS_PER_COST_UNIT = 400
 """The number of traced Python steps allowed per unit of cost (about 10 µs)."""
@@ -66,48 +67,47 @@ def generate_chat_op(rng: Random) -> Any:
         case 1:
             return chat.History(room, rng.randrange(-200, 200), rng.randint(1, CHAT_PAGE_MESSAGES_MAX))
         case number:
-            return chat.Post(room, rng.randbytes(16), "jennifer", "a" * (2000 if number == 2 else 3), 1)
+            return chat.Post(room, rng.randbytes(16), "jennifer", "a" * (2000 if number == 2 else 3))
 
 
 def generate_auction_op(rng: Random) -> Any:
-    name, timestamp_ms = f"lot {rng.randrange(500)}", rng.randrange(10**6)
+    name = f"lot {rng.randrange(500)}"
     match rng.randrange(12):
         case 0:
-            return auction.Auctions("", timestamp_ms)
+            return auction.Auctions("")
         case 1:
             return auction.Remove(name)
         case 2 | 3 | 4:
-            return auction.Start(name, rng.choice([0, 1000, 10**6]), timestamp_ms)
+            return auction.Start(name, rng.choice([0, 1000, 10**6]))
         case 5:
-            return auction.Close(name, 0, timestamp_ms)
+            return auction.Close(name)
         case 6:
-            return auction.Status(name, "me", timestamp_ms)
+            return auction.Status(name, "me")
         case _:
-            return auction.Bid(name, "me", rng.randrange(10**6), timestamp_ms)
+            return auction.Bid(name, "me", rng.randrange(10**6))
 
 
 APPLICATIONS: list[Any] = [
     pytest.param(kv.KeyValueStore, generate_kv_op, id="kv"),
-    pytest.param(chat.Chat, generate_chat_op, id="chat"),
-    pytest.param(auction.AuctionHouse, generate_auction_op, id="auction"),
+    pytest.param(make_chat, generate_chat_op, id="chat"),
+    pytest.param(make_auction_house, generate_auction_op, id="auction"),
 ]
 
 
 def get_derived_state(application: Any) -> list[Any]:
-    deadlines = list(application.deadlines.items()) if isinstance(application, auction.AuctionHouse) else []
-    return [application.size(), deadlines]
+    return [application.size(), application.due_operations(10**12)]
 
 
 @pytest.mark.parametrize(("make_application", "generate_op"), APPLICATIONS)
 @pytest.mark.stage("checks")
-def test_work_is_bounded_by_cost(make_application: Callable[[], Application], generate_op: Callable[..., Any]) -> None:
+def test_work_is_bounded_by_cost(make_application: Callable[[], StateMachine], generate_op: Callable[..., Any]) -> None:
     application, rng = make_application(), Random(1)
-    for _ in range(6000):
-        application.apply(generate_op(rng), 1)
-    for _ in range(1000):
+    for time_ms in range(6000):
+        apply_at(application, generate_op(rng), time_ms)
+    for time_ms in range(6000, 7000):
         op = generate_op(rng)
         with count_steps() as steps:
-            application.apply(op, 1)
+            apply_at(application, op, time_ms)
         assert steps.count <= STEPS_PER_COST_UNIT * application.cost(op), op
 
 
@@ -120,20 +120,22 @@ def test_derived_state_is_rebuilt_from_snapshot(
         ReplicatedState(make_application(), 10**6),
         Random(2),
     )
-    for _ in range(3000):
-        state.application.apply(generate_op(rng), 1)
-    state.applied = Slot(9)
+
+    def make_command(seq: int) -> Command[Any]:
+        return stamp(Command(1, -1, seq, seq, generate_op(rng)), seq)
+
+    state.apply(0, [make_command(seq) for seq in range(1, 3001)])
     chunks = list(iter_snapshot_chunks(state))
-    restored.install(Slot(9), chunks, compute_snapshot_digest(Slot(9), chunks))
+    restored.install(state.applied, chunks, compute_snapshot_digest(state.applied, chunks))
     assert get_derived_state(restored.application) == get_derived_state(state.application)
-    for _ in range(300):
-        op = generate_op(rng)
-        assert state.application.apply(op, 1) == restored.application.apply(op, 1)
+    commands = [make_command(seq) for seq in range(3001, 3301)]
+    assert state.apply(3000, commands) == restored.apply(3000, commands)
+    assert not state.failures and state.commands_applied == 3300
     assert get_derived_state(restored.application) == get_derived_state(state.application)
 
 
 def test_auctions_are_due_in_deadline_order() -> None:
-    house = auction.AuctionHouse()
+    house = make_auction_house()
     for number in range(AUCTIONS_LISTED_MAX):
-        house.apply(auction.Start(f"lot {number}", 1000 - number, 1), 1)
-    assert [close.deadline for close in house.due_operations(900)] == list(range(1001 - AUCTIONS_LISTED_MAX + 1, 901))
+        apply_at(house, auction.Start(f"lot {number}", 1000 - number), 1)
+    assert [timer.at_ms for timer in house.due_operations(900)] == list(range(1001 - AUCTIONS_LISTED_MAX + 1, 901))

@@ -7,11 +7,14 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from paxos_twisted.api import Application, Message, Meta, Record, Table, WorkloadProfile
+from paxos_twisted.api import Application, Meta, Record, Table, command, get_operation_type
 from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.default_generator import TypeDrivenGenerator
+from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.registry import APPLICATIONS, App
+from paxos_twisted.statemachine.adapter import get_state_machine_class
 from paxos_twisted.statemachine.quotas import QuotaTracker
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import UserTable
 from paxos_twisted_client.cli import main, pools, single_command
 
@@ -21,19 +24,20 @@ class Line(Record):
     quantity: Annotated[int, Meta(gt=0, lt=4)]
 
 
-class PlaceOrder(Message):
-    user: str  # Also the name of an option.
-    total: int
-    note: bytes = b""
-    lines: tuple[Line, ...] = ()
-    shipping: Literal["air", "sea"] | None = None
-
-
 class Shop(Application):
-    op_type = result_type = PlaceOrder
+    @command
+    def place_order(
+        self,
+        user: str,  # Also the name of an option.
+        total: int,
+        note: bytes = b"",
+        lines: tuple[Line, ...] = (),
+        shipping: Literal["air", "sea"] | None = None,
+    ) -> None:
+        pass
 
-    def apply(self, op: Any, client: int) -> Any:
-        return op
+
+PlaceOrder = get_operation_type(Shop, Shop.place_order)
 
 
 @pytest.mark.parametrize(
@@ -55,8 +59,10 @@ def test_command_is_derived_from_operation(monkeypatch: pytest.MonkeyPatch, argu
     assert expected in (result.output if isinstance(expected, str) else sent), result
 
 
-@pytest.mark.parametrize("application", [Shop(), APPLICATIONS["kv"].state_machine()], ids=["shop", "kv"])
-def test_generated_operations_are_valid_and_varied(application: Application) -> None:
+@pytest.mark.parametrize(
+    "application", [get_state_machine_class(Shop)(), APPLICATIONS["kv"].state_machine()], ids=["shop", "kv"]
+)
+def test_generated_operations_are_valid_and_varied(application: StateMachine) -> None:
     generator, rng = TypeDrivenGenerator(application), Random(1)
     ops = [generator.generate(rng.random, WorkloadProfile(), 0) for _ in range(100)]
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(ops), type=list[application.op_type]) == ops
@@ -64,10 +70,13 @@ def test_generated_operations_are_valid_and_varied(application: Application) -> 
 
 
 def test_unsupported_field_type_asks_for_a_generator() -> None:
-    shop = Shop()
-    shop.op_type = msgspec.defstruct("Tag", [("labels", dict[str, str])])
+    class Shoes(Application):
+        @command
+        def order(self, count: Annotated[int, Meta(multiple_of=2)]) -> None:
+            pass
+
     with pytest.raises(LookupError, match="define a subclass of OpGenerator"):
-        TypeDrivenGenerator(shop)
+        TypeDrivenGenerator(get_state_machine_class(Shoes)())
 
 
 def test_table_used_as_a_set_counts_against_the_quota() -> None:

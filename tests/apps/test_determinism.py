@@ -1,6 +1,7 @@
 """Static checks that state machines avoid features that vary between hosts or Python versions."""
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -13,10 +14,8 @@ from paxos_twisted.apps.registry import APPLICATIONS
 ROOT = Path(__file__).parents[2] / "paxos_twisted"
 MODULES = [
     *sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("apps/*/state_machine.py")),
-    *(
-        f"apps/{name}.py"
-        for name in ("names", "etcd/executor", "etcd/leases", "etcd/store", "etcd/tombstones", "etcd/validation")
-    ),
+    *(f"apps/etcd/{name}.py" for name in ("executor", "leases", "store", "tombstones", "validation")),
+    "common/names.py",
     *(f"statemachine/{name}.py" for name in ("replicated_state", "sessions", "table")),
 ]
 
@@ -42,7 +41,7 @@ FORBIDDEN_IMPORTS = {
 EXEMPT_FUNCTIONS = {"op_name", "find_invalid_rows"}
 """Functions whose results do not affect the replicated state."""
 ALLOWED = {
-    ("apps/names.py", "frozenset"),  # Used only for membership tests.
+    ("common/names.py", "frozenset"),  # Used only for membership tests.
     ("apps/bank/state_machine.py", "set"),  # Sets of integers, whose order does not matter.
     ("apps/bank/state_machine.py", "frozenset"),
     ("apps/bank/state_machine.py", "f-string"),  # Permission names built from integers.
@@ -59,8 +58,10 @@ ALLOWED = {
 def find_hazards(tree: ast.AST) -> Iterator[str]:
     """Yield the name of each potentially nondeterministic construct in `tree`."""
     for node in ast.iter_child_nodes(tree):
+        if isinstance(node, ast.Raise) and re.match(r"raise Rejected\(.*!r}", ast.unparse(node)):
+            yield "repr"  # Sessions cache the text of a rejection.
         if isinstance(node, ast.Raise) or (isinstance(node, ast.FunctionDef) and node.name in EXEMPT_FUNCTIONS):
-            continue  # Exception messages are only logged.
+            continue  # Other exception messages are only logged.
         if isinstance(node, ast.Attribute) and node.attr in UNICODE_METHODS:
             yield node.attr
         elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in FORBIDDEN_CALLS:

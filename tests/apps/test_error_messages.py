@@ -4,21 +4,26 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted.apps.auction.error_messages import format_auction_error
-from paxos_twisted.apps.auction.state_machine import AuctionHouse, Bid, Close, Remove, Start
+from paxos_twisted.api import Declined
+from paxos_twisted.apps.auction.operations import Bid, Close, Remove, Start, explain_failed_bid
 from paxos_twisted.apps.bank.error_messages import format_bank_error
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, WITHDRAW, Bank, BankOp
-from paxos_twisted.apps.chat.error_messages import format_chat_error
-from paxos_twisted.apps.chat.state_machine import Chat, Post
+from paxos_twisted.apps.chat.operations import Post
 from paxos_twisted.apps.kv.error_messages import format_kv_error
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Get, KeyValueStore, List, Put
-from paxos_twisted.apps.names import is_valid_name
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.common.names import is_valid_name
+from paxos_twisted.statemachine.state_machine import StateMachine
+from tests.apps.helpers import make_auction_house, make_chat
 
 MESSAGE_ID = bytes(16)
 SHAKING_FACE = "\U0001fae8"  # Unicode 15, which requires Python 3.12.
 
-ERROR_CASES: list[tuple[Application, Any, list[Any], str]] = [
+
+def get_text(op: Any, result: Declined) -> str:
+    return result.text
+
+
+ERROR_CASES: list[tuple[StateMachine, Any, list[Any], str]] = [
     (Bank(), format_bank_error, [BankOp(9, 1)], "unknown operation 9"),
     (Bank(), format_bank_error, [BankOp(DEPOSIT, 1, -7)], "cannot deposit a negative amount (-7)"),
     (
@@ -42,46 +47,46 @@ ERROR_CASES: list[tuple[Application, Any, list[Any], str]] = [
     (KeyValueStore(), format_kv_error, [List("p" * 600)], "prefix must be at most 512 bytes, got 600"),
     (KeyValueStore(), format_kv_error, [List("", "p" * 600)], "start key must be at most 512 bytes, got 600"),
     (
-        Chat(),
-        format_chat_error,
+        make_chat(),
+        get_text,
         [Post("a\x1b", MESSAGE_ID, "", "")],
         r"room name 'a\x1b' contains unprintable characters",
     ),
-    (AuctionHouse(), format_auction_error, [Bid("vase", "ann", 5)], "auction 'vase' does not exist"),
-    (AuctionHouse(), format_auction_error, [Close("vase")], "auction 'vase' does not exist"),
+    (make_auction_house(), explain_failed_bid, [Bid("vase", "ann", 5)], "auction 'vase' does not exist"),
+    (make_auction_house(), get_text, [Close("vase")], "auction 'vase' does not exist"),
     (
-        AuctionHouse(),
-        format_auction_error,
+        make_auction_house(),
+        get_text,
         [Start("a\u202e")],
         r"auction name 'a\u202e' contains unprintable characters",
     ),
     (
-        AuctionHouse(),
-        format_auction_error,
+        make_auction_house(),
+        explain_failed_bid,
         [Start("vase", 0), Close("vase"), Bid("vase", "ann", 5)],
         "auction 'vase' is closed",
     ),
     (
-        AuctionHouse(),
-        format_auction_error,
+        make_auction_house(),
+        get_text,
         [Start("vase", 0), Start("vase", 0)],
         "auction 'vase' is open; close it before you restart it",
     ),
     (
-        AuctionHouse(),
-        format_auction_error,
+        make_auction_house(),
+        get_text,
         [Start("vase", 0), Remove("vase")],
         "auction 'vase' is open; close it before you remove it",
     ),
     (
-        AuctionHouse(),
-        format_auction_error,
+        make_auction_house(),
+        explain_failed_bid,
         [Start("vase", 0), Bid("vase", "ann", 0)],
         "bid must be between 1 and 1000000000000000, got 0",
     ),
     (
-        AuctionHouse(),
-        format_auction_error,
+        make_auction_house(),
+        explain_failed_bid,
         [Start("vase", 0), Bid("vase", "ann", 9), Bid("vase", "bob", 5)],
         "5 is not above the highest bid, 9",
     ),
@@ -92,11 +97,12 @@ ERROR_CASES: list[tuple[Application, Any, list[Any], str]] = [
     ("application", "format_error", "ops", "message"), ERROR_CASES, ids=[message for *_, message in ERROR_CASES]
 )
 def test_error_code_is_formatted_as_message(
-    application: Application, format_error: Any, ops: list[Any], message: str
+    application: StateMachine, format_error: Any, ops: list[Any], message: str
 ) -> None:
     result = [application.apply(op, 1) for op in ops][-1]
     assert application.outcome(result) == "rejected"
-    assert result.error.isalpha(), "the error code must not include client input"
+    code = result.reason if isinstance(result, Declined) else result.error
+    assert code.isalpha(), "the error code must not include client input"
     assert format_error(ops[-1], result) == message
 
 

@@ -32,7 +32,6 @@ from paxos_twisted.apps.kv.state_machine import (
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.statemachine.application import Footprint
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotError,
@@ -41,6 +40,7 @@ from paxos_twisted.statemachine.replicated_state import (
     iter_snapshot_chunks,
     replay,
 )
+from paxos_twisted.statemachine.state_machine import Footprint
 from tests.example_counts import scale_examples
 
 KEYS = st.text(st.sampled_from("ab/\u00e9"), max_size=4)

@@ -57,7 +57,7 @@ def build_history(counter: App, totals: list[int]) -> History[Any, Any]:
     for seq, total in enumerate(totals, 1):
         op = counter.make_model().decode_op(b'{"kind": "add", "name": "visits"}')
         history.invoke(1, 1, seq, op, 2 * seq)
-        result = counter.make_model().decode_result(b'{"kind": "total", "value": %d}' % total)
+        result = counter.make_model().decode_result(b'{"kind": "add-return", "value": %d}' % total)
         history.ok(1, 1, seq, result, 2 * seq + 1)
     return history
 
@@ -65,7 +65,8 @@ def build_history(counter: App, totals: list[int]) -> History[Any, Any]:
 def test_checker_falls_back_to_state_machine_model(counter: App) -> None:
     assert check_loaded_history(counter.make_model(), build_history(counter, [1, 2, 3])).outcome is Outcome.OK
     assert check_loaded_history(counter.make_model(), build_history(counter, [1, 2, 2])).outcome is Outcome.VIOLATION
-    assert check_loaded_history(counter.make_model(fresh=False), build_history(counter, [7, 8])).outcome is Outcome.OK
+    verdict = check_loaded_history(counter.make_model(fresh=False), build_history(counter, [7, 8]))
+    assert verdict.outcome is Outcome.NOT_CHECKED
 
 
 def test_application_can_be_a_package(counter: App, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,7 +74,7 @@ def test_application_can_be_a_package(counter: App, tmp_path: Path, monkeypatch:
     (tmp_path / "tally").mkdir()
     shutil.copy(counter.spec, tmp_path / "tally" / "state_machine.py")
     (tmp_path / "tally" / "cli.py").write_text(
-        "from paxos_twisted.api import AppCli\n"
+        "from paxos_twisted.apps.cli import AppCli\n"
         "class TallyCli(AppCli):\n"
         "    def format_result(self, op, result): return f'{op.name} is {result.value}'\n"
     )
@@ -121,12 +122,12 @@ def test_missing_or_invalid_application_is_rejected(
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ("def apply", "def something", "abstract.*apply"),
-        ("result_type = Total", "result_type = int", "result_type must be a subclass of Message"),
-        ("op_type =", "ops =", "op_type must be a subclass of Message"),
+        ("@", "# ", "no method that is marked with @command or @query"),
+        (" -> int:", ":", "the return value needs a type annotation"),
+        ("by: int", "by", "parameter by needs a type annotation"),
         ("str, int)", "str, list[int])", "rows of table 'totals' cannot contain list"),
-        ("def __init__(self):\n        self.", "", "table totals is a class attribute"),
-        ("self.totals = ", "self.alias = self.totals = ", "table names must be unique"),
+        ("def __init__(self) -> None:\n        self.", "", "totals is a class attribute"),
+        ("self.totals = ", "self.other = Table('totals', str, int); self.totals = ", "names .* must be unique"),
     ],
 )
 def test_mistake_in_definition_is_explained(

@@ -93,7 +93,7 @@ def test_library_does_not_import_server_modules() -> None:
     code = "import sys; from paxos_twisted_client import connect; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     imported = {".".join(name.split(".")[:2]) for name in modules if name.startswith("paxos_twisted.")}
-    packages = {"apps", "common", "config", "protocol", "security", "statemachine"}
+    packages = {"api", "apps", "common", "config", "protocol", "security", "statemachine"}
     assert imported == {f"paxos_twisted.{name}" for name in packages}
     assert not {"twisted", "asyncio", "sqlite3", "click", "rich", "prometheus_client"} & set(modules)
 

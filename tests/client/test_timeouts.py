@@ -150,7 +150,8 @@ def test_forbidden_subscription_fails_immediately(harness: ClientHarness) -> Non
     for topic in "private", "public":
         harness.pool.subscribe(topic, 0, print, on_error=lambda reason, text: reasons.append(reason))
     harness.nodes[0].welcome().send(ProtocolError(format_subscription_denial("private")))
-    assert (reasons, list(harness.pool.subscriptions)) == (["forbidden"], ["public"])
+    topics = [subscription.topic for subscription in harness.pool.subscriptions.values()]
+    assert (reasons, topics) == (["forbidden"], ["public"])
 
 
 def test_probes_do_not_postpone_the_read_timeout() -> None:

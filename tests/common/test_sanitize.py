@@ -21,6 +21,7 @@ from hypothesis import strategies as st
 from twisted.logger import Logger
 
 from paxos_twisted.apps.auction.cli import AuctionCli
+from paxos_twisted.apps.auction.state_machine import AuctionStatus
 from paxos_twisted.apps.bank.cli import BANK_CLI
 from paxos_twisted.apps.chat.cli import ChatCli
 from paxos_twisted.apps.cli import AppCli
@@ -46,6 +47,7 @@ from paxos_twisted.observability.recording import render_player
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.server.web.http import json_response as json_page
 from paxos_twisted.server.web.http import text_response as http_sentence
+from paxos_twisted.statemachine.adapter import TimerFired
 from paxos_twisted_client.cli.auction_screen import Countdown
 from paxos_twisted_client.cli.outcomes import format_outcome
 from paxos_twisted_client.core.session import FAILED, Request
@@ -133,9 +135,10 @@ def union_members(value_type: Any) -> tuple[Any, ...]:
 )
 def test_client_output_is_escaped(app_cli: AppCli) -> None:
     application = APPLICATIONS[app_cli.application].state_machine()
+    result_types = [member for member in union_members(application.result_type) if member is not TimerFired]
     formatted_count = 0
-    for op in map(make_hostile, union_members(application.op_type)):
-        for result in map(make_hostile, union_members(application.result_type)):
+    for op in map(make_hostile, application.client_operations.values()):
+        for result in map(make_hostile, result_types):
             try:
                 texts = [app_cli.format_result(op, result), app_cli.format_note(op, result)]
             except (AssertionError, AttributeError):  # This operation cannot produce this result.
@@ -147,12 +150,12 @@ def test_client_output_is_escaped(app_cli: AppCli) -> None:
         request.outcome = FAILED
         request.text = escape_control_chars(HOSTILE)  # The session escapes the text on receipt.
         assert_escaped(format_outcome(app_cli, request))
-    assert formatted_count >= len(union_members(application.result_type))
+    assert formatted_count >= len(result_types)
 
 
 def test_auction_status_line_is_escaped() -> None:
     countdown = Countdown(lambda: 0.0)
-    countdown.on_status(make_hostile(union_members(APPLICATIONS["auction"].state_machine().result_type)[1]))
+    countdown.on_status(make_hostile(AuctionStatus))
     assert_escaped(countdown.format_status("ann"))
 
 

@@ -5,19 +5,20 @@ from a cluster in format 6 whose sessions held the encoded results of operation 
 """
 
 import hashlib
+import json
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from paxos_twisted.apps.auction.state_machine import Bid, Close, Status
+from paxos_twisted.apps.auction.operations import Bid, Close, Status
 from paxos_twisted.apps.bank.state_machine import TRANSFER, WITHDRAW, BankOp
-from paxos_twisted.apps.chat.state_machine import Post, Remove
+from paxos_twisted.apps.chat.operations import Post, Remove
 from paxos_twisted.apps.etcd import operations as etcd
 from paxos_twisted.apps.kv.state_machine import Increment
 from paxos_twisted.cli import main
@@ -33,10 +34,13 @@ from paxos_twisted.storage.directory import read_metadata
 from paxos_twisted.storage.errors import StoreMismatchError
 from paxos_twisted.storage.verify import open_log
 from paxos_twisted_lab.local.ports import allocate_ports
+from tests.apps.helpers import stamp
 from tests.golden import HERE, extract
 
 FIXTURES = HERE / "0.4.0"
 COUNTER = str(HERE.parents[1] / "examples/counter.py")
+CONVERTED = ("chat", "auction")
+"""The applications whose rows and operations have changed."""
 ENGINES = ("multipaxos", "primary-backup", "epaxos")
 
 OPERATIONS = {
@@ -82,12 +86,26 @@ def execute(state: ReplicatedState, op: Any, user: str = "", key: str = "") -> A
     return state.apply(state.applied + 1, [KeyedCommand(*fields, key) if key else Command(*fields)])[0]
 
 
+def convert_row(table: str, key: Any, row: Any) -> list[tuple[str, Any, Any]]:
+    """Return the rows that replace one that 0.4.0 exported from the chat or the auction."""
+    if table == "rooms":
+        return [(table, key, row[2]), ("messages.ranges", key, row[:2])]
+    return [(table, key, row[:-2]), ("events.ranges", key, row[-2:])] if table == "auctions" else [(table, key, row)]
+
+
 def assert_exported_rows(state: ReplicatedState, name: str) -> None:
-    """Check that the state has exactly the rows that 0.4.0 exported."""
-    tables = *state.application.tables(), state.idempotency.records
+    """Check that the state has exactly the rows that 0.4.0 exported, apart from timers."""
+    tables = [
+        table for table in (*state.application.tables(), state.idempotency.records) if table.name != "paxos.timers"
+    ]
     rows = [{"table": table.name, "key": key, "row": row} for table in tables for key, row in table.items()]
     assert rows
-    assert msgspec.json.Encoder().encode_lines(rows) == (FIXTURES / f"{name}.jsonl").read_bytes()
+    actual, exported = msgspec.json.Encoder().encode_lines(rows), (FIXTURES / f"{name}.jsonl").read_bytes()
+    if name in CONVERTED:
+        expected = [row for line in exported.splitlines() for row in convert_row(**json.loads(line))]
+        assert sorted(tuple(json.loads(line).values()) for line in actual.splitlines()) == sorted(expected)
+    else:
+        assert actual == exported
 
 
 def assert_explains_migration(message: str) -> None:
@@ -169,7 +187,8 @@ def test_backup_keeps_data_users_and_idempotency_keys(tmp_path: Path, name: str,
     state = restore(write_config(tmp_path, application, engine), f"{name}.backup", "--exact")
     retried, forbidden = OPERATIONS[application]
     assert_exported_rows(state, name)
-    assert not is_rejection(execute(state, retried, "ann", "once"))
+    result = execute(state, retried, "ann", "once")
+    assert result.reason == "key-reused" if name in CONVERTED else not is_rejection(result)
     assert execute(state, forbidden, "ann").reason == "forbidden"
     assert_exported_rows(state, name)
     assert [(token.user_id, token.is_password) for _, token in state.users.tokens.items()] == [(1, True)]
@@ -186,7 +205,7 @@ def test_sessions_expire_whatever_their_results(tmp_path: Path) -> None:
 def test_chat_positions_continue(tmp_path: Path) -> None:
     state = restore(write_config(tmp_path, "chat"), "chat.backup")
     assert execute(state, Post("lobby", b"\3" * 16, "ann", "new"), "ann").position == 3
-    start, messages = state.application.read_events("lobby", 2, 10)
+    start, messages = state.application.topics.find("lobby").read(2, 10)
     assert (start, [message.body for message in messages]) == (2, ["message 2", "new"])
 
 
@@ -195,7 +214,19 @@ def test_open_auction_closes_at_its_deadline(tmp_path: Path) -> None:
     status = execute(state, Status("vase"))
     assert (status.is_live, status.highest, status.deadline - status.started) == (True, 10, 3_600_000)
     assert not state.application.due_operations(status.deadline - 1)
-    assert [op.name for op in state.application.due_operations(status.deadline + 1)] == ["vase"]
+    (timer,) = state.application.due_operations(status.deadline)
+    state.apply(state.applied + 1, [stamp(Command(1, state.session_start, 1, 1, timer), status.deadline)])
+    start, events = state.application.topics.find("vase").read(1)
+    assert (start, [event.kind for event in events]) == (1, ["bid", "closed"])
+    assert execute(state, Status("vase")).ended == status.deadline
+
+
+@pytest.mark.parametrize("name", CONVERTED)
+def test_export_with_old_rows_is_refused(tmp_path: Path, name: str) -> None:
+    result = paxosctl(write_config(tmp_path, name), "restore", FIXTURES / f"{name}.jsonl", "all")
+    assert result.exit_code != 0
+    assert "If version 0.4.0 exported this file, restore its backup instead" in result.output
+    assert not (tmp_path / "data").exists()
 
 
 @pytest.mark.parametrize("name", ["etcd.backup", "etcd-format6.backup"])
@@ -215,6 +246,6 @@ def test_exact_restore_keeps_etcd_history_and_leases(tmp_path: Path) -> None:
 def test_export_of_custom_application_keeps_keys_for_recreated_users(tmp_path: Path) -> None:
     state = restore(write_config(tmp_path, COUNTER), "counter.jsonl")
     state.apply(state.applied + 1, [UserChange("", 0, "set", "ann", ("all",))])
-    add_type, _ = get_args(state.application.op_type)
-    assert execute(state, add_type("a", 1), "ann", "once").value == 5
+    add_type = state.application.client_operations["Add"]
+    assert execute(state, add_type("a", 1), "ann", "once").reason == "key-reused"
     assert execute(state, add_type("a", 1), "ann", "again").value == 6

@@ -41,7 +41,7 @@ def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
 
         def add_until_done() -> None:
             while not is_done.wait(0.02):
-                totals.append(client.execute(tally.Add(10)).value)
+                totals.append(client.call(tally.Tally.add, "ann", 10))
 
         def wait_for_progress() -> None:
             target = len(totals) + 3
@@ -69,7 +69,7 @@ def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
         assert "node 2 has version 1" in run("paxosctl", "upgrade", "finalize", env=env).stderr
         for node in second, third:
             with pytest.raises(RejectedError, match="no such operation"):
-                client.execute(tally.ReadFees())
+                client.call(tally.TallyV2.fees, "ann")
             cluster.stop(node)
             if node == third:  # A learner with the new code must adopt the old version.
                 maintenance.wipe_data(cluster, node)
@@ -89,7 +89,7 @@ def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
         is_done.set()
         load.result()
 
-        fees = client.execute(tally.ReadFees()).value
+        fees = client.call(tally.TallyV2.fees, "ann")
         old_count = len(totals) - 1 - fees
         assert fees > 0
         assert old_count >= count_before
@@ -102,7 +102,7 @@ def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
 
         def is_archived() -> bool:
             rows = [json.loads(line)["row"] for line in export_rows(read_archive(archive, None))]
-            return rows == [totals[-1], fees]
+            return rows == [[totals[-1], fees]]
 
         cluster.wait_until(is_archived, 60, "replaying the archive gives different results")
         assert_refuses_to_start(VERSION_1, "but version 1 is installed")
@@ -117,21 +117,18 @@ def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
 
 
 TALLY_WITH_FEES = """\
-from paxos_twisted.api import Application, Message, Table
+from paxos_twisted.api import Application, Table, command
 
-class Add(Message):
-    amount: int
+FEES = {"add": 0}
 
 class Tally(Application):
-    op_type = result_type = Add
-    fees = {"add": 0}
-
     def __init__(self):
         self.totals = Table("totals", str, int)
 
-    def apply(self, op, client):
-        self.totals["all"] = self.totals.get("all", 0) + op.amount - self.fees["add"]
-        return Add(self.totals["all"])
+    @command
+    def add(self, amount: int) -> int:
+        self.totals["all"] = self.totals.get("all", 0) + amount - FEES["add"]
+        return self.totals["all"]
 """
 
 VERSION_THAT_CHANGES_FEES = """
@@ -140,7 +137,7 @@ class TallyV2(Tally):
 
     def __init__(self):
         super().__init__()
-        self.fees["add"] = 1
+        FEES["add"] = 1
 """
 
 
@@ -158,7 +155,7 @@ def test_new_version_cannot_change_a_constant_of_the_old_one(tmp_path: Path, eng
         cluster.start()
         cluster.wait_ready()
         client = stack.enter_context(connect(config, name, timeout=120))
-        assert [client.execute(tally.Add(10)).amount for _ in range(10)][-1] == 100
+        assert [client.call(tally.Tally.add, 10) for _ in range(10)][-1] == 100
         wait_for_convergence(cluster)
 
         cluster.stop(node)
@@ -170,7 +167,7 @@ def test_new_version_cannot_change_a_constant_of_the_old_one(tmp_path: Path, eng
         source.write_text(TALLY_WITH_FEES)
         cluster.start(node)
         cluster.wait_ready()
-        assert client.execute(tally.Add(0)).amount == 100
+        assert client.call(tally.Tally.add, 0) == 100
         wait_for_convergence(cluster)
         check_output("paxosctl", "--config", config, "verify")
 

@@ -57,7 +57,7 @@ def test_permissions_restrict_auction_control_and_bidder_name(tmp_path: Path) ->
             auctions.bid("chair", "ann", 120)
             with pytest.raises(RejectedError, match="120 is not above the highest bid, 120"):
                 auctions.bid("chair", "ben", 120)
-            assert auctions.close("chair").bidder == "ann"
+            assert auctions.close_auction("chair").bidder == "ann"
             events = auctions.subscribe("chair", -2)
             assert [next(events)[1].kind, next(events)[1].kind] == ["bid", "closed"]
             assert [auction.name for auction in auctions.auctions()] == ["auction", "chair"]

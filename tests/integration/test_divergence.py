@@ -25,7 +25,7 @@ import sys
 
 from msgspec.structs import force_setattr
 
-from paxos_twisted.api import Application, Message, Table
+from paxos_twisted.api import Application, Table, command
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.replica import divergence
 
@@ -34,29 +34,24 @@ if "pytest" not in sys.modules:  # Make the nodes use frequent checkpoints, and 
     divergence.IDLE_THRESHOLD_MS = 10**9
 
 
-class Roll(Message):
-    sides: int
-    wrong_pid: int = 0
-
-
 class Dice(Application):
-    op_type = result_type = Roll
-
     def __init__(self):
         self.rolls = Table("rolls", int, int)
 
-    def apply(self, op, client):
-        self.rolls[len(self.rolls)] = random.randrange(op.sides) + (op.wrong_pid == os.getpid())
-        return op
+    @command
+    def roll(self, sides: int, wrong_pid: int = 0) -> int:
+        self.rolls[len(self.rolls)] = random.randrange(sides) + (wrong_pid == os.getpid())
+        return sides
 """
 
 
-@pytest.fixture
-def dice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
-    monkeypatch.setattr(sys, "path", [*sys.path])
-    (tmp_path / "dice.py").write_text(APPLICATION)
-    find_application("dice.py", tmp_path)
+@pytest.fixture(scope="module")
+def dice(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ModuleType]:
+    directory = tmp_path_factory.mktemp("dice")
+    (directory / "dice.py").write_text(APPLICATION)
+    find_application("dice.py", directory)
     yield sys.modules["dice"]
+    sys.path.remove(str(directory))
     del APPLICATIONS["dice"], sys.modules["dice"]
 
 
@@ -74,15 +69,15 @@ def test_nondeterminism_is_logged_and_exported(dice: ModuleType, tmp_path: Path,
 
             def write_until(counter: str) -> None:
                 cluster.wait_until(
-                    lambda: client.execute(dice.Roll(1)) and all(read_counters(cluster, counter)), 90, f"no {counter}"
+                    lambda: client.call(dice.Dice.roll, 1) and all(read_counters(cluster, counter)), 90, f"no {counter}"
                 )
 
             write_until("comparisons")
             assert read_counters(cluster, "mismatches") == [0, 0, 0]
-            client.execute(dice.Roll(2**60))
+            client.call(dice.Dice.roll, 2**60)
             write_until("mismatches")
         for node in cluster.stop(*cluster.alive()):
-            assert "state hash mismatch with node" in cluster.log_path(node).read_text()
+            assert re.search(r"state hash mismatch with node .*\(tables: rolls\)", cluster.log_path(node).read_text())
 
 
 def test_outvoted_node_exits_and_is_repaired_by_readmission(dice: ModuleType, tmp_path: Path) -> None:
@@ -92,8 +87,8 @@ def test_outvoted_node_exits_and_is_repaired_by_readmission(dice: ModuleType, tm
         wrong, env = cluster.config.members[0], {"PAXOS_CONFIG": str(cluster.config_path)}
         api = make_admin_clients(cluster.config)[wrong]
         with connect(cluster.config_path, "dice", timeout=120) as client:
-            client.execute(dice.Roll(1, api.status().pid))
-            cluster.wait_until(lambda: client.execute(dice.Roll(1)) and wrong not in cluster.alive(), 90, "no exit")
+            client.call(dice.Dice.roll, 1, api.status().pid)
+            cluster.wait_until(lambda: client.call(dice.Dice.roll, 1) and wrong not in cluster.alive(), 90, "no exit")
         assert "its state differs from that of a majority" in cluster.log_path(wrong).read_text()
         cluster.start(wrong)
         cluster.wait_until(lambda: "fenced:" in run("paxosctl", "status", env=env).stdout, 90, "not fenced")

@@ -25,26 +25,19 @@ pytestmark = pytest.mark.integration
 NODE_1, NODE_2 = NodeId(1), NodeId(2)
 
 APPLICATION = """
-from paxos_twisted.api import Application, Message, Table
-
-class Take(Message):
-    pass
-
-class Ticket(Message):
-    number: int
+from paxos_twisted.api import Application, Table, command
 
 class Tickets(Application):
-    op_type, result_type = Take, Ticket
-
     def __init__(self):
         self.last = Table("last", int, int)
 
-    def apply(self, op, client):
+    @command
+    def take(self) -> int:
         self.last[0] = self.last.get(0, 0) + 1
-        return Ticket(self.last[0])
+        return self.last[0]
 
-    def on_recovery(self, time_ms):
-        self.last[0] += time_ms
+    def on_recovery(self):
+        self.last[0] += self.context.now_ms
 """
 
 
@@ -70,7 +63,7 @@ def test_nodes_agree_on_each_recovery_and_report_it_to_the_application_once(tmp_
 
         def take_ticket() -> int:
             with connect(cluster.config_path, "tickets") as client:
-                return int(client.execute(sys.modules["tickets"].Take()).number)
+                return int(client.call(sys.modules["tickets"].Tickets.take))
 
         original = start()
         assert take_ticket() == 1

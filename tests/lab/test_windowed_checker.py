@@ -12,6 +12,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.history import History, read_history
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted_lab.windowed_checker import WindowedChecker
+from tests.apps.helpers import apply_at
 
 KEY_COUNT = 6
 
@@ -34,9 +35,8 @@ class SequentialDriver:
     def execute(self, history: History[Any, Any], op: Any) -> Any:
         self.seq += 1
         self.now += 7
-        stamped = self.application.stamp(op, self.now) if self.application.uses_timestamps else op
         operation = history.invoke(0, 9, self.seq, op, self.now)
-        history.ok(0, 9, self.seq, self.application.apply(stamped, 9), self.now + 1)
+        history.ok(0, 9, self.seq, apply_at(self.application, op, self.now, 9), self.now + 1)
         return operation
 
     def run_window(self, requests: int = 80) -> tuple[History[Any, Any], list[Any]]:

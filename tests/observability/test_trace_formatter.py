@@ -20,8 +20,8 @@ from paxos_twisted.observability.trace_templates import MESSAGE_TEMPLATES, ROUTI
 from paxos_twisted.observability.trace_types import TraceLine
 from paxos_twisted.protocol.command import NOOP, Command
 from paxos_twisted.protocol.forwarding import ForwardingMessage
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 NODE_1, NODE_2, NODE_3 = NodeId(1), NodeId(2), NodeId(3)
 CLIENT = ClientId(0x5D3E_0000_0000_0000)
@@ -34,7 +34,7 @@ def encode_command(op: Any) -> bytes:
 DEPOSIT_100 = encode_command(BankOp(DEPOSIT, 17, 100))
 
 
-def trace_message(message: Any, application: Application | None = None) -> list[TraceLine]:
+def trace_message(message: Any, application: StateMachine | None = None) -> list[TraceLine]:
     """Return the trace lines that node 3 produces when it broadcasts `message`."""
     lines: list[TraceLine] = []
     TraceFormatter(NODE_3, ReplicatedState(application or Bank(), 1000), lambda: 7, lines.append).on_send(

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, TRANSFER, BankOp, BankResult
-from paxos_twisted.apps.chat.state_machine import Message
+from paxos_twisted.apps.chat.state_machine import ChatMessage
 from paxos_twisted.apps.kv.state_machine import Get
 from paxos_twisted.cli.docgen import find_messages
 from paxos_twisted.common.types import ClientId
@@ -111,8 +111,8 @@ GOLDEN = [
         "93 0f ff 91 93 07 03 92 00 a161",
         id="ReadRequestBatch",
     ),
-    pytest.param(Subscribe("hall", -10), Subscribe | Unsubscribe, "93 08 a468616c6c f6", id="Subscribe"),
-    pytest.param(Unsubscribe("hall"), Subscribe | Unsubscribe, "92 09 a468616c6c", id="Unsubscribe"),
+    pytest.param(Subscribe("hall", -10, 2), Subscribe | Unsubscribe, "94 08 a468616c6c f6 02", id="Subscribe"),
+    pytest.param(Unsubscribe("hall", 2), Subscribe | Unsubscribe, "93 09 a468616c6c 02", id="Unsubscribe"),
     pytest.param(
         KeyedCommand(7, 41, 1, 1, BankOp(DEPOSIT, 17, 100), "k"),
         KeyedCommand[BankOp],
@@ -121,9 +121,9 @@ GOLDEN = [
     ),
     pytest.param(EnableForwarding(), EnableForwarding, "91 14", id="EnableForwarding"),
     pytest.param(
-        Events("hall", 17, 3, (Message(bytes(16), 5, "a", "b"),)),
-        Events[Message],
-        "95 0a a468616c6c 11 03 91 94 c410 00000000000000000000000000000000 05 a161 a162",
+        Events("hall", 17, 3, (ChatMessage(bytes(16), 5, "a", "b"),), 2),
+        Events[ChatMessage],
+        "96 0a a468616c6c 11 03 91 94 c410 00000000000000000000000000000000 05 a161 a162 02",
         id="Events of a room",
     ),
     pytest.param(
@@ -147,7 +147,7 @@ GOLDEN = [
     pytest.param(
         PeerHello(1, "demo", 1, 2, {"k": "v"}),  # type: ignore[arg-type]
         Hello,
-        "9a 66 01 a464656d6f 01 02 81a16ba176 00 a0 82 a66e756d626572 01 ab66696e6765727072696e74 a0 a0",
+        "9b 66 01 a464656d6f 01 02 81a16ba176 00 a0 82 a66e756d626572 01 ab66696e6765727072696e74 a0 a0 a0",
         id="PeerHello",
     ),
     pytest.param(PeerWelcome(1, 2), PeerHandshakeReply, "93 67 01 02", id="PeerWelcome"),  # type: ignore[arg-type]

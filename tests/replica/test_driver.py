@@ -3,7 +3,6 @@
 import itertools
 import random
 from collections.abc import Callable, Sequence
-from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
@@ -791,19 +790,6 @@ def test_application_exception_is_rejected_and_reported_on_all_nodes(
     assert reply.reason == "failed"
     for node_host in cluster.hosts.values():
         assert [event.phase for event in node_host.events if isinstance(event, ApplicationFailed)] == ["apply"]
-
-
-def test_stamp_failure_rejects_request_without_proposing() -> None:
-    _, driver, host = start_cluster()
-
-    def stamp(command: Command[Any]) -> Any:
-        raise ValueError("no time")
-
-    driver.proposal_queue.uses_timestamps = True
-    driver.proposal_queue._time = cast(Any, SimpleNamespace(stamp=stamp, cluster_clock=SimpleNamespace(is_ready=True)))
-    driver.on_requests(*make_run(1))
-    assert [reply.reason for reply in host.replies if isinstance(reply, RequestRejected)] == ["failed"]
-    assert driver.engine.pending_count == 0
 
 
 def test_failing_growth_check_rejects_request_on_low_disk_space(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -57,7 +57,7 @@ def test_failing_deadline_poll_is_reported_and_proposes_nothing() -> None:
         raise ValueError("application bug")
 
     io, engine = RecordingIO(), SimpleNamespace(accepts_proposals=True, pending_count=0)
-    time = SimpleNamespace(uses_timestamps=False, has_deadlines=True, poll_due=poll_due)
+    time = SimpleNamespace(uses_time=False, has_deadlines=True, poll_due=poll_due)
     state = ReplicatedState(Bank(), 1000)
     queue = ProposalQueue(make_config(), engine, state, replace(io.io, time=time), lambda size: None)
     queue.propose_due(0)

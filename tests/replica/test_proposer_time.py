@@ -5,16 +5,18 @@ from random import Random
 
 import msgspec
 
-from paxos_twisted.apps.auction.state_machine import AuctionHouse, AuctionOp, Bid, Close, Remove, Start
+from paxos_twisted.apps.auction.operations import AuctionOp, Bid, Start
 from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.command import Command
+from paxos_twisted.protocol.command import Command, TimedCommand, make_entry_type
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.proposer_time import DUE_POLL_INTERVAL_MS, DUE_RETRY_INTERVAL_MS, ProposerTimeSource
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from tests.apps.helpers import make_auction_house
 
-_decode = msgspec.msgpack.Decoder(Command[AuctionOp]).decode
+_decode = msgspec.msgpack.Decoder(make_entry_type(make_auction_house().op_type)).decode
+_encode = msgspec.msgpack.encode
 
 
 def make_clock(wall_ms: Callable[[], int]) -> ClusterClock:
@@ -26,13 +28,13 @@ class FakeProposer:
     """Auction node whose wall clock the test controls."""
 
     def __init__(self) -> None:
-        self.state = ReplicatedState(AuctionHouse(), 10**6)
+        self.state = ReplicatedState(make_auction_house(), 10**6)
         self.wall_ms = 1_000_000
         self.time = ProposerTimeSource(self.state.application, make_clock(lambda: self.wall_ms), Random(1))
         self.apply(Command(ClientId(1), -1, 1, 1, Start("vase", 1000)))
 
     def apply(self, command: Command[AuctionOp]) -> object:
-        raw, stamped = self.time.stamp(command)
+        raw, stamped = self.time.stamp(_encode(command), command)
         assert _decode(raw) == stamped
         (result,) = self.state.apply(self.state.applied + 1, [stamped])
         return result
@@ -43,17 +45,15 @@ class FakeProposer:
         return [command for _, command in proposals]
 
 
-def test_stamp_overwrites_client_timestamp() -> None:
-    proposer = FakeProposer()
-    _, stamped = proposer.time.stamp(Command(ClientId(7), 3, 2, 1, Bid("vase", "ann", 5, timestamp_ms=99)))
-    assert stamped == Command(ClientId(7), 3, 2, 1, Bid("vase", "ann", 5, timestamp_ms=1_000_000))
-    _, stamped = proposer.time.stamp(Command(ClientId(7), 3, 2, 1, Remove("vase")))
-    assert stamped.op == Remove("vase")
+def test_stamp_adds_cluster_time() -> None:
+    command = Command(ClientId(7), 3, 2, 1, Bid("vase", "ann", 5))
+    _, stamped = FakeProposer().time.stamp(_encode(command), command)
+    assert stamped == TimedCommand(ClientId(7), 3, 2, 1, Bid("vase", "ann", 5), 1_000_000)
 
 
 def test_bank_uses_no_timestamps_or_deadlines() -> None:
     time = ProposerTimeSource(Bank(), make_clock(int), Random(1))
-    assert not time.uses_timestamps
+    assert not time.uses_time
     assert not time.has_deadlines
 
 
@@ -63,7 +63,7 @@ def test_due_operation_is_proposed_once() -> None:
     proposer.wall_ms += 1000
     assert proposer.poll_due(DUE_POLL_INTERVAL_MS - 1) == [], "the poll interval has not elapsed"
     (command,) = proposer.poll_due(DUE_POLL_INTERVAL_MS)
-    assert command.op == Close("vase", 1_001_000)
+    assert command.op.at_ms == 1_001_000
     assert proposer.poll_due(2 * DUE_POLL_INTERVAL_MS) == [], "the proposal is in flight"
     proposer.apply(command)
     assert proposer.poll_due(3 * DUE_POLL_INTERVAL_MS) == []
@@ -100,8 +100,9 @@ def test_duplicate_close_from_two_nodes_is_idempotent() -> None:
     other = ProposerTimeSource(proposer.state.application, make_clock(lambda: 1_002_000), Random(2))
     proposer.wall_ms += 1000
     (local_close,) = proposer.poll_due(0)
-    ((_, remote_close),) = other.poll_due(0, proposer.state.applied)
+    ((raw, remote_close),) = other.poll_due(0, proposer.state.applied)
     assert local_close.client != remote_close.client
     first = proposer.apply(local_close)
-    (second,) = proposer.state.apply(proposer.state.applied + 1, [other.stamp(remote_close)[1]])
+    (second,) = proposer.state.apply(proposer.state.applied + 1, [other.stamp(raw, remote_close)[1]])
     assert first == second
+    assert [event.kind for event in proposer.state.application.topics.find("vase").read()[1]] == ["started", "closed"]

@@ -63,6 +63,7 @@ from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
 from paxos_twisted.storage.directory import bootstrap, create
 from paxos_twisted.transport.tls import TlsServerFactory
 from paxos_twisted_lab.local.ports import allocate_ports
+from tests.apps.helpers import stamp
 from tests.apps.recorded import NOW_MS, read_log
 from tests.consensus.test_message_encoding import GOLDEN as PEER_BYTES
 from tests.server.etcd.fuzz import LAYERS, port_target
@@ -193,8 +194,8 @@ def request_target(name: str, *, json_lines: bool = False) -> FuzzTarget:
     transports: dict[Principal | None, FakeTransport] = {}
 
     def apply(command: Any) -> None:
-        if application.uses_timestamps:
-            command = msgspec.structs.replace(command, op=application.stamp(command.op, NOW_MS + len(log)))
+        if application.uses_time:
+            command = stamp(command, NOW_MS + len(log))
         run = incremental.decoder.decode(wrap_in_array(encode(command), 1))
         log.extend(run)
         server.clients.pending.send_results(run, incremental.apply(Slot(incremental.applied + 1), run))
@@ -235,7 +236,8 @@ def request_target(name: str, *, json_lines: bool = False) -> FuzzTarget:
     seed_inputs = [encode(Subscribe("a", 0))]
     for user in 0, 1:
         commands = [
-            msgspec.structs.replace(item, client=make_session_id(user, item.client)) for item in recorded[user::2]
+            Command(make_session_id(user, item.client), item.session_start, item.seq, item.ack, item.op)
+            for item in recorded[user::2]
         ]
         encoded = [encode(command) for command in commands]
         singles = [command for command in commands if type(command) is Command]

@@ -42,8 +42,8 @@ from paxos_twisted.server.handshake import LocalNode
 from paxos_twisted.server.listener import Listener
 from paxos_twisted.server.peers.manager import PeerManager
 from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 PEER_MESSAGE_TYPE = Message | TransferMessage
 NODE_1, NODE_2, NODE_3 = NodeId(1), NodeId(2), NodeId(3)
@@ -221,7 +221,7 @@ class ServerHarness:
 
     peer_hosts: tuple[str, ...] = ("127.0.0.1",)
 
-    def __init__(self, application: Application | None = None) -> None:
+    def __init__(self, application: StateMachine | None = None) -> None:
         self.clock = Clock()
         self.turn = TurnScheduler(self.clock)
         self.connections = ConnectionRegistry(self.clock, self.turn, {})

@@ -10,7 +10,7 @@ import paxos_twisted
 
 ROOT = Path(paxos_twisted.__file__).parent
 
-HOLDERS = {"state", "application", "tail", "snapshots", "applied_hooks", "begin_snapshot", "hasher"}
+HOLDERS = {"state", "application", "tail", "snapshots", "applied_hooks", "begin_snapshot", "hasher", "directory"}
 """Attributes that lead to application data, with or without a leading underscore."""
 
 ETCD_HOLDERS = {"store", "history", "watches"}
@@ -37,7 +37,7 @@ REVIEWED = {
         PendingRequests.send_read_results EtcdApi._on_election EtcdApi._on_result EtcdApi._read_range
         EtcdApi._read_short_range EtcdApi._start_lock""",
     "follows a check of the outlet": """ApplicationMetrics.refresh EtcdApi.on_tick StateHasher.get
-        SubscriptionManager._build_frame SubscriptionManager.can_subscribe SubscriptionManager.on_applied""",
+        SubscriptionManager._build_frame SubscriptionManager.can_subscribe""",
     "shows commands, but not their effects": """list_log _iter_runs TraceFormatter.on_applied TraceFormatter.on_send
         TraceStream.__init__ TraceStream.stop""",
     "reports positions and sizes": "_refresh_components describe_status",

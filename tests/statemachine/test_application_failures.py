@@ -1,5 +1,6 @@
 """Tests that an application exception is rolled back and rejected identically on every replica."""
 
+import errno
 import sys
 from collections.abc import Callable
 from types import FrameType
@@ -8,20 +9,22 @@ from typing import Any
 import msgspec
 import pytest
 
-from paxos_twisted.api import Message, Table
+from paxos_twisted.api import Application, Message, Table, command, get_operation_type
 from paxos_twisted.apps.auction import state_machine as auction
 from paxos_twisted.apps.auction.limits import AUCTION_EVENTS_MAX
-from paxos_twisted.apps.auction.state_machine import AuctionHouse, Auctions, Bid, Close, Remove, Start, Status
+from paxos_twisted.apps.auction.operations import Auctions, Bid, Close, Remove, Start, Status
 from paxos_twisted.apps.chat import state_machine as chat
-from paxos_twisted.apps.chat.state_machine import Chat, History, Post, Rooms
-from paxos_twisted.apps.chat.state_machine import Remove as RemoveRoom
+from paxos_twisted.apps.chat.operations import History, Post, Rooms
+from paxos_twisted.apps.chat.operations import Remove as RemoveRoom
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyValueStore, List, Put
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import Command, Rejection
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.adapter import get_state_machine_class
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.sessions import FAILED
+from paxos_twisted.statemachine.state_machine import StateMachine
+from tests.apps.helpers import make_auction_house, make_chat, stamp
 
 CLIENT = ClientId(7)
 
@@ -34,7 +37,7 @@ def apply_commands(state: ReplicatedState, *commands: Any) -> list[Any]:
     return state.apply(Slot(state.applied + 1), commands)
 
 
-def encode_rows(application: Application) -> bytes:
+def encode_rows(application: StateMachine) -> bytes:
     return msgspec.msgpack.encode([list(table.items()) for table in application.tables()])
 
 
@@ -62,7 +65,7 @@ class LineFaultInjector:
 
     def _trace(self, frame: FrameType, event: str, _: Any) -> Any:
         code = frame.f_code
-        if self.has_raised or code.co_filename != self._file or code.co_name == "stamp":
+        if self.has_raised or code.co_filename != self._file:
             return None
         if event == "line":
             self._remaining_lines -= 1
@@ -73,12 +76,12 @@ class LineFaultInjector:
 
 
 def make_post(number: int, room: str = "hall") -> Post:
-    return Post(room, number.to_bytes(16, "big"), "ann", "x" * 1900, 5)
+    return Post(room, number.to_bytes(16, "big"), "ann", "x" * 1900)
 
 
 BIDS = [Bid("lamp", "ann", amount) for amount in range(1, AUCTION_EVENTS_MAX)]
 
-ROLLBACK_CASES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]] = [
+ROLLBACK_CASES: list[tuple[Callable[[], StateMachine], Any, list[Any], list[Any]]] = [
     (
         KeyValueStore,
         kv,
@@ -86,7 +89,7 @@ ROLLBACK_CASES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]
         [Put("c", b"3"), Put("a", b"4"), CompareAndSet("b", b"2", b"5"), Delete("a"), List(), Get("b")],
     ),
     (
-        Chat,
+        make_chat,
         chat,
         [make_post(number) for number in range(67)],  # Fill the room, so that the next post evicts messages.
         [
@@ -100,13 +103,13 @@ ROLLBACK_CASES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]
         ],
     ),
     (
-        AuctionHouse,
+        make_auction_house,
         auction,
-        [Start("vase", 100, 5), Start("lamp", 0), Start("old", 0), *BIDS, Close("old")],
+        [Start("vase", 100), Start("lamp", 0), Start("old", 0), *BIDS, Close("old")],
         [
             Bid("lamp", "bob", 999),
-            Bid("vase", "bob", 9, 200),
-            Status("vase", "", 200),
+            Bid("vase", "bob", 9),
+            Status("vase"),
             Close("lamp"),
             Start("lamp"),
             Remove("old"),
@@ -120,7 +123,7 @@ ROLLBACK_CASES: list[tuple[Callable[[], Application], Any, list[Any], list[Any]]
 @pytest.mark.parametrize(("factory", "module", "setup_ops", "ops"), ROLLBACK_CASES, ids=["kv", "chat", "auction"])
 @pytest.mark.stage("checks")
 def test_exception_on_any_line_is_rolled_back(
-    factory: Callable[[], Application], module: Any, setup_ops: list[Any], ops: list[Any]
+    factory: Callable[[], StateMachine], module: Any, setup_ops: list[Any], ops: list[Any]
 ) -> None:
     state, reference = ReplicatedState(factory(), 10**6), ReplicatedState(factory(), 10**6)
     seq = 0
@@ -134,13 +137,13 @@ def test_exception_on_any_line_is_rolled_back(
         for line in range(10_000):
             seq += 1
             with LineFaultInjector(module.__file__, line) as injector:
-                (result,) = apply_commands(state, make_command(seq, op, ack=seq))
+                (result,) = apply_commands(state, stamp(make_command(seq, op, ack=seq), 200))
             if not injector.has_raised:
                 break
             assert result is FAILED
             assert encode_rows(state.application) == rows_before, f"line {line} of {op}"
         assert line > 1
-        assert apply_commands(reference, make_command(seq, op, ack=seq)) == [result]
+        assert apply_commands(reference, stamp(make_command(seq, op, ack=seq), 200)) == [result]
         assert encode_rows(state.application) == encode_rows(reference.application)
         assert state.application.due_operations(10**12) == reference.application.due_operations(10**12)
         assert "InjectedError" in state.failures[-1].text
@@ -150,12 +153,12 @@ def test_exception_on_any_line_is_rolled_back(
 class FailingStore(KeyValueStore):
     """Store that raises after writing the value b"no"."""
 
-    error_type: type[Exception] = InjectedError
+    error: Exception | type[Exception] = InjectedError
 
     def apply(self, op: Any, client: int) -> Any:
         result = super().apply(op, client)
         if isinstance(op, Put) and op.value == b"no":
-            raise self.error_type
+            raise self.error
         return result
 
 
@@ -183,9 +186,15 @@ def test_failure_of_first_session_command_is_cached() -> None:
 @pytest.mark.parametrize("error", [MemoryError, RecursionError, OSError])
 def test_nondeterministic_error_propagates(error: type[Exception]) -> None:
     state = ReplicatedState(FailingStore(), 10**6)
-    state.application.error_type = error  # type: ignore[attr-defined]
+    state.application.error = error(errno.EIO, "failed")  # type: ignore[attr-defined]
     with pytest.raises(error):
         apply_commands(state, make_command(1, Put("a", b"no")))
+
+
+def test_os_error_without_errno_is_rejected() -> None:
+    state = ReplicatedState(FailingStore(), 10**6)
+    state.application.error = PermissionError("not the owner")  # type: ignore[attr-defined]
+    assert apply_commands(state, make_command(1, Put("a", b"no"))) == [FAILED]
 
 
 @pytest.mark.parametrize("is_ordered", [True, False])
@@ -221,10 +230,9 @@ def test_reused_seq_with_different_operation_is_rejected(is_installed: bool) -> 
 
 
 def test_retry_with_new_timestamp_is_deduplicated() -> None:
-    state = ReplicatedState(AuctionHouse(), 10**6)
+    state = ReplicatedState(make_auction_house(), 10**6)
     first, retry, other = (
-        make_command(1, op)
-        for op in (Start("vase", 0, timestamp_ms=5), Start("vase", 0, timestamp_ms=9), Start("vase", 1, timestamp_ms=5))
+        stamp(make_command(1, Start("vase", duration_ms)), time_ms) for duration_ms, time_ms in ((0, 5), (0, 9), (1, 5))
     )
     (opened,) = apply_commands(state, first)
     assert apply_commands(state, retry, other) == [opened, Rejection("reused")]
@@ -239,20 +247,21 @@ INVALID_RESULTS = (None, 1, Number(2**64), Number("one"))
 
 class Careless(Application):
     name = "careless"
-    op_type = result_type = Number
 
     def __init__(self) -> None:
         self.rows: Table[int, int] = Table("rows", int, int)
 
-    def apply(self, op: Number, client: int) -> Any:
+    @command
+    def answer(self, index: int) -> Number:
         self.rows[0] = 1
-        return INVALID_RESULTS[op.value]
+        return INVALID_RESULTS[index]
 
 
 @pytest.mark.parametrize("index", range(len(INVALID_RESULTS)))
 def test_invalid_result_is_rejected_and_leaves_snapshots_usable(index: int) -> None:
-    state = ReplicatedState(application := Careless(), 1000)
-    assert apply_commands(state, make_command(1, Number(index)), make_command(2, Number(index))) == [FAILED, FAILED]
-    assert "not a valid result" in state.failures[0].text
-    assert not application.rows
+    machine: Any = get_state_machine_class(Careless)()
+    state, op = ReplicatedState(machine, 1000), get_operation_type(Careless, Careless.answer)(index)
+    assert apply_commands(state, make_command(1, op), make_command(2, op)) == [FAILED, FAILED]
+    assert "returned an invalid" in state.failures[0].text
+    assert not machine.application.rows
     state.install(state.applied, list(iter_snapshot_chunks(state)), compute_digest(state))

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, WITHDRAW, Bank, BankOp
-from paxos_twisted.apps.chat.state_machine import Post
+from paxos_twisted.apps.chat.operations import Post
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.export import export_rows, import_rows
 from paxos_twisted.cli.point_in_time import ArchiveReplayer, RestoredState
@@ -22,6 +22,7 @@ from paxos_twisted.statemachine.idempotency import compute_fingerprint
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.users import make_session_id
 from paxos_twisted.storage.backup import BackupHeader
+from tests.apps.helpers import stamp
 from tests.cli.test_export import CONFIG
 
 PAY = BankOp(DEPOSIT, 1, 100)
@@ -51,11 +52,12 @@ class Replica:
     def grant(self, user: str, *permissions: str) -> None:
         self.apply(UserChange("", 0, "set", user, permissions))
 
-    def call(self, key: str, op: Any = PAY, user: str = "ann") -> Any:
+    def call(self, key: str, op: Any = PAY, user: str = "ann", time_ms: int = 0) -> Any:
         if self.state.needs_barrier:
             self.apply(Barrier())
         client = make_session_id(self.state.users.get_user_id(user or "operator"), next(self._clients))
-        return self.apply(KeyedCommand(client, self.state.session_start, 1, 1, op, key))
+        command = KeyedCommand(client, self.state.session_start, 1, 1, op, key)
+        return self.apply(stamp(command, time_ms) if time_ms else command)
 
     def snapshot(self) -> tuple[int, list[bytes], str]:
         chunks = list(iter_snapshot_chunks(self.state))
@@ -89,8 +91,8 @@ def test_replay_uses_current_permissions_and_denial_stores_no_key() -> None:
 
 def test_comparison_ignores_timestamp_and_dictionary_order() -> None:
     replica = Replica(application="chat")
-    first = replica.call("k", Post("room", bytes(16), "ann", "hello", 1000))
-    assert replica.call("k", Post("room", bytes(16), "ann", "hello", 2000)).position == first.position
+    first = replica.call("k", Post("room", bytes(16), "ann", "hello"), time_ms=1000)
+    assert replica.call("k", Post("room", bytes(16), "ann", "hello"), time_ms=2000).position == first.position
     assert compute_fingerprint({"a": 1, "b": 2}) == compute_fingerprint({"b": 2, "a": 1})
     assert compute_fingerprint({1: 1, "b": 2}) != compute_fingerprint({1: 2, "b": 2})
 

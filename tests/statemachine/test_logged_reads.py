@@ -4,10 +4,11 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted.api import Application, Message, Table
+from paxos_twisted.api import Message, Table
 from paxos_twisted.protocol.command import Command, UserChange
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
 from paxos_twisted.statemachine.sessions import FAILED
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import make_session_id
 
 
@@ -19,7 +20,7 @@ class Total(Message):
     value: int
 
 
-class FaultyCounter(Application):
+class FaultyCounter(StateMachine):
     name = "faulty"
     op_type = Read
     result_type = Total

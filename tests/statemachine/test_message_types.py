@@ -2,27 +2,26 @@
 
 from typing import Any
 
-import msgspec
 import pytest
 
-from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.versions import check_version_history
+from paxos_twisted.api import Application, command
+from paxos_twisted.statemachine.adapter import get_state_machine_class
+
+PLAIN = dict[str, list[str]]
 
 
-class Plain(msgspec.Struct):
-    labels: dict[str, list[str]]
-
-
-@pytest.mark.parametrize("attribute", ["op_type", "result_type"])
-@pytest.mark.parametrize("field_type", [set[str], list[frozenset[str]], dict[str, set[str]] | None])
-def test_sets_are_refused(attribute: str, field_type: Any) -> None:
+def define(argument_type: Any, result_type: Any) -> type[Application]:
     class Labels(Application):
-        op_type = result_type = Plain
+        @command
+        def label(self, labels: argument_type) -> result_type:
+            return labels
 
-        def apply(self, op: Any, client: int) -> Any:
-            return op
+    return Labels
 
-    check_version_history(Labels)
-    setattr(Labels, attribute, msgspec.defstruct("Label", [("labels", field_type)]))
-    with pytest.raises(ValueError, match=f"Labels.{attribute} cannot contain a set"):
-        check_version_history(Labels)
+
+@pytest.mark.parametrize("field_type", [set[str], list[frozenset[str]], dict[str, set[str]] | None])
+def test_sets_are_refused(field_type: Any) -> None:
+    get_state_machine_class(define(PLAIN, PLAIN))
+    for types in (field_type, PLAIN), (PLAIN, field_type):
+        with pytest.raises(TypeError, match=r"Labels\.label .*the order of a set differs"):
+            get_state_machine_class(define(*types))

@@ -19,13 +19,13 @@ from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Deleted, 
 from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES, STATE_QUOTA_OVERSHOOT_MIB
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import RECOMPUTE_USAGE, Barrier, Command, UserChange, wrap_in_array
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     compute_snapshot_digest,
     is_rejection,
     iter_snapshot_chunks,
 )
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import make_session_id
 
 MIB = 2**20
@@ -77,8 +77,8 @@ def test_full_store_allows_reads_updates_and_deletes(is_ordered: bool) -> None:
 
 def test_full_application_without_quota_hooks_serves_logged_reads() -> None:
     class Store(KeyValueStore):
-        may_grow_state = Application.may_grow_state
-        would_grow_state = Application.would_grow_state
+        may_grow_state = StateMachine.may_grow_state
+        would_grow_state = StateMachine.would_grow_state
 
     replica = Replica(Store(), 1)
     replica.execute(Put("a", b"1" * 200))

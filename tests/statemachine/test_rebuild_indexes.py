@@ -4,10 +4,11 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted.api import Application, Message, Table
+from paxos_twisted.api import Message, Table
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.sessions import FAILED
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 
 class Score(Message):
@@ -18,7 +19,7 @@ class Best(Message):
     should_write: bool = False
 
 
-class Ranking(Application):
+class Ranking(StateMachine):
     name = "ranking"
     op_type, result_type, read_types = Score | Best, Score, (Best,)
 

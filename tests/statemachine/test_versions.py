@@ -11,8 +11,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, Put, Stored
 from paxos_twisted.protocol.client import encode_request_batch
 from paxos_twisted.server.clients.codec import RequestCodec
+from paxos_twisted.statemachine.adapter import get_state_machine_class
+from paxos_twisted.statemachine.fingerprint import compute_fingerprint
 from paxos_twisted.statemachine.versions import InstalledVersions, check_version_history
 from tests.versioned_application import EDITED_VERSION_1, VERSION_1, VERSION_2
 
@@ -33,7 +36,7 @@ def install(tmp_path: Path) -> Install:
             patch.syspath_prepend(directory)
             try:
                 module = importlib.import_module("sample_app")
-                newest = getattr(module, "TallyV2", module.Tally)
+                newest = get_state_machine_class(getattr(module, "TallyV2", module.Tally))
                 newest.name = "tally"
                 return InstalledVersions(newest), newest
             finally:
@@ -47,12 +50,12 @@ def install(tmp_path: Path) -> Install:
     ("source", "problem"),
     [
         pytest.param(VERSION_2, "^$", id="new version"),
-        pytest.param(VERSION_1.replace('"', "'").replace("op.amount", "(  # Note\nop.amount)"), "^$", id="formatting"),
+        pytest.param(VERSION_1.replace('"', "'").replace("+ amount", "+ (  # Note\namount)"), "^$", id="formatting"),
         pytest.param(VERSION_1.replace("(Application):", '(Application):\n    """Doc."""'), "^$", id="docstring"),
         pytest.param(f"import os\n{VERSION_1}X = 1\nif __name__ == '__main__': print(X)", "^$", id="unrelated code"),
         pytest.param(EDITED_VERSION_1, "was edited", id="rule"),
-        pytest.param(VERSION_1.replace("amount: int", "amount: int = 1"), "was edited", id="message"),
-        pytest.param(VERSION_1 + "Tally.apply = print", "was edited", id="patched"),
+        pytest.param(VERSION_1.replace("amount: int", "amount: int = 1"), "was edited", id="signature"),
+        pytest.param(VERSION_1 + "Tally.on_import = print", "was edited", id="patched"),
         pytest.param(VERSION_2.replace("version = 2", ""), "was edited", id="subclass without version"),
         pytest.param(VERSION_2.replace(VERSION_1, EDITED_VERSION_1), "was edited", id="old rule edited too"),
         pytest.param(EDITED_VERSION_1 + "    version = 2", "no longer contains", id="old rule not kept"),
@@ -75,7 +78,7 @@ def test_only_unchanged_rules_may_replay_a_log(install: Install, source: str, pr
     ],
 )
 def test_fingerprint_covers_used_parts_of_helper_modules(install: Install, statement: str, call: str) -> None:
-    source = f"{statement}\n" + VERSION_1.replace("op.amount", f"{call}()")
+    source = f"{statement}\n" + VERSION_1.replace("+ amount", f"+ {call}()")
     helper = "RATES = [1]\ndef fee(): return RATES[-1]\n"
     recorded = install(source, helper)[0].newest
     assert install(source, helper + "def unused(): pass")[0].newest == recorded
@@ -85,14 +88,16 @@ def test_fingerprint_covers_used_parts_of_helper_modules(install: Install, state
 
 def test_suggested_declaration_accepts_exactly_one_edit(install: Install) -> None:
     recorded = install(VERSION_1)[0].newest
-    renamed = VERSION_1.replace("self.totals", "self.sums")
+    renamed = VERSION_1.replace("self.accounts", "self.sums")
     (declaration,) = re.findall("`(harmless_edits.*?)`", install(renamed)[0].describe_incompatibility(recorded))
     declared = f"{renamed}    {declaration}"
     assert recorded in install(declared)[0].supported
-    assert recorded not in install(declared.replace("+ op", "- op"))[0].supported
+    assert recorded not in install(declared.replace("+ amount", "- amount"))[0].supported
 
 
-def test_fingerprint_is_stable_across_releases_and_python_versions(install: Install) -> None:
+def test_fingerprint_is_stable_across_releases_and_python_versions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     source = """
 from paxos_twisted.api import Application
 class Tally(Application):
@@ -101,27 +106,42 @@ class Tally(Application):
             case [first, *_] if first > 1.5: return f"a{op!r:>{client}}" "é" f"{first=}"
         return {key: lambda: b"x" for key in op[1:]}
 """
-    assert install(source)[0].newest.fingerprint == "62a8f81ee866004a"
+    (tmp_path / "stable_app.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    assert compute_fingerprint(type("Tally", (), {"__module__": "stable_app"})) == "62a8f81ee866004a"
 
 
 @pytest.mark.parametrize(
     ("old", "new", "problem"),
     [
-        ("Tally.op_type | ", "", "operation types"),
-        ("version = 2", "version = 2; result_type = Add", "result types"),
-        ("(ReadFees,)", "(Add,)", "read types"),
-        ("super().__init__()", "self.totals = Table('totals', str, str)", "tables"),
+        ("amount: int, fee", "fee", "must keep the parameters"),
+        ("fee: int = 1", "fee: int", "give new ones a default"),
+        ("type.\n\n    @command", "type.\n\n    @query", "cannot change whether a method is a query"),
+        ("super().__init__()", "self.accounts = Table('accounts', int, Account)", "tables"),
         ("version = 2", "version = 0", "at least 1"),
     ],
 )
 def test_incompatible_version_is_rejected(install: Install, old: str, new: str, problem: str) -> None:
-    with pytest.raises(ValueError, match=problem):
+    with pytest.raises((TypeError, ValueError), match=problem):
         check_version_history(install(VERSION_2.replace(old, new))[1])
+
+
+@pytest.mark.parametrize(
+    ("attribute", "value", "problem"),
+    [
+        ("op_type", Get, "operation types"),
+        ("result_type", Stored, "result types"),
+        ("read_types", (Put,), "read types"),
+    ],
+)
+def test_version_must_keep_its_message_types(attribute: str, value: Any, problem: str) -> None:
+    with pytest.raises(ValueError, match=problem):
+        check_version_history(type("StoreV2", (KeyValueStore,), {"version": 2, attribute: value}))
 
 
 def test_unknown_operation_does_not_affect_the_rest_of_its_frame(install: Install) -> None:
     codec = RequestCodec(install(VERSION_1)[1](), supports_read_index=True)
-    ops = [["Add", 1], ["ReadFees"], ["Add", 2]]
+    ops = [["add", "a", 1], ["fees", "a"], ["add", "a", 2]]
     frame = encode_request_batch([msgspec.msgpack.encode([1, 7, -1, seq, 1, op]) for seq, op in enumerate(ops, 1)])
     unknown, remainder = codec.remove_unknown_operations(frame)
     assert [call.seq for call in unknown] == [2]

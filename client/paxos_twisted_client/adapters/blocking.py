@@ -82,7 +82,8 @@ class Waiter:
         self.inbox: queue.SimpleQueue[Channel | None] = queue.SimpleQueue()
         """Receives a channel, or None once another thread has finished the call."""
         uses_greenlets = not isinstance(select.select, BuiltinFunctionType)
-        self.can_combine = not uses_greenlets and threading.get_ident() != threading.main_thread().ident
+        is_main_thread = threading.get_ident() == threading.main_thread().ident
+        self.can_combine = not (uses_greenlets or is_main_thread or call.timeout_s)
         self._claims: dict[None, int] = {}  # `setdefault` is an atomic test-and-set that needs no lock.
 
     def claim(self) -> bool:
@@ -193,7 +194,8 @@ class ChannelPool:
             return None
         if self._is_closed:
             raise make_closed_error()
-        raise make_rejection("timeout", f"not sent within {self._timeout_s:g} s (all connections were busy)")
+        timeout_s = waiter.call.timeout_s or self._timeout_s
+        raise make_rejection("timeout", f"not sent within {timeout_s:g} s (all connections were busy)")
 
     def _wait_for_outcome(self, waiter: Waiter) -> None:
         """Wait for the thread that has claimed a call. It meets the deadline unless it is killed or stalled."""
@@ -203,7 +205,7 @@ class ChannelPool:
             raise OutcomeUnknownError("the thread that was sending the request has stalled") from None
 
     def _get_remaining_s(self, waiter: Waiter) -> float:
-        return self._timeout_s - (monotonic_ns() - waiter.started_ns) / NS_PER_S
+        return (waiter.call.timeout_s or self._timeout_s) - (monotonic_ns() - waiter.started_ns) / NS_PER_S
 
     def _claim_waiters(self, started_ns: int) -> list[Waiter]:
         """Take over the waiting calls that started no later than `started_ns`."""

@@ -11,7 +11,8 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred, gatherResults
 
 from paxos_twisted.apps.auction.cli import AuctionCli, format_status
-from paxos_twisted.apps.auction.state_machine import AuctionStatus, Status
+from paxos_twisted.apps.auction.operations import Status
+from paxos_twisted.apps.auction.state_machine import AuctionStatus
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io, send_request
 from paxos_twisted_client.cli.bidders import Bidder, build_report
 from paxos_twisted_client.cli.cli_options import ClientSettings

@@ -8,6 +8,7 @@ from time import monotonic
 from rich.console import Console
 from rich.text import Text
 
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.auction.cli import (
     SLASH_COMMANDS,
     AuctionCli,
@@ -16,8 +17,8 @@ from paxos_twisted.apps.auction.cli import (
     parse_auction_name,
     parse_duration_ms,
 )
-from paxos_twisted.apps.auction.error_messages import format_auction_error
-from paxos_twisted.apps.auction.state_machine import AuctionError, AuctionEvent, Auctions, AuctionStatus, Bid
+from paxos_twisted.apps.auction.operations import Auctions, Bid
+from paxos_twisted.apps.auction.state_machine import AuctionEvent, AuctionStatus
 from paxos_twisted.apps.chat.cli import format_time
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.sanitize import escape_control_chars
@@ -157,10 +158,8 @@ class AuctionScreen:
         if isinstance(request.result, AuctionStatus):
             self._countdown.on_status(request.result)
             self._show_notice(format_status(request.result))
-        elif isinstance(request.result, AuctionError):
-            self._show_notice(
-                f"{escape_control_chars(format_auction_error(request.op, request.result))}; use /start to create it"
-            )
+        elif isinstance(request.result, Declined):
+            self._show_notice(f"{escape_control_chars(request.result.text)}; use /start to create it")
         else:
             self._show_notice(format_outcome(self._app_cli, request))
 

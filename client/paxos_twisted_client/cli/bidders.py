@@ -6,7 +6,8 @@ from typing import Any, NamedTuple
 
 from twisted.internet.task import deferLater
 
-from paxos_twisted.apps.auction.state_machine import AuctionStatus, Bid, BidResult, Status
+from paxos_twisted.apps.auction.operations import Bid, Status
+from paxos_twisted.apps.auction.state_machine import AuctionStatus, BidResult
 from paxos_twisted_client.adapters.twisted import send_request
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Request

@@ -12,7 +12,7 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 
 from paxos_twisted.apps.chat.cli import ChatCli, format_message, generate_body
-from paxos_twisted.apps.chat.state_machine import Message, Posted
+from paxos_twisted.apps.chat.state_machine import ChatMessage, Posted
 from paxos_twisted.apps.struct_json import to_json
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.stdio import OutputError
@@ -77,13 +77,13 @@ def run_listen(
         done: Deferred[int] = Deferred()
         remaining = [count]
 
-        def on_messages(first: int, messages: Sequence[Message]) -> None:
+        def on_messages(first: int, messages: Sequence[ChatMessage]) -> None:
             try:
                 show(first, messages)
             except OutputError as error:  # Exit, because the subscription would only log the error.
                 done.errback(error)
 
-        def show(first: int, messages: Sequence[Message]) -> None:
+        def show(first: int, messages: Sequence[ChatMessage]) -> None:
             for position, message in enumerate(messages, first):
                 if done.called:
                     return

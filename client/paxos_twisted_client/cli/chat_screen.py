@@ -10,7 +10,8 @@ from rich.text import Text
 
 from paxos_twisted.apps.chat.cli import SLASH_COMMANDS, ChatCli, format_time
 from paxos_twisted.apps.chat.limits import CHAT_BODY_CHARACTERS_MAX, CHAT_PAGE_MESSAGES_MAX
-from paxos_twisted.apps.chat.state_machine import History, Message, Page, RoomList, Rooms
+from paxos_twisted.apps.chat.operations import History, Rooms
+from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, RoomList
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_command
 from paxos_twisted_client.cli.command_parser import CommandBuilder
@@ -207,7 +208,7 @@ class ChatScreen:
             room, -BACKLOG_MESSAGES, self._on_messages, self._on_gap, on_error=self._on_subscription_error
         )
 
-    def _on_messages(self, first: int, messages: Sequence[Message]) -> None:
+    def _on_messages(self, first: int, messages: Sequence[ChatMessage]) -> None:
         if not self._recent_authors:
             self._oldest = first
             if not messages:
@@ -218,7 +219,7 @@ class ChatScreen:
     def _on_gap(self, first: int, stop: int) -> None:
         self._show_notice(f"missed {stop - first} messages that are no longer retained")
 
-    def _format_message(self, message: Message) -> Text:
+    def _format_message(self, message: ChatMessage) -> Text:
         name = escape_control_chars(message.author) or "anonymous"
         style = (
             "bold cyan"

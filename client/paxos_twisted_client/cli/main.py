@@ -143,7 +143,9 @@ def _reject_bench_options(ctx: click.Context) -> None:
 
 
 def _format_help(app_cli: AppCli) -> str:
-    examples = "".join(f"  {f'{app_cli.program} {args}':<35} {description}\n" for args, description in app_cli.examples)
+    examples = "".join(
+        f"  {f'{app_cli.program} {args}':<34}  {description}\n" for args, description in app_cli.examples
+    )
     return (
         f"{app_cli.intro}\n\n\b\n{examples}\n"
         "By default, connect to the cluster that `paxoscluster up` started in this directory.\n"

@@ -5,8 +5,8 @@ from typing import Any
 
 import msgspec
 
-from paxos_twisted.apps.registry import APPLICATIONS
-from paxos_twisted.common.limits import IDEMPOTENCY_KEY_CHARACTERS_MAX
+from paxos_twisted.apps.registry import APPLICATIONS, App
+from paxos_twisted.common.limits import IDEMPOTENCY_KEY_CHARACTERS_MAX, NESTING_MAX
 from paxos_twisted.protocol.client import (
     Events,
     MembershipUpdate,
@@ -18,6 +18,9 @@ from paxos_twisted.protocol.client import (
     ReplyBatch,
     RequestRejected,
 )
+from paxos_twisted.protocol.command import check_nesting
+from paxos_twisted.statemachine.adapter import ApplicationAdapter
+from paxos_twisted.statemachine.topics import Topic
 
 
 @cache
@@ -26,22 +29,27 @@ def _make_decoder(message_type: Any) -> "msgspec.msgpack.Decoder[Any]":
     return msgspec.msgpack.Decoder(message_type)
 
 
+_load_state_machine = cache(App.state_machine)
+"""Creating a state machine builds decoders too. Codecs share it, because they never apply an operation."""
+
+
 class Codec:
     """The request encoder and reply decoder for one application."""
 
-    __slots__ = ("_decode_op", "application", "decode", "encode", "is_read")
+    __slots__ = ("_decode_op", "_state_machine", "application", "decode", "encode", "is_read")
 
-    def __init__(self, application: str) -> None:
-        """Create a codec for the application registered under the name `application`."""
-        state_machine = APPLICATIONS[application].state_machine()
+    def __init__(self, application: str | App) -> None:
+        """Create a codec for an application, which may be given by its registered name."""
+        app = APPLICATIONS[application] if isinstance(application, str) else application
+        self._state_machine = state_machine = _load_state_machine(app)
         result_type: Any = state_machine.result_type
         reply_type: Any = (
             OpReply[result_type] | ReplyBatch[result_type] | RequestRejected | Redirect | NoLeader | OutcomeUnknown
         )
         reply_type |= MembershipUpdate | ProtocolError
-        if state_machine.event_type is not None:
-            reply_type |= Events[state_machine.event_type]  # type: ignore[name-defined]
-        self.application = application
+        if state_machine.topics is not None:
+            reply_type |= Events[msgspec.Raw]
+        self.application = app.name
         self._decode_op = _make_decoder(state_machine.op_type).decode
         self.is_read = state_machine.is_read
         """Return whether an operation is read-only."""
@@ -55,11 +63,47 @@ class Codec:
 
         Raises:
             TypeError: A field has the wrong type or is out of range.
+            ValueError: A field is nested too deeply.
         """
         try:
-            self._decode_op(msgspec.msgpack.encode(op))
+            self._decode_op(encoded := msgspec.msgpack.encode(op))
+            if self._state_machine.has_nested_operations:
+                check_nesting(encoded, NESTING_MAX)
         except msgspec.ValidationError as error:
             raise TypeError(f"{op}: {error}") from None
+
+    def make_op(self, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Build the operation for a call of one of the application's methods.
+
+        Raises:
+            TypeError: Clients cannot call the method, or the arguments do not match it.
+        """
+        if not isinstance(self._state_machine, ApplicationAdapter):
+            raise TypeError(f"the {self.application} application has no methods; use execute")
+        interface = self._state_machine.interface
+        signature = interface.find(method)
+        if interface.options[signature.name].is_internal:
+            raise TypeError(f"{signature.name} is internal, so only a timer can run it")
+        return signature.make_op(args, kwargs)
+
+    def find_topic(self, name: str) -> Topic[Any]:
+        """Return a topic of the application.
+
+        Raises:
+            ValueError: It has no such topic.
+        """
+        topics = self._state_machine.topics
+        if topics is None or (topic := topics.find(name)) is None:
+            raise ValueError(f"{self.application} has no topic {name!r}; its topics are: {topics or 'none'}")
+        return topic
+
+    def decode_events(self, frame: Events[msgspec.Raw]) -> Events[Any]:
+        """Decode the events of a frame, whose type depends on the topic, or raise `msgspec.DecodeError`."""
+        try:
+            decode = self.find_topic(frame.topic).family.decode_event
+        except ValueError as error:
+            raise msgspec.DecodeError(str(error)) from None
+        return msgspec.structs.replace(frame, events=tuple(map(decode, frame.events)))
 
 
 def validate_idempotency_key(key: object) -> None:

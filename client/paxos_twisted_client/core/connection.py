@@ -433,7 +433,7 @@ class NodeConnection:
 
     def _on_reply(self, reply: Any) -> None:
         if type(reply) is Events:
-            self._observer.on_events(self, reply)
+            self._observer.on_events(self, self._codec.decode_events(reply))
         elif type(reply) is MembershipUpdate:
             self._observer.on_members(self, reply)
         elif type(reply) is ProtocolError:

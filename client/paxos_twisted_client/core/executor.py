@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from paxos_twisted.common.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
 from paxos_twisted_client.core.pool import Pool
@@ -27,6 +28,8 @@ class _BaseCall:
 
     started_ns = 0
     """The time from which the deadline counts."""
+    timeout_s: float | None = None
+    """The time limit, if it differs from that of the pool."""
     is_done = False
     result: Any = None
     error: Exception | None = None
@@ -76,7 +79,8 @@ class RequestExecutor:
         self.pool = pool
         self._session = pool.open_session()
         self._running = 0
-        # Waiting calls need no timer, because the running ones have earlier deadlines.
+        # Waiting calls need no timer, because the running ones have earlier deadlines. Calls with their own
+        # timeouts therefore neither wait nor count as running.
         self._waiting: OrderedDict[OperationCall, None] = OrderedDict()
         self._is_closed = False
 
@@ -90,7 +94,7 @@ class RequestExecutor:
             self._subscribe(call)
         elif self.pool.incarnations.is_unreported:
             self._report_recovery(call)
-        elif self._running < CONCURRENCY_MAX and not self._waiting:
+        elif call.timeout_s or (self._running < CONCURRENCY_MAX and not self._waiting):
             self._submit(call)
         else:
             self._waiting[call] = None
@@ -119,19 +123,19 @@ class RequestExecutor:
             self._session = self.pool.renew(self._session)
         try:
             request = self._session.submit(
-                call.op, partial(self._on_completed, call), call.started_ns, call.idempotency_key
+                call.op, partial(self._on_completed, call), call.started_ns, call.idempotency_key, call.timeout_s
             )
         except WindowFullError:  # One stalled request is blocking the window, so leave the session to it.
             self._session = self.pool.open_session()
             self._submit(call)
         else:
             call.attempt = self._session, request
-            self._running += 1
+            self._running += not call.timeout_s
 
     def _on_completed(self, call: OperationCall, request: Request) -> None:
         assert call.attempt is not None
         session, call.attempt = call.attempt[0], None
-        self._running -= 1
+        self._running -= not call.timeout_s
         call.on_request_done(request)
         if session is not self._session and not session.outstanding:
             session.close()
@@ -171,8 +175,8 @@ class RequestExecutor:
             call.finish(error=make_rejection("timeout", f"not sent within {timeout_s:g} s ({cause})"))
 
     def _subscribe(self, call: EventsCall) -> None:
-        if call.topic in self.pool.subscriptions:
-            text = f"already subscribed to {call.topic!r}; open another client for a second subscription"
+        if len(self.pool.subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
+            text = f"a client can have {SUBSCRIPTIONS_PER_CONNECTION_MAX} subscriptions; open another client for more"
             call.finish(error=ValueError(text))
             return
 
@@ -191,5 +195,5 @@ class RequestExecutor:
             on_events,
             on_error=on_error,
             incarnation=call.incarnation,
-            timeout_s=self.pool.timeouts.request_s,
+            timeout_s=call.timeout_s or self.pool.timeouts.request_s,
         )

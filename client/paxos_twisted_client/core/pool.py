@@ -20,9 +20,10 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import takewhile
+from itertools import count, takewhile
 from typing import Any, Final, Literal, NamedTuple
 
+from paxos_twisted.apps.registry import App
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import ClientId, DiscoveryAction, ReconnectCause
@@ -34,6 +35,7 @@ from paxos_twisted.protocol.client import (
     OutcomeUnknown,
     Redirect,
     RequestRejected,
+    Subscribe,
 )
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted_client.core.codec import Codec
@@ -110,7 +112,7 @@ class Pool:
         addresses: Sequence[Address],
         *,
         cluster: str,
-        application: str,
+        application: str | App,
         timeouts: Timeouts | None = None,
         identity: ClientIdentity | None = None,
         io: PoolIO,
@@ -122,7 +124,7 @@ class Pool:
         Args:
             addresses: The nodes to try, in order. There must be at least one.
             cluster: The cluster name, which is checked in the handshake.
-            application: The name of the cluster's application.
+            application: The cluster's application, or its registered name.
             timeouts: The timeouts and backoff settings, or None for the defaults.
             identity: The TLS credentials, or None for plaintext connections.
             io: The sources of time, randomness and connections.
@@ -136,8 +138,9 @@ class Pool:
         self.max_staleness_ms = max_staleness_ms
         self.codec = Codec(application)
         self.sessions: dict[int, Session] = {}
-        self.subscriptions: dict[str, Subscription] = {}
-        """The active subscriptions, by topic."""
+        self.subscriptions: dict[int, Subscription] = {}
+        """The active subscriptions, by ID."""
+        self._subscription_ids = count()  # They are not reused, because events may still be in transit.
         self._route = Route(self.discover_leader, self.explain_delay)
         self.is_confirmed = False  # The current node has returned a result.
         self.reconnects = dict.fromkeys(ReconnectCause, 0)  # Counts by cause.
@@ -202,7 +205,7 @@ class Pool:
         """Subscribe to a topic. The subscription continues across failovers.
 
         Args:
-            topic: A topic to which this pool is not yet subscribed.
+            topic: The name of the topic.
             start: The position of the first event. Negative values count from the end.
             on_events: Called with (first position, events), delivering each event once and in order. The first call has
                 no events if none exist yet.
@@ -216,10 +219,10 @@ class Pool:
         Returns:
             The subscription. Close it to unsubscribe.
         """
-        assert topic not in self.subscriptions
         subscriber = Subscriber(on_events, on_gap, on_error, timeout_s, incarnation)
-        subscription = Subscription(self._route, self._io, topic, start, subscriber, self.subscriptions.pop)
-        self.subscriptions[topic] = subscription
+        request = Subscribe(topic, start, next(self._subscription_ids))
+        subscription = Subscription(self._route, self._io, request, subscriber, self.subscriptions.pop)
+        self.subscriptions[request.id] = subscription
         self._send_pending()
         self.discover_leader()
         return subscription
@@ -494,7 +497,7 @@ class Pool:
         self.follow_incarnation()
         if connection.incarnation != self._incarnation:
             return  # The node is outdated, or has not joined yet and may hold a restored state.
-        subscription = self.subscriptions.get(events.topic)
+        subscription = self.subscriptions.get(events.id)
         if subscription is not None and subscription.connection is connection:
             self.incarnations.has_results = True
             if self.on_served is not None and connection is self.current:

@@ -57,6 +57,7 @@ class Request:
         "client",
         "command",
         "connection",
+        "deadline_ns",
         "finished_ns",
         "idempotency_key",
         "in_doubt",
@@ -84,6 +85,7 @@ class Request:
         self.op = op
         self.idempotency_key: str | None = None
         self.started_ns = started_ns
+        self.deadline_ns = 0
         self.on_done = on_done
         self.finished_ns = 0
         self.outcome: Outcome | None = None
@@ -138,7 +140,7 @@ class Session:
         self._delayed: list[Request] = []  # Resent when `_backoff_timer` fires.
         self._backoff_timer: Timer | None = None
         self._timeout_timer: Timer | None = None
-        self._covered_ns = 0  # `_timeout_timer` fires in time for requests that started at or after this time.
+        self._covered_ns = 0  # `_timeout_timer` fires in time for deadlines at or after this time.
 
     # Public interface
 
@@ -153,6 +155,7 @@ class Session:
         on_done: Callable[[Request], None],
         started_ns: int | None = None,
         idempotency_key: str | None = None,
+        timeout_s: float | None = None,
     ) -> Request:
         """Send an operation, retrying until it completes or times out.
 
@@ -161,6 +164,7 @@ class Session:
             on_done: Called with the request when it completes, never from within this call.
             started_ns: The time from which the timeout and the latency count. The default is now.
             idempotency_key: A key that deduplicates the operation across sessions.
+            timeout_s: The time limit, or None for that of the pool.
 
         Returns:
             The pending request.
@@ -175,6 +179,7 @@ class Session:
             raise WindowFullError(f"request window is full: {len(outstanding)} pending, oldest seq {oldest}")
         now_ns = self._now_ns()
         request = Request(self.client, seq, op, now_ns if started_ns is None else started_ns, on_done)
+        request.deadline_ns = request.started_ns + int((timeout_s or self._timeouts.request_s) * NS_PER_S)
         if idempotency_key is not None:
             request.idempotency_key = idempotency_key
         self._next_seq = seq + 1
@@ -184,7 +189,7 @@ class Session:
             self._unsent.append(request)
             if connection is None:
                 self._route.discover()
-        if self._timeout_timer is None or request.started_ns < self._covered_ns:
+        if self._timeout_timer is None or request.deadline_ns < self._covered_ns:
             self._schedule_timeout_check()
         return request
 
@@ -382,14 +387,13 @@ class Session:
         """Fail timed-out requests, and resend those that appear to have been lost on an active connection."""
         self._timeout_timer = None
         now_ns = self._now_ns()
-        timeouts = self._timeouts
-        request_ns = int(timeouts.request_s * NS_PER_S)
         resend_ns = int(self._adaptive_timeouts.read_s * RESEND_FACTOR * NS_PER_S)
         for request in list(self._outstanding.values()):
-            if now_ns - request.started_ns >= request_ns:
+            if now_ns >= request.deadline_ns:
+                timeout_s = (request.deadline_ns - request.started_ns) / NS_PER_S
                 text = request.text or self._route.explain_delay(request.started_ns)
                 reason = request.reason or "timeout"
-                self._fail(request, reason, f"no reply within {timeouts.request_s:g} s ({text})")
+                self._fail(request, reason, f"no reply within {timeout_s:g} s ({text})")
             elif (
                 request.connection is not None
                 and now_ns - request.sent_ns >= resend_ns * request.attempts
@@ -407,8 +411,8 @@ class Session:
         if self._timeout_timer is not None:
             self._timeout_timer.cancel()
         now_ns = self._now_ns()
-        self._covered_ns = min((request.started_ns for request in self._outstanding.values()), default=now_ns)
-        remaining_s = self._timeouts.request_s - (now_ns - self._covered_ns) / NS_PER_S
+        self._covered_ns = min((request.deadline_ns for request in self._outstanding.values()), default=now_ns)
+        remaining_s = (self._covered_ns - now_ns) / NS_PER_S
         delay_s = max(0.001, min(self._timeouts.read_s, remaining_s))
         self._timeout_timer = self._io.call_later(delay_s, self._check_timeouts)
 

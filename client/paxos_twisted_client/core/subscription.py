@@ -34,13 +34,12 @@ class Subscription:
         self,
         route: Route,
         io: PoolIO,
-        topic: str,
-        start: int,
+        request: Subscribe,
         subscriber: Subscriber,
-        on_close: Callable[[str], object],
+        on_close: Callable[[int], object],
     ) -> None:
-        self.topic = topic
-        self.position = start
+        self.topic, self.id = request.topic, request.id
+        self.position = request.start
         """The position of the next event. Before the first reply it may be negative, counting from the end."""
         self.incarnation = subscriber.incarnation
         """The cluster incarnation that `position` refers to, or "" if it is not known yet."""
@@ -64,14 +63,14 @@ class Subscription:
         if self.is_closed:
             return
         self.is_closed = True
-        self._on_close(self.topic)
+        self._on_close(self.id)
         self._cancel_deadline()
         connection = self.connection
         self._requested_ns = None
         self._cancel_probe()
         self.connection = None
         if connection is not None and connection.is_open:
-            connection.send(Unsubscribe(self.topic))
+            connection.send(Unsubscribe(self.topic, self.id))
 
     # Called by the pool
 
@@ -152,7 +151,7 @@ class Subscription:
             return
         self._requested_ns = self._io.now_ns()
         self._start_deadline()
-        connection.send(Subscribe(self.topic, self.position))
+        connection.send(Subscribe(self.topic, self.position, self.id))
         self._schedule_probe()
 
     def _schedule_probe(self) -> None:

@@ -149,9 +149,10 @@ def main() -> None:
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Python file with a custom Multi-Paxos acceptor, learner or proposer. See `paxossim skeleton`.",
 )
+@click.option("--fresh", is_flag=True, help="Stop the cluster and delete its data first, for example after an edit.")
 @click.option("--detach", is_flag=True, help="Run in the background. `down` stops the nodes.")
 @click.option("--watch", "show_trace", is_flag=True, help="Trace peer messages, like `paxosctl watch`.")
-def up(directory: Path, roles_file: Path | None, detach: bool, show_trace: bool, **options: Any) -> None:
+def up(directory: Path, roles_file: Path | None, fresh: bool, detach: bool, show_trace: bool, **options: Any) -> None:
     """Start a cluster, creating it if necessary.
 
     Data persists between runs. Without --dir, a cluster with a different application, engine or size gets its own
@@ -162,6 +163,8 @@ def up(directory: Path, roles_file: Path | None, detach: bool, show_trace: bool,
         config_path = directory / CONFIG_FILE
         _check_roles(roles_file, load(config_path).shared.engine if has_cluster(directory) else options["engine"])
     cluster = _open_or_create(directory, die_with_parent=not detach, **options)
+    if fresh:
+        cluster.erase()
     running = cluster.alive()
     if running:
         raise ClusterError(

@@ -9,7 +9,7 @@ from typing import Any, Final
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.apps.chat.generator import ChatOpGenerator
-from paxos_twisted.apps.chat.state_machine import Post
+from paxos_twisted.apps.chat.operations import Post
 from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.common.types import Slot
 from paxos_twisted.observability.applied_log import read_applied

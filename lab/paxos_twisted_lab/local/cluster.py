@@ -167,6 +167,23 @@ class LocalCluster:
                 self._create_data_dirs(undo)
                 undo.pop_all()
 
+    def erase(self) -> None:
+        """Stop all nodes and replace their data with that of a new cluster. Ports and certificates remain.
+
+        Raises:
+            ClusterError: A data directory is outside the cluster's directory, as in a handwritten configuration.
+        """
+        directories = [node.data_dir for node in self.config.nodes]
+        if outside := [path for path in directories if self.directory.resolve() not in path.resolve().parents]:
+            raise ClusterError(f"{outside[0]} is not inside {self.directory}, so it was not deleted")
+        self.stop(*self.members)
+        self.disown()
+        for directory in filter(Path.exists, directories):
+            shutil.rmtree(directory)
+        with ExitStack() as undo:
+            self._create_data_dirs(undo)
+            undo.pop_all()
+
     def _create_data_dirs(self, undo: ExitStack) -> None:
         created: dict[NodeId, tuple[Path, str]] = {}
         for node in self.config.nodes:

@@ -216,8 +216,10 @@ def check(application: str) -> None:
     app = find_application(application)
     if app is None:
         sys.exit("The test needs the application on the controller. Set cluster_application_source.")
-    if not app.make_generator().make_final_reads(1):
-        sys.exit("The test must read the state. Define read_types or OpGenerator.make_final_reads.")
+    try:
+        app.make_generator()
+    except LookupError as error:
+        sys.exit(str(error))
 
 
 @main.command()

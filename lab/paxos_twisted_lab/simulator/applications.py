@@ -1,6 +1,7 @@
 """Applications and workloads for simulated clusters."""
 
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -9,10 +10,9 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankRes
 from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyValueStore, KvOp, KvResult, List, Put
 from paxos_twisted.apps.model import CheckerModel
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.protocol.command import Command
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.table import Table
 
 NEXT_FORMAT: Final = LATEST_FORMAT + 1
@@ -72,27 +72,25 @@ class Workload:
     """An application together with its operation generator and checker model.
 
     Args:
-        name: The application's registered name.
+        application: The application, or its registered name.
         inject_errors: Whether to replace the key-value store with `FaultyStore`.
     """
 
-    def __init__(self, name: str, *, inject_errors: bool = True) -> None:
-        self.name = name
-        self._app = APPLICATIONS[name]
-        self._inject_errors = inject_errors and name == KeyValueStore.name
-        self.generate: Callable[[Callable[[], float], WorkloadProfile, int], Any] = self._app.make_generator().generate
+    def __init__(self, application: str | App, *, inject_errors: bool = True) -> None:
+        self._app = APPLICATIONS[application] if isinstance(application, str) else application
+        self.name = self._app.name
+        self._inject_errors = inject_errors and self._app is APPLICATIONS[KeyValueStore.name]
 
-    def make_application(self, version: int = LATEST_FORMAT) -> Application:
+    @cached_property
+    def generate(self) -> Callable[[Callable[[], float], WorkloadProfile, int], Any]:
+        """The `OpGenerator.generate` of the application."""
+        return self._app.make_generator().generate
+
+    def make_application(self, version: int = LATEST_FORMAT) -> StateMachine:
         """Create a state machine for a release whose newest supported format is `version`."""
-        if version >= NEXT_FORMAT and self.name == Bank.name:
+        if version >= NEXT_FORMAT and self._app is APPLICATIONS[Bank.name]:
             return NextVersionBank()
         return FaultyStore() if self._inject_errors else self._app.state_machine()
-
-    def strip_timestamp(self, raw: bytes) -> bytes:
-        """Reset a command's proposer timestamp to 0, which restores the bytes that the client sent."""
-        application = self.make_application()
-        command = msgspec.msgpack.decode(raw, type=Command[application.op_type])  # type: ignore[name-defined]
-        return msgspec.msgpack.encode(msgspec.structs.replace(command, op=application.stamp(command.op, 0)))
 
     def get_checker_model(self) -> CheckerModel[Any, Any]:
         """Return the application's model for the linearizability checker."""
@@ -105,7 +103,7 @@ class VersionedStoreWorkload(Workload):
     def __init__(self) -> None:
         super().__init__(KeyValueStore.name)
 
-    def make_application(self, version: int = NEXT_FORMAT) -> Application:
+    def make_application(self, version: int = NEXT_FORMAT) -> StateMachine:
         return StoreVersion2() if version >= NEXT_FORMAT else StoreVersion1()
 
 

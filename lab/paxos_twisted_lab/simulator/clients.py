@@ -27,6 +27,9 @@ from paxos_twisted_lab.simulator.sockets import SimEndpoint
 
 PROXY_ADDRESS: Final = Address("proxy", 7100)
 
+GENERATION_ATTEMPTS_MAX: Final = 1000
+"""Number of attempts to draw a read or a write. The application may have only one of the two kinds."""
+
 
 class SimClient:
     """A client process that uses one session at a time and restarts after a crash."""
@@ -148,11 +151,11 @@ class SimClient:
 
     def _generate_op(self) -> Any:
         profile, rand, generate = self.profile, self._rng.random, self._env.spec.workload.generate
-        if self._reads is not None:
-            while self._is_read(op := generate(rand, profile, self.index)) is not self._reads:
-                pass
-            return op
-        return generate(rand, profile, self.index)
+        for _ in range(GENERATION_ATTEMPTS_MAX):
+            op = generate(rand, profile, self.index)
+            if self._reads in (None, self._is_read(op)):
+                break
+        return op
 
     def _on_completed(self, request: Request, *, is_stale: bool) -> None:
         self.pending -= 1

@@ -32,12 +32,16 @@ from paxos_twisted_lab.simulator.linearizability import check_order
 from paxos_twisted_lab.simulator.model import ModelError
 from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS
 from paxos_twisted_lab.simulator.node import SimNode
+from paxos_twisted_lab.simulator.scheduler import START_UNIX_MS
 from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import Trace
 from paxos_twisted_lab.simulator.tuning import TIMEOUT_FACTOR_MAX
 
 EVENTS_MAX = 400_000
 """The event limit of a run. Exceeding it indicates a livelock and counts as a liveness violation."""
+
+SKIP_MS_MAX = 366 * 86_400_000
+"""The longest time that a swarm run skips at once."""
 
 RESTART_DELAY_MS = 1000
 """The time after which systemd restarts a node that has exited."""
@@ -123,6 +127,16 @@ class SimCluster:
                     "liveness", f"timed out after {timeout_ms} ms waiting until {description}. {describe(self)}"
                 )
             self._check_event_limit()
+
+    @property
+    def unix_ms(self) -> int:
+        """The true time that an application sees, in Unix milliseconds."""
+        return START_UNIX_MS + self.scheduler.now_ms + self.scheduler.skipped_ms
+
+    def skip_to_timer(self, limit_ms: int = SKIP_MS_MAX) -> None:
+        """Advance an `Application`'s time to its next timer, or by `limit_ms` if that is less. Nodes do not notice."""
+        due = self.model.application.due_operations(self.unix_ms + limit_ms)
+        self.scheduler.skipped_ms += max(due[0].at_ms - self.unix_ms if due else limit_ms, 0)
 
     def _check_event_limit(self) -> None:
         if self.scheduler.events >= EVENTS_MAX:
@@ -357,14 +371,18 @@ class SimCluster:
         slots = len(self.model.results) + sum(client.pending for client in self.clients)
         return (RECOVERY_ROUND_TRIPS + slots // 4) * wan.round_trip_ms + wan.transfer_ms(slots * SLOT_BYTES)
 
-    def finish(self, timeout_ms: int | None = None) -> int:
+    def finish(self, timeout_ms: int | None = None, *, is_probed: bool = True) -> int:
         """Heal all faults, run the final checks, and return the milliseconds that the cluster took to quiesce.
+
+        Args:
+            timeout_ms: The limit for each step. The default is `liveness_timeout_ms`.
+            is_probed: Whether to check that a new client's random requests are served.
 
         Raises:
             InvariantError: Liveness, durability, state equality or linearizability is violated.
         """
         self.heal_all()
-        elapsed_ms = self._quiesce(timeout_ms or self.liveness_timeout_ms())
+        elapsed_ms = self._quiesce(timeout_ms or self.liveness_timeout_ms(), is_probed=is_probed)
         self._check_final_state()
         return elapsed_ms
 
@@ -395,7 +413,7 @@ class SimCluster:
             self.resume(node)
             self.restart(node)
 
-    def _quiesce(self, timeout_ms: int) -> int:
+    def _quiesce(self, timeout_ms: int, *, is_probed: bool) -> int:
         """Check liveness: requests in flight must complete, and a new client must then be served.
 
         Returns:
@@ -406,6 +424,8 @@ class SimCluster:
         is_quiescent, are_fenced = self._is_quiescent, self._are_banned_nodes_fenced
         elapsed_ms = self.run_until(is_quiescent, timeout_ms, "all requests complete and all nodes converge")
         self.run_until(are_fenced, timeout_ms, "every node that lost its disk is fenced")
+        if not is_probed:
+            return elapsed_ms
         (probe,) = self.add_clients(1, PROBE_PROFILE)
         self.run_until(
             lambda: probe.served_count == PROBE_PROFILE.requests and is_quiescent(),

@@ -12,11 +12,12 @@ from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.protocol.command import Command, Reconfiguration
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.proposer_time import Proposal, ProposerTimeSource
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, SnapshotLoader
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted_lab.simulator.applications import InjectedError
 from paxos_twisted_lab.simulator.invariants import AnyCommand, InvariantError, Invariants
+from paxos_twisted_lab.simulator.scheduler import Scheduler
 
 
 def check_application_failure(failure: ApplicationFailed) -> None:
@@ -45,7 +46,7 @@ class InstrumentedState(ReplicatedState):
     """The checker of the epoch in which the state last reported."""
 
     def __init__(
-        self, node: NodeId, application: Application, session_expiry_slots: int, *, is_ordered: bool, limits: Limits
+        self, node: NodeId, application: StateMachine, session_expiry_slots: int, *, is_ordered: bool, limits: Limits
     ) -> None:
         super().__init__(application, session_expiry_slots, is_ordered=is_ordered, limits=limits)
         self._node = node
@@ -127,12 +128,23 @@ TIMESTAMP_ERROR_MS_MAX = 30_000
 """The maximum timestamp error that clock drift can explain within one run."""
 
 
+class SkippingClusterClock(ClusterClock):
+    """A cluster clock that includes the time that a test has skipped, without the doubts that a real step raises."""
+
+    def __init__(self, scheduler: Scheduler, *args: Any) -> None:
+        super().__init__(*args)
+        self._scheduler = scheduler
+
+    def __call__(self) -> int:
+        return super().__call__() + self._scheduler.skipped_ms
+
+
 class InstrumentedProposerTime(ProposerTimeSource):
     """A proposer clock that checks timestamps and registers the node's own proposals as valid requests."""
 
     def __init__(
         self,
-        application: Application,
+        application: StateMachine,
         cluster_clock: ClusterClock,
         rng: random.Random,
         invariants: Invariants,
@@ -142,11 +154,11 @@ class InstrumentedProposerTime(ProposerTimeSource):
         self._true_ms = true_ms
         self._invariants = invariants
 
-    def stamp(self, command: Command[Any]) -> Proposal:
+    def stamp(self, raw: bytes, command: Command[Any]) -> Proposal:
         error_ms = self.cluster_clock() - self._true_ms()
         if abs(error_ms) > TIMESTAMP_ERROR_MS_MAX:
             raise InvariantError("timestamp-accuracy", f"the timestamp of {command!r} is off by {error_ms} ms")
-        return super().stamp(command)
+        return super().stamp(raw, command)
 
     def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:
         proposals = super().poll_due(now_ms, applied)

@@ -27,7 +27,15 @@ from paxos_twisted.consensus.node_metadata import DIVERGED_REASON
 from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, ReadIndex
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
 from paxos_twisted.protocol.client import OpReply, Redirect, Reply, RequestBatch
-from paxos_twisted.protocol.command import HASH_CHECKPOINT_PREFIX, NOOP, Command, Reconfiguration
+from paxos_twisted.protocol.command import (
+    HASH_CHECKPOINT_PREFIX,
+    NOOP,
+    Command,
+    KeyedCommand,
+    Reconfiguration,
+    TimedCommand,
+    TimedKeyedCommand,
+)
 from paxos_twisted.statemachine.table import ShardedTable
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.roles.loader import RoleError
@@ -50,6 +58,11 @@ ROUND: Final[Subject] = ("round", None)
 
 ROLE_ERROR: Final = "role-error"
 """The value of `Violation.invariant` for a custom role that failed or returned an unusable result."""
+
+_REQUEST_TAGS = {
+    msgspec.msgpack.encode(timed.__struct_config__.tag): request.__struct_config__.tag
+    for timed, request in ((TimedCommand, Command), (TimedKeyedCommand, KeyedCommand))
+}
 
 _REQUEST_BATCH_TAG: Final = RequestBatch.__struct_config__.tag
 
@@ -175,8 +188,6 @@ class Invariants:
         """The encoded form of every command that a client has sent."""
         self.attempts: Counter[tuple[int, int]] = Counter()
         """The number of admitted attempts of each (client, seq) that were not redirected."""
-        self.strip_timestamp: Callable[[bytes], bytes] | None = None
-        """Removes the proposer's timestamp from a command, or None if the application uses no timestamps."""
         self.message_checks: dict[type, Callable[[NodeId, Any], None]] = {}
         """The check for each type of message, which takes the sender and the message."""
         self.promises: dict[NodeId, dict[Subject, Strength]] = defaultdict(dict)
@@ -195,7 +206,7 @@ class Invariants:
 
     def inherit_from(self, previous: "Invariants") -> None:
         """Carry the observed client requests over from the checker of the previous epoch."""
-        self.requests, self.strip_timestamp = previous.requests, previous.strip_timestamp
+        self.requests = previous.requests
         self.attempts = previous.attempts
 
     def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:
@@ -261,7 +272,7 @@ class Invariants:
         """Check validity: the command must be a registered request, a reconfiguration or a hash checkpoint."""
         if raw in self.requests or raw.startswith((RECONFIGURATION_PREFIX, HASH_CHECKPOINT_PREFIX)):
             return
-        if self.strip_timestamp is None or self.strip_timestamp(raw) not in self.requests:
+        if _strip_timestamp(raw) not in self.requests:
             raise InvariantError("validity", f"{location}: no client has sent {raw!r}")
 
     def on_reply(self, node: NodeId, reply: Reply) -> None:
@@ -516,3 +527,10 @@ class LogInvariants(Invariants):
 def encode_command(command: AnyCommand) -> bytes:
     """Encode a command as clients and nodes do."""
     return NOOP if command is None else msgspec.msgpack.encode(command)
+
+
+def _strip_timestamp(raw: bytes) -> bytes:
+    """Return the request from which a proposer made a `TimedCommand` or `TimedKeyedCommand`, or else `raw`."""
+    if (tag := _REQUEST_TAGS.get(raw[1:2])) is None:
+        return raw
+    return msgspec.msgpack.encode([tag, *msgspec.msgpack.decode(raw, type=list[msgspec.Raw])[1:-1]])

@@ -261,6 +261,9 @@ def swarm_command(  # noqa: PLR0913 - one parameter per option
     summary = swarm.run_swarm(range(first_seed, first_seed + seeds), jobs, on_run, max_failures, config)
     click.echo(summary.format())
     if not summary.failures:
+        if summary.untested:
+            names = ", ".join(sorted(summary.untested))
+            click.echo(f"Not checked, because they never succeeded: {names}. Run more seeds, or define an OpGenerator.")
         click.echo(f"To trace one of these runs: {_format_replay_command(first_seed, config)}", err=True)
     sys.exit(EXIT_VIOLATION if summary.failures else 0)
 

@@ -30,8 +30,6 @@ class MembershipTracker:
         self._tracer = tracer
         self.invariants = self._make_checker(spec.ids)
         """The invariant checker of the latest epoch."""
-        if model.application.uses_timestamps:
-            self.invariants.strip_timestamp = spec.workload.strip_timestamp
         self.banned: set[NodeId] = set()
         """Nodes that were removed, or whose disk was lost or rolled back. They may run, but peers must ignore them."""
         self.epochs = [self.invariants]

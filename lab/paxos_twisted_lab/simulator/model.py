@@ -7,15 +7,18 @@ is verified separately against its checker model, by `search_order` and in the a
 
 from collections import Counter
 from collections.abc import Iterable
+from functools import partial
 from operator import itemgetter
 from typing import Any
 
 from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.types import Slot
 from paxos_twisted.protocol.command import Command, InternalCommand, KeyedCommand, UserChange
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import is_rejection
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
+from paxos_twisted_lab.simulator.determinism import watch_for_nondeterminism
 
 
 class ModelError(AssertionError):
@@ -72,7 +75,7 @@ class IdempotencyModel:
 class ReferenceModel:
     """The expected state and results for the commands, in order of first execution."""
 
-    def __init__(self, application: Application) -> None:
+    def __init__(self, application: StateMachine) -> None:
         """Create a model that has exclusive use of a fresh `application`."""
         self.application = application
         self.first_executions: dict[tuple[int, int], tuple[Slot, Any]] = {}
@@ -88,12 +91,21 @@ class ReferenceModel:
         self.rejection_reasons: dict[tuple[int, int], str] = {}
         """The latest rejection reason of each request that the replicated state rejected."""
         self.idempotency = IdempotencyModel()
-        self._read_types = application.read_types
         self._permissions: list[tuple[str, ...]] = [(ALL_PERMISSIONS,)]
         """The permissions of every user ever created, indexed by user ID."""
         self._user_ids: dict[str, int] = {}
         """The IDs of the current users, by name."""
+        definition = application.definition
+        self.is_custom = definition is not None and not definition.__module__.startswith("paxos_twisted.")
+        self.succeeded: set[str] = set()
+        """The methods of a custom application that have had a successful call."""
+        self._user_names = [OPERATOR]
+        application.get_user_name = self._user_names.__getitem__
         self._forbidden: set[tuple[int, int]] = set()
+
+    def has_user(self, name: str) -> bool:
+        """Return whether a user exists."""
+        return name in self._user_ids
 
     def check(self, slot: Slot, command: Command[Any] | InternalCommand | None, result: Any) -> None:
         """Compare a replica's result with the model. The first replica to reach a slot advances the model.
@@ -120,7 +132,7 @@ class ReferenceModel:
             return
         key = (command.client, command.seq)
         previous = self.first_executions.get(key)
-        is_cached = type(command.op) not in self._read_types
+        is_cached = type(command.op) not in self.application.read_types
         if is_rejection(result):
             if result.reason == "key-reused" and key not in self.rejection_reasons:
                 assert isinstance(command, KeyedCommand)
@@ -154,6 +166,7 @@ class ReferenceModel:
         if isinstance(command, KeyedCommand) and self.idempotency.check_replay(slot, command, result):
             expected = result
         else:
+            self.application.time_ms = getattr(command, "time_ms", 0)
             expected = self._execute(command.op, command.client)
         if result != expected:
             raise ModelError(
@@ -169,6 +182,7 @@ class ReferenceModel:
         if change.kind == "set" and user_id is None:
             self._user_ids[change.name] = user_id = len(self._permissions)
             self._permissions.append(())
+            self._user_names.append(change.name)
         if change.kind == "set" and user_id is not None:
             self._permissions[user_id] = (*change.permissions, SPEAK_AS_PREFIX + change.name)
         elif change.kind == "delete" and user_id is not None:
@@ -177,7 +191,14 @@ class ReferenceModel:
 
     def _execute(self, op: Any, client: int) -> Any:
         application = self.application
-        result = application.apply(op, client)
+        if not self.is_custom:
+            result = application.apply(op, client)
+        else:
+            result, use = watch_for_nondeterminism(partial(application.apply, op, client))
+            if use:
+                raise ModelError("determinism", f"{use}; use self.context.now_ms, or pass the value as an argument")
+            if application.outcome(result) == "ok":
+                self.succeeded.add(application.op_name(op))
         return (
             result
             if self._has_permissions(client, application.result_permissions(op))
@@ -211,7 +232,7 @@ class ReferenceModel:
                     slots=[slot],
                 )
 
-    def check_state(self, replica: Application) -> None:
+    def check_state(self, replica: StateMachine) -> None:
         """Check that a fully caught-up replica has the same rows as the model.
 
         Raises:

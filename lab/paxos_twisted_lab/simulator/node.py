@@ -20,7 +20,6 @@ from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.trace_types import Transition
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
-from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.config import ReplicaConfig
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
@@ -60,6 +59,7 @@ from paxos_twisted_lab.simulator.environment import SimEnvironment
 from paxos_twisted_lab.simulator.instrumented import (
     InstrumentedProposerTime,
     InstrumentedState,
+    SkippingClusterClock,
     check_application_failure,
 )
 from paxos_twisted_lab.simulator.invariants import InvariantError
@@ -238,10 +238,15 @@ class SimNode:
             env.recorder.on_started(engine, state, self.epoch)
         time = None
         self.cluster_time = lambda: 0
-        if application.uses_timestamps or application.has_deadlines:
+        if application.uses_time or application.has_deadlines:
             rng = env.make_rng(f"time {self.node} {self.incarnation}")
-            self.cluster_time = cluster_time = ClusterClock(self.clock.wall_ms, self.monotonic_ms, len(members))
-            time = InstrumentedProposerTime(application, cluster_time, rng, self.invariants, self.clock.true_ms)
+            clock, scheduler = self.clock, env.scheduler
+            self.cluster_time = cluster_time = SkippingClusterClock(
+                scheduler, clock.wall_ms, self.monotonic_ms, len(members)
+            )
+            time = InstrumentedProposerTime(
+                application, cluster_time, rng, self.invariants, lambda: clock.true_ms() + scheduler.skipped_ms
+            )
         self.local_node = self._make_local_node(members, application.format)
         self._links = _EpochLinks(self.send)
         trace = None if env.recorder is None else env.tracer.messages

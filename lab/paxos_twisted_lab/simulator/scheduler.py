@@ -32,10 +32,12 @@ class Timer:
 class Scheduler:
     """An event queue ordered by virtual time, with ties broken in scheduling order."""
 
-    __slots__ = ("_heap", "_sequence", "events", "now_ms")
+    __slots__ = ("_heap", "_sequence", "events", "now_ms", "skipped_ms")
 
     def __init__(self) -> None:
         self.now_ms = 0
+        self.skipped_ms = 0
+        """The time that applications see pass in addition to `now_ms`. See `paxos_twisted_lab.testing`."""
         self.events = 0
         """The number of actions run so far, which is used to bound the work of a run."""
         self._heap: list[tuple[int, int, Timer | Action]] = []

@@ -20,6 +20,7 @@ from paxos_twisted.common.stdio import OutputError
 from paxos_twisted.consensus.primary_backup.settings import Mode
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.server.peers.faults import FaultRule
+from paxos_twisted.statemachine.adapter import TIMER_NAME
 from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
@@ -36,6 +37,9 @@ from paxos_twisted_lab.simulator.reduced_limits import SMALL_CONSTANTS, make_red
 from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import Trace
 from paxos_twisted_lab.simulator.wan import Wan
+
+TIME_SKIPS = 5
+"""Number of jumps to the next timer of a custom application, which may be too far away for a run of a few seconds."""
 
 SEARCH_INTERVAL = 20
 """The general linearizability search runs on seeds that are multiples of this number."""
@@ -103,6 +107,7 @@ class RunResult(msgspec.Struct):
     events: int = 0
     faults: int = 0
     leader_changes: int = 0
+    untested: frozenset[str] = frozenset()
     reconfigurations: int = 0
     membership_changes: int = 0
     """The completed reconfigurations that added, removed or replaced a member."""
@@ -345,6 +350,9 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
             interval_ms = 100 + (plan.wan.reconfiguration_ms // 2 if plan.wan else 0)
             Nemesis(cluster, MAINTENANCE_MIX, cluster.make_rng("life"), interval_ms, until_ms)
         _schedule_settings_changes(cluster, plan)
+        if cluster.model.is_custom:
+            for delay_ms in cluster.make_rng("timers").sample(range(plan.duration_ms), TIME_SKIPS):
+                cluster.scheduler.after(delay_ms, cluster.skip_to_timer)
         for delay_ms in cluster.make_rng("membership").sample(
             range(plan.duration_ms * 2 // 3), plan.membership_changes
         ):
@@ -372,6 +380,10 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
         run.traceback = traceback.format_exc()
     run.recorder = cluster.env.recorder
     run.slots = len(cluster.model.results)
+    if cluster.model.is_custom:
+        application = cluster.model.application
+        unused = set() if application.has_deadlines else {TIMER_NAME}
+        run.untested = frozenset(application.op_names) - cluster.model.succeeded - unused
     run.events = cluster.scheduler.events
     run.leader_changes = cluster.leader_changes()
     memberships = [{member.storage_id for member in change.members} for change in cluster.membership.completed]
@@ -416,9 +428,12 @@ class SwarmSummary(msgspec.Struct):
     settled_max_seed: int = 0
     seconds: float = 0.0
     failures: list[RunResult] = []
+    untested: frozenset[str] = frozenset()
+    """The methods of a custom application that have not succeeded in any run."""
 
     def add(self, run: RunResult) -> None:
         """Add one run to the totals."""
+        self.untested = self.untested & run.untested if self.runs else run.untested
         self.runs += 1
         self.slots += run.slots
         self.events += run.events

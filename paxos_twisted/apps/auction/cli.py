@@ -8,27 +8,24 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.apps.auction.error_messages import format_auction_error
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.auction.limits import (
     AUCTION_BIDDER_CHARACTERS_MAX,
     AUCTION_DURATION_MS_MAX,
     AUCTION_NAME_CHARACTERS_MAX,
 )
-from paxos_twisted.apps.auction.state_machine import (
-    DEFAULT_DURATION_MS,
-    AuctionError,
-    AuctionList,
+from paxos_twisted.apps.auction.operations import (
     AuctionOp,
     AuctionResult,
     Auctions,
-    AuctionStatus,
     Bid,
-    BidResult,
     Close,
     Remove,
     Start,
     Status,
+    explain_failed_bid,
 )
+from paxos_twisted.apps.auction.state_machine import DEFAULT_DURATION_MS, AuctionList, AuctionStatus, BidResult
 from paxos_twisted.apps.cli import (
     AppCli,
     BenchOption,
@@ -38,7 +35,7 @@ from paxos_twisted.apps.cli import (
     InputError,
     is_inherited_from_env,
 )
-from paxos_twisted.apps.names import is_valid_name
+from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.sanitize import escape_control_chars
 
@@ -223,13 +220,13 @@ class AuctionCli(AppCli):
             case BidResult(outcome="success"):
                 return f"success: {result.highest} is the highest bid"
             case BidResult():
-                return f"{result.outcome}: {escape_control_chars(format_auction_error(op, result))}"
+                return f"{result.outcome}: {escape_control_chars(explain_failed_bid(op, result))}"
             case AuctionStatus():
                 return format_status(result)
             case AuctionList(auctions=auctions):
                 return "\n".join(format_status(status) for status in auctions) or "no auctions"
-            case AuctionError():
-                return f"rejected: {escape_control_chars(format_auction_error(op, result))}"
+            case Declined():
+                return f"rejected: {escape_control_chars(result.text)}"
 
     def format_note(self, op: AuctionOp, result: AuctionResult) -> str:
         """Return the command for the next page of a truncated listing."""

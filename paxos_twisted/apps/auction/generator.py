@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from paxos_twisted.apps.auction.state_machine import AuctionOp, Auctions, Bid, Close, Remove, Start, Status
+from paxos_twisted.apps.auction.operations import AuctionOp, Auctions, Bid, Close, Remove, Start, Status
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 
 

@@ -2,9 +2,8 @@
 
 from typing import Final
 
-from paxos_twisted.common.limits import TOPIC_CHARACTERS_MAX
-
 AUCTION_NAME_CHARACTERS_MAX: Final = 64
+"""Maximum length of a name, which is also that of a topic."""
 
 AUCTION_BIDDER_CHARACTERS_MAX: Final = 64
 
@@ -22,5 +21,3 @@ AUCTIONS_LISTED_MAX: Final = 200
 
 AUCTIONS_MEASURED_MAX: Final = 10_000
 """Maximum number of auctions scanned for metrics, which bounds how long a scrape blocks the reactor."""
-
-assert AUCTION_NAME_CHARACTERS_MAX <= TOPIC_CHARACTERS_MAX

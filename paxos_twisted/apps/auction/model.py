@@ -9,23 +9,10 @@ from collections import Counter
 from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
-from paxos_twisted.apps.auction.error_messages import format_auction_error
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.auction.limits import AUCTION_BID_MAX, AUCTIONS_LISTED_MAX
-from paxos_twisted.apps.auction.state_machine import (
-    AuctionError,
-    AuctionHouse,
-    AuctionList,
-    AuctionOp,
-    AuctionResult,
-    Auctions,
-    AuctionStatus,
-    Bid,
-    BidResult,
-    Close,
-    Remove,
-    Start,
-    Status,
-)
+from paxos_twisted.apps.auction.operations import AuctionOp, AuctionResult, Auctions, Bid, Close, Remove, Start, Status
+from paxos_twisted.apps.auction.state_machine import AuctionHouse, AuctionList, AuctionStatus, BidResult
 from paxos_twisted.apps.model import CheckerModel, Operation, State
 
 EMPTY_RANGE_KEY: Final = ""
@@ -81,7 +68,7 @@ class AuctionModel(CheckerModel[AuctionOp, AuctionResult]):
         for operation in operations:
             if not isinstance(operation.op, Auctions):
                 names.add(operation.op.name)
-            if isinstance(operation.op, Start) and not isinstance(operation.result, AuctionError):
+            if isinstance(operation.op, Start) and not isinstance(operation.result, Declined):
                 start_counts[operation.op.name] += 1
             if isinstance(operation.result, AuctionList):
                 names.update(status.name for status in operation.result.auctions)
@@ -111,7 +98,7 @@ class AuctionModel(CheckerModel[AuctionOp, AuctionResult]):
         if _validate_result(op, result) is not None:
             return None
         match result:
-            case AuctionError(error):
+            case Declined(error):
                 after = _step_error(value, op, error)
             case BidResult():
                 assert isinstance(op, Bid)
@@ -125,7 +112,7 @@ class AuctionModel(CheckerModel[AuctionOp, AuctionResult]):
     def is_read(self, op: AuctionOp, result: AuctionResult | None) -> bool:
         """Return whether `op` is read-only. An operation that reports a closed auction may itself have closed it."""
         match result:
-            case AuctionError():
+            case Declined():
                 return True
             case BidResult(outcome=outcome, is_live=is_live):
                 return outcome != "success" and is_live
@@ -180,8 +167,8 @@ class AuctionModel(CheckerModel[AuctionOp, AuctionResult]):
                 return f"close {name}"
             case Auctions(after=after):
                 return f"auctions {after}".rstrip()
-            case Remove(name=name):
-                return f"remove {name}"
+            case _:
+                return f"remove {op.name}"
 
     def format_result(self, op: AuctionOp, result: AuctionResult) -> str:
         match result:
@@ -192,8 +179,8 @@ class AuctionModel(CheckerModel[AuctionOp, AuctionResult]):
                 return f"{phase}, highest {result.highest} by {result.bidder or '(none)'}, edition {result.edition}"
             case AuctionList(auctions=auctions):
                 return f"{len(auctions)} auctions"
-            case AuctionError():
-                return f"rejected: {format_auction_error(op, result)}"
+            case Declined():
+                return f"rejected: {result.text}"
 
     def format_value(self, key: Hashable, value: Hashable) -> str:
         if not isinstance(value, AuctionState):
@@ -251,23 +238,7 @@ def _step_bid(value: Value, op: Bid, result: BidResult) -> Value | _Inconsistent
 def _step_status(value: Value, op: AuctionOp, status: AuctionStatus) -> Value | _Inconsistent:
     if isinstance(op, Start):
         return _step_start(value, op, status)
-    if (
-        isinstance(op, Close)
-        and isinstance(value, AuctionState)
-        and value.is_live
-        and not status.is_live
-        and not value.deadline
-    ):
-        if op.deadline not in (0, value.deadline):
-            return _INCONSISTENT
-        value = value._replace(is_live=False, ended=None)
-    elif (
-        isinstance(op, Close)
-        and not op.deadline
-        and isinstance(value, AuctionState)
-        and value.is_live
-        and not status.is_live
-    ):
+    if isinstance(op, Close) and isinstance(value, AuctionState) and value.is_live and not status.is_live:
         value = value._replace(is_live=False, ended=None)  # Closed manually, no later than the deadline.
     auction = _observe_phase(value, status.is_live)
     if isinstance(auction, _Inconsistent):
@@ -323,7 +294,7 @@ def _step_unknown(value: Value, op: AuctionOp) -> Value:
         case Bid() if value.is_live and value.highest is not None and value.highest < op.amount <= AUCTION_BID_MAX:
             bids = None if value.bids is None else value.bids + 1
             return value._replace(highest=op.amount, bidder=op.bidder, bids=bids)
-        case Close() if value.is_live and op.deadline in (0, value.deadline):
+        case Close() if value.is_live:
             return value._replace(is_live=False, ended=None)
         case Remove() if not value.is_live or value.may_expire:
             return ABSENT
@@ -338,7 +309,7 @@ def _validate_result(op: AuctionOp, result: AuctionResult) -> str | None:
     match op, result:
         case (Bid(), BidResult()):
             return _validate_bid(op, result)
-        case (Start() | Status() | Close() | Remove(), AuctionError()):
+        case (Start() | Status() | Close() | Remove(), Declined()):
             return None
         case (Start() | Status() | Close() | Remove(), AuctionStatus()):
             return _validate_status(op, result)

@@ -10,8 +10,8 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX
-from paxos_twisted.apps.row_validation import InvalidRow
-from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.row_validation import InvalidRow
+from paxos_twisted.statemachine.state_machine import Footprint, StateMachine
 from paxos_twisted.statemachine.table import Table
 
 Account = Annotated[int, Meta(ge=0, le=BANK_ACCOUNT_MAX)]
@@ -52,7 +52,7 @@ class BankResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The destination's balance after a transfer that succeeded or failed with "full". Only its owners see it."""
 
 
-class Bank(Application):
+class Bank(StateMachine):
     """The state machine for accounts and their balances.
 
     Invariants: no balance is negative, and a transfer preserves the sum of all balances.

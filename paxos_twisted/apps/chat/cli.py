@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.apps.chat.error_messages import format_chat_error
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.chat.limits import (
     CHAT_AUTHOR_CHARACTERS_MAX,
     CHAT_BODY_CHARACTERS_MAX,
@@ -17,20 +17,8 @@ from paxos_twisted.apps.chat.limits import (
     CHAT_ROOM_CHARACTERS_MAX,
 )
 from paxos_twisted.apps.chat.message_ids import derive_message_id
-from paxos_twisted.apps.chat.state_machine import (
-    ChatError,
-    ChatOp,
-    ChatResult,
-    History,
-    Message,
-    Page,
-    Post,
-    Posted,
-    Remove,
-    Removed,
-    RoomList,
-    Rooms,
-)
+from paxos_twisted.apps.chat.operations import ChatOp, ChatResult, History, Post, Remove, Rooms
+from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, Removed, RoomList
 from paxos_twisted.apps.cli import (
     AppCli,
     BenchOption,
@@ -40,7 +28,7 @@ from paxos_twisted.apps.cli import (
     InputError,
     is_inherited_from_env,
 )
-from paxos_twisted.apps.names import is_valid_name
+from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.sanitize import escape_control_chars
 
 DEFAULT_ROOM: Final = "hall"
@@ -189,8 +177,8 @@ class ChatCli(AppCli):
                 )
             case Removed(messages=count):
                 return f"removed the room and its {count} messages"
-            case ChatError():
-                return f"rejected: {escape_control_chars(format_chat_error(op, result))}"
+            case Declined():
+                return f"rejected: {escape_control_chars(result.text)}"
 
     def format_note(self, op: ChatOp, result: ChatResult) -> str:
         """Return the command for the next page, or a notice that older messages were discarded."""
@@ -290,7 +278,7 @@ def format_time(timestamp_ms: int) -> str:
     return time.strftime("%H:%M:%S", time.localtime(timestamp_ms / 1000))
 
 
-def format_message(message: Message) -> str:
+def format_message(message: ChatMessage) -> str:
     """Format a message as one line, with control characters escaped."""
     author = escape_control_chars(message.author) or "anonymous"
     return f"{format_time(message.timestamp_ms)} {author}: {escape_control_chars(message.body)}"

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from paxos_twisted.apps.chat.state_machine import ChatOp, History, Post, Remove, Rooms
+from paxos_twisted.apps.chat.operations import ChatOp, History, Post, Remove, Rooms
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 
 

@@ -2,14 +2,13 @@
 
 from typing import Final
 
-from paxos_twisted.common.limits import CLIENT_FRAME_BYTES_MAX, EVENTS_PER_FRAME_MAX, TOPIC_CHARACTERS_MAX
-
 CHAT_ROOM_CHARACTERS_MAX: Final = 64
+"""Maximum length of a room's name, which is also that of a topic."""
 
 CHAT_AUTHOR_CHARACTERS_MAX: Final = 64
 
 CHAT_BODY_CHARACTERS_MAX: Final = 2000
-"""Maximum length of a message body. Its UTF-8 encoding can be up to four times as long."""
+"""Maximum length of a message body. Its UTF-8 encoding can be four times as long, and must fit in an event."""
 
 CHAT_ROOM_MESSAGES_MAX: Final = 1000
 """Maximum number of messages retained per room. Older messages are evicted, and their positions are not reused."""
@@ -27,5 +26,3 @@ CHAT_ROOMS_LISTED_MAX: Final = 200
 """Maximum number of rooms in one page of a listing."""
 
 assert 4 * CHAT_BODY_CHARACTERS_MAX < CHAT_PAGE_BYTES < CHAT_ROOM_BYTES_MAX
-assert CHAT_ROOM_CHARACTERS_MAX <= TOPIC_CHARACTERS_MAX
-assert EVENTS_PER_FRAME_MAX * 4 * (CHAT_BODY_CHARACTERS_MAX + 100) < CLIENT_FRAME_BYTES_MAX

@@ -8,22 +8,15 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from paxos_twisted.apps.chat.error_messages import format_chat_error
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.chat.limits import CHAT_ROOM_BYTES_MAX, CHAT_ROOM_MESSAGES_MAX, CHAT_ROOMS_LISTED_MAX
+from paxos_twisted.apps.chat.operations import ChatOp, ChatResult, History, Post, Remove, Rooms
 from paxos_twisted.apps.chat.state_machine import (
     Chat,
-    ChatError,
-    ChatOp,
-    ChatResult,
-    History,
-    Message,
     Page,
-    Post,
     Posted,
-    Remove,
     Removed,
     RoomList,
-    Rooms,
     RoomSummary,
     message_size,
 )
@@ -108,11 +101,11 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
             case History():
                 room = _step_history(state[0], op, result)
                 return None if room is None else (room,)
-            case Rooms():
+            case _:
                 return self._step_list(state, op, result)
 
     def is_read(self, op: ChatOp, result: ChatResult | None) -> bool:
-        return isinstance(op, History | Rooms) or isinstance(result, ChatError)
+        return isinstance(op, History | Rooms) or isinstance(result, Declined)
 
     def decompose(self, op: ChatOp, result: ChatResult | None) -> Sequence[Projection] | None:
         """Return single-room operations unchanged. A listing has no single-room equivalent and is not decomposed."""
@@ -144,8 +137,8 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
                 return f"history {room} {start}"
             case Rooms(after=after):
                 return f"rooms {after}".rstrip()
-            case Remove(room=room):
-                return f"remove {room}"
+            case _:
+                return f"remove {op.room}"
 
     def format_result(self, op: ChatOp, result: ChatResult) -> str:
         match result:
@@ -157,8 +150,8 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
                 return f"{len(rooms)} rooms"
             case Removed(messages=count):
                 return f"removed the room and its {count} messages"
-            case ChatError():
-                return f"rejected: {format_chat_error(op, result)}"
+            case Declined():
+                return f"rejected: {result.text}"
 
     def format_value(self, key: Hashable, value: Hashable) -> str:
         if not isinstance(value, RoomState):
@@ -170,7 +163,7 @@ class ChatModel(CheckerModel[ChatOp, ChatResult]):
 
 
 def _step_post(room: Hashable, op: Post, result: ChatResult | None) -> RoomState | str | None:
-    if isinstance(result, ChatError):
+    if isinstance(result, Declined):
         return room if not isinstance(room, RoomState) or not room.end else None  # type: ignore[return-value]
     if result is not None and not isinstance(result, Posted):
         return None
@@ -195,7 +188,7 @@ def _step_post(room: Hashable, op: Post, result: ChatResult | None) -> RoomState
 
 
 def _step_remove(room: Hashable, result: ChatResult | None) -> State | None:
-    if isinstance(result, ChatError):
+    if isinstance(result, Declined):
         return (room,) if not isinstance(room, RoomState) or not room.end else None
     if isinstance(result, Removed) and isinstance(room, RoomState):
         count = len(room.messages)
@@ -237,7 +230,7 @@ def _matches_summary(room: RoomState, summary: RoomSummary | None) -> bool:
 
 def _validate_result(op: ChatOp, result: ChatResult) -> str | None:
     match op, result:
-        case (Post(), Posted() | ChatError()) | (Remove(), Removed() | ChatError()):
+        case (Post(), Posted() | Declined()) | (Remove(), Removed() | Declined()):
             return None
         case (History(), Page()):
             return _validate_page(op, result)
@@ -268,8 +261,8 @@ def _validate_page(op: History, page: Page) -> str | None:
 
 
 def _message_size(encoded: bytes) -> int:
-    message_id, author, body = msgspec.msgpack.decode(encoded, type=tuple[bytes, str, str])
-    return message_size(Message(message_id, 0, author, body))
+    _, author, body = msgspec.msgpack.decode(encoded, type=tuple[bytes, str, str])
+    return message_size(author, body)
 
 
 def _format_body(encoded: bytes) -> str:

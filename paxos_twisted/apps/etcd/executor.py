@@ -110,7 +110,7 @@ class RequestExecutor:
 
     @property
     def cost(self) -> int:
-        """The work done so far, including encoding the result, in the units of `Application.cost`."""
+        """The work done so far, including encoding the result, in the units of `StateMachine.cost`."""
         size = self._result_bytes + self._kept_bytes + self._deleted_bytes // 4
         return self._scanned // 16 + self._deleted + self._tombstones + size // 512
 

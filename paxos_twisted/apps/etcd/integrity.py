@@ -9,8 +9,8 @@ from paxos_twisted.apps.etcd.limits import KEY_BYTES_MAX, LEASE_KEYS_MAX, LEASE_
 from paxos_twisted.apps.etcd.operations import KeyValue
 from paxos_twisted.apps.etcd.store import Change, Counters, Store
 from paxos_twisted.apps.etcd.tombstones import Tombstone
-from paxos_twisted.apps.row_validation import InvalidRow, are_valid_counters
 from paxos_twisted.common.limits import COMMAND_BYTES_MAX
+from paxos_twisted.statemachine.row_validation import InvalidRow, are_valid_counters
 
 
 def find_invalid_rows(store: Store, leases: LeaseManager) -> Iterator[InvalidRow]:

@@ -59,9 +59,9 @@ from paxos_twisted.apps.etcd.operations import (
 from paxos_twisted.apps.etcd.permissions import format_permission, list_permissions
 from paxos_twisted.apps.etcd.store import Store
 from paxos_twisted.apps.etcd.validation import count_parts, is_oversized, validate_step, validate_txn
-from paxos_twisted.apps.row_validation import InvalidRow
 from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX
-from paxos_twisted.statemachine.application import Application, MetricSpec
+from paxos_twisted.statemachine.row_validation import InvalidRow
+from paxos_twisted.statemachine.state_machine import MetricSpec, StateMachine
 from paxos_twisted.statemachine.table import Table
 from paxos_twisted.statemachine.users import UserTable, extract_user_id
 
@@ -98,7 +98,7 @@ _OP_NAMES: Final = {
 }
 
 
-class Etcd(Application):
+class Etcd(StateMachine):
     """The state machine for etcd's multi-version key space and leases."""
 
     name = "etcd"

@@ -144,7 +144,7 @@ class Store:
         self._undo_log: list[UndoEntry] = []  # A replicated state substitutes its own.
         self.keys.undo_log = self.history.undo_log = self.tombstones.undo_log = self._undo_log
         self.purge_cost = 0
-        """A local running total of the work of purging, in the units of `Application.cost`."""
+        """A local running total of the work of purging, in the units of `StateMachine.cost`."""
         self.on_freed: Callable[[Change], None] = lambda change: None
         """Local observer of each change that leaves the history."""
         self.load_counters()

@@ -20,8 +20,8 @@ from paxos_twisted.apps.kv.limits import (
     KV_PAGE_KEYS_MAX,
     KV_VALUE_BYTES_MAX,
 )
-from paxos_twisted.apps.row_validation import InvalidRow
-from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.row_validation import InvalidRow
+from paxos_twisted.statemachine.state_machine import Footprint, StateMachine
 from paxos_twisted.statemachine.table import Table
 
 
@@ -135,7 +135,7 @@ _STORED = Stored()
 _DELETED, _NOT_FOUND = Deleted(True), Deleted(False)
 
 
-class KeyValueStore(Application):
+class KeyValueStore(StateMachine):
     """The state machine for an ordered map from strings to bytes."""
 
     name = "kv"

@@ -14,14 +14,14 @@ from paxos_twisted.protocol.command import (
     Command,
     InternalCommand,
     KeyedCommand,
-    make_request_type,
+    make_entry_type,
     wrap_in_array,
 )
-from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.state_machine import Footprint, StateMachine
 from paxos_twisted.statemachine.users import extract_user_id
 
 Key = Any
-"""A key from `Application.footprint`, `(client_id,)` for a session, or `(user_id, crc)` for an idempotency key."""
+"""A key from `StateMachine.footprint`, `(client_id,)` for a session, or `(user_id, crc)` for an idempotency key."""
 
 
 class AccessSet(msgspec.Struct, frozen=True, gc=False):
@@ -73,9 +73,9 @@ It raises `msgspec.DecodeError` unless the body contains exactly `count` valid c
 """
 
 
-def make_footprint_decoder(application: Application) -> FootprintDecoder:
+def make_footprint_decoder(application: StateMachine) -> FootprintDecoder:
     """Build a function that decodes the access sets of an application's commands."""
-    command_type = make_request_type(application.op_type)
+    command_type = make_entry_type(application.op_type)
     decoder: msgspec.msgpack.Decoder[list[Command[Any] | InternalCommand | None]] = msgspec.msgpack.Decoder(
         list[command_type | InternalCommand | None]  # type: ignore[valid-type]
     )
@@ -85,7 +85,7 @@ def make_footprint_decoder(application: Application) -> FootprintDecoder:
         try:
             if isinstance(command, Command):
                 access = _to_access_set(command.client, application.footprint(command.op))
-                return _add_idempotency_key(access, command) if type(command) is KeyedCommand else access
+                return _add_idempotency_key(access, command) if isinstance(command, KeyedCommand) else access
         except Exception:
             return FULL_ACCESS  # Make all replicas run the failing command in the same order.
         return FULL_ACCESS

@@ -74,7 +74,7 @@ from paxos_twisted.consensus.events import (
 )
 from paxos_twisted.consensus.read_index import LeaderClaim
 from paxos_twisted.consensus.records import DepsPromiseRecord
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 
 SLOTS_AHEAD_MAX = 10_000_000
 """Messages for slots further than this beyond the executed prefix are treated as invalid."""
@@ -131,7 +131,7 @@ class EPaxos(BaseReplica):
         rng: Random,
         stored: StoredState = NOTHING_STORED,
         *,
-        application: Application,
+        application: StateMachine,
     ) -> None:
         super().__init__(node, members, settings, EPaxosOutbox())
         self.counters = self.outbox.counters

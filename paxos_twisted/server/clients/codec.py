@@ -10,6 +10,7 @@ import msgspec
 from paxos_twisted.common.limits import (
     BYTES_PER_COST_UNIT,
     NATIVE_COMMAND_BYTES_MAX,
+    NESTING_MAX,
 )
 from paxos_twisted.protocol.client import (
     EnableForwarding,
@@ -21,13 +22,16 @@ from paxos_twisted.protocol.client import (
     encode_read_batch,
     encode_request_batch,
 )
-from paxos_twisted.protocol.command import Command, make_request_type, split_run
+from paxos_twisted.protocol.command import Command, check_nesting, make_request_type, split_run
 from paxos_twisted.server.clients.admission import SPLIT_COST
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
     ReadRun,
 )
-from paxos_twisted.statemachine.application import Application, get_cost_function, get_union_members
+from paxos_twisted.statemachine.state_machine import StateMachine, get_cost_function, get_union_members
+
+ENVELOPE_DEPTH = 3
+"""The arrays around an operation in a batch."""
 
 _envelope_decoder = msgspec.msgpack.Decoder(
     make_request_type(msgspec.Raw) | RequestBatch[msgspec.Raw] | ReadRequestBatch[msgspec.Raw]
@@ -48,21 +52,26 @@ class RequestCodec:
         supports_read_index: Whether clients may send reads that bypass the log.
     """
 
-    def __init__(self, application: Application, *, supports_read_index: bool) -> None:
+    def __init__(self, application: StateMachine, *, supports_read_index: bool) -> None:
         frame_type = make_request_type(application.op_type) | EnableForwarding
         frame_type |= RequestBatch[application.op_type]  # type: ignore[name-defined]
         if supports_read_index:
             frame_type |= ReadRequestBatch[application.op_type]  # type: ignore[name-defined]
-        if application.event_type is not None:
+        if application.topics is not None:
             frame_type |= Subscribe | Unsubscribe
         self.frame_type = frame_type
         """The union of the message types that clients may send."""
-        self.decode = msgspec.msgpack.Decoder(frame_type).decode
+        self._decode = msgspec.msgpack.Decoder(frame_type).decode
+        self.decode = self._decode_if_shallow if application.has_nested_operations else self._decode
         self.encode = msgspec.msgpack.Encoder().encode
         self.application_name = application.name
         self.supports_read_index = supports_read_index
         self._op_cost = get_cost_function(application)
         self._op_configs = [struct.__struct_config__ for struct in get_union_members(application.op_type)]
+
+    def _decode_if_shallow(self, payload: bytes) -> Any:
+        check_nesting(payload, NESTING_MAX + ENVELOPE_DEPTH)
+        return self._decode(payload)
 
     def remove_unknown_operations(self, payload: bytes) -> tuple[list[Command[Any] | ReadRequest[Any]], bytes]:
         """Find the calls in an undecodable frame whose operation the active application version does not have.

@@ -113,7 +113,7 @@ class RequestSink(Protocol):
 
     @property
     def admission_budget(self) -> int:
-        """The total cost of the requests that can be admitted now (see `Application.cost`).
+        """The total cost of the requests that can be admitted now (see `StateMachine.cost`).
 
         At or below zero, only requests that cost at most `CHEAP_REQUEST_COST_MAX` are admitted, until the deficit
         reaches `CHEAP_RESERVE_COST`.

@@ -27,7 +27,7 @@ from paxos_twisted.server.clients.interfaces import (
 from paxos_twisted.server.clients.metrics import ClientMetrics, classify_error, report_application_error
 from paxos_twisted.server.clients.reply_delay import ReplyDelay
 from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import extract_user_id
 
 
@@ -71,7 +71,7 @@ class PendingRequests:
 
     def __init__(
         self,
-        application: Application,
+        application: StateMachine,
         metrics: ClientMetrics,
         turn: TurnScheduler,
         reply_delay: ReplyDelay | None = None,

@@ -101,9 +101,9 @@ class ClientPort:
         self.admission = AdmissionController(request_sink, pending, self.availability, turn, connections.clock, limits)
         self.subscriptions: SubscriptionManager | None = None
         """The subscription manager, or None if the application publishes no events."""
-        if application.event_type is not None:
+        if application.topics is not None:
             self.subscriptions = SubscriptionManager(
-                application,
+                application.topics,
                 self.codec.encode,
                 turn.schedule_flush,
                 lambda: request_sink.leader,
@@ -254,7 +254,7 @@ class ClientPort:
                     raise AuthenticationError("the user was deleted and recreated")
                 if self.subscriptions is not None and not all(
                     self.subscriptions.can_subscribe(stream.user_id, topic)
-                    for topic in self.subscriptions.subscribers.get(stream, ())
+                    for topic, _ in self.subscriptions.subscribers.get(stream, ())
                 ):
                     raise AuthenticationError("permission for an active subscription was revoked")
             except AuthenticationError as error:
@@ -276,7 +276,7 @@ class ClientPort:
         if self.subscriptions is not None:
             for subscriber, topics in self.subscriptions.subscribers.items():
                 assert isinstance(subscriber, ClientProtocol)
-                yield subscriber.connection, sum(SUBSCRIPTION_BYTES + 4 * len(topic) for topic in topics)
+                yield subscriber.connection, sum(SUBSCRIPTION_BYTES + 4 * len(topic) for topic, _ in topics)
 
     def _update_forwarding_streams(self) -> None:
         """Announce the leader to clients that enabled request forwarding after the last election."""

@@ -4,24 +4,23 @@ A subscription is only a cursor into a topic. Events are read from the applied s
 a slow subscriber needs no queue and can resume from its position on another node. Events that the application has
 discarded in the meantime appear as a gap in the positions.
 
-    commands applied ──> dirty topics ──> ready subscriptions ──> event frames
+    events published ──> dirty topics ──> ready subscriptions ──> event frames
                                               │            ^
                                               └── blocked ─┘ when the connection drains
 
 Each turn serves the current subscriptions, and then those that are catching up. In both groups, users take turns.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
-from paxos_twisted.protocol.command import Command, Rejection
-from paxos_twisted.server.clients.metrics import ClientMetrics, report_application_error
+from paxos_twisted.server.clients.metrics import ClientMetrics
 from paxos_twisted.server.clients.round_robin import RoundRobinQueue
-from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.users import UserTable
+from paxos_twisted.statemachine.topics import TopicDirectory
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS, UserTable
 
 FRAMES_PER_TURN_MAX: Final = 16
 """Approximate maximum number of distinct frames to encode per turn and group, so that other work is not starved."""
@@ -57,10 +56,11 @@ class Subscriber(Protocol):
 class Subscription:
     """A subscriber's cursor into one topic."""
 
-    __slots__ = ("is_catching_up", "needs_ack", "owner", "position", "subscriber", "topic")
+    __slots__ = ("id", "is_catching_up", "needs_ack", "owner", "position", "subscriber", "topic")
 
-    def __init__(self, subscriber: Subscriber, topic: str, position: int) -> None:
+    def __init__(self, subscriber: Subscriber, topic: str, position: int, subscription_id: int) -> None:
         self.subscriber = subscriber
+        self.id = subscription_id
         self.owner: object = subscriber.user_id or subscriber
         self.topic = topic
         self.position = position
@@ -75,7 +75,7 @@ class SubscriptionManager:
     """The subscriptions on one node.
 
     Args:
-        application: The source of events.
+        directory: The application's topics.
         encode: Encodes a frame payload.
         schedule_flush: Requests an end-of-turn flush, in which events are delivered.
         leader: Returns the known leader, or `NO_NODE`.
@@ -85,22 +85,22 @@ class SubscriptionManager:
 
     def __init__(
         self,
-        application: Application,
+        directory: TopicDirectory,
         encode: Callable[[Any], bytes],
         schedule_flush: Callable[[], None],
         leader: Callable[[], NodeId],
         metrics: ClientMetrics,
         users: UserTable,
     ) -> None:
-        self._application = application
+        self._directory = directory
         self._encode = encode
         self._schedule_flush = schedule_flush
         self._leader = leader
         self._metrics = metrics
         self._users = users
         self._topics: dict[str, dict[Subscription, None]] = {}
-        self.subscribers: dict[Subscriber, dict[str, Subscription]] = {}
-        """Each subscriber's subscriptions, by topic."""
+        self.subscribers: dict[Subscriber, dict[tuple[str, int], Subscription]] = {}
+        """Each subscriber's subscriptions, by topic and ID."""
         self._dirty_topics: dict[str, None] = {}  # Topics with new events.
         # Every subscription is in exactly one of the following.
         self._idle: dict[str, dict[Subscription, None]] = {}  # Subscriptions at the end of each topic.
@@ -108,21 +108,20 @@ class SubscriptionManager:
         self._catching_up: RoundRobinQueue[Subscription] = RoundRobinQueue()
         self._blocked: dict[Subscription, None] = {}  # Subscriptions that wait for their connection to drain.
         self._has_leader = True
+        directory.observe(self._on_publish)
 
     # Called by connections
 
     def can_subscribe(self, user_id: int, topic: str) -> bool:
         """Return whether a user has permission to subscribe to `topic`."""
-        try:
-            return not user_id or self._users.has_permission(user_id, self._application.subscribe_permissions(topic))
-        except Exception as error:
-            report_application_error(self._metrics, error, topic)
-            return False
+        found = self._directory.find(topic)
+        permissions = (ALL_PERMISSIONS,) if found is None else found.family.permissions
+        return self._users.has_permission(user_id, [permission.replace("{topic}", topic) for permission in permissions])
 
     def handle_request(self, subscriber: Subscriber, message: Subscribe | Unsubscribe) -> str | None:
         """Add, reposition or remove a subscription, and return an error message or None."""
         subscriptions = self.subscribers.setdefault(subscriber, {})
-        subscription = subscriptions.get(message.topic)
+        subscription = subscriptions.get((message.topic, message.id))
         if isinstance(message, Unsubscribe):
             if subscription is not None:
                 self._drop(subscription)
@@ -137,8 +136,8 @@ class SubscriptionManager:
         elif len(subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
             return f"too many subscriptions on one connection (limit {SUBSCRIPTIONS_PER_CONNECTION_MAX})"
         else:
-            subscription = Subscription(subscriber, message.topic, message.start)
-            subscriptions[message.topic] = subscription
+            subscription = Subscription(subscriber, message.topic, message.start, message.id)
+            subscriptions[message.topic, message.id] = subscription
             self._topics.setdefault(message.topic, {})[subscription] = None
             self._idle.setdefault(message.topic, {})
             self._wake(subscription)
@@ -166,19 +165,6 @@ class SubscriptionManager:
         """Whether any subscription exists."""
         return bool(self._topics)
 
-    def on_applied(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
-        """Mark the topics affected by applied commands as dirty, or all topics if the application raises."""
-        affected_topics, topics, dirty_topics = self._application.affected_topics, self._topics, self._dirty_topics
-        try:
-            for command, result in zip(commands, results, strict=True):
-                if command is not None and type(result) is not Rejection:
-                    for topic in affected_topics(command.op, result):
-                        if topic in topics:
-                            dirty_topics[topic] = None
-        except Exception:
-            self.on_installed()
-            raise
-
     def on_installed(self) -> None:
         """Mark all topics as dirty, as is necessary after a snapshot is installed."""
         self._dirty_topics.update(dict.fromkeys(self._topics))
@@ -191,10 +177,7 @@ class SubscriptionManager:
             self.remove_subscriber(subscriber)
 
     def push(self) -> None:
-        """Deliver pending events within the per-turn limits.
-
-        An exception from the application is re-raised after the other subscriptions have been served.
-        """
+        """Deliver pending events within the per-turn limits."""
         self._check_leader()
         for topic in self._dirty_topics:
             for subscription in list(self._idle.get(topic, ())):
@@ -202,11 +185,10 @@ class SubscriptionManager:
         self._dirty_topics.clear()
         if not (self._current or self._catching_up):
             return
-        errors = self._serve_group(self._current) + self._serve_group(self._catching_up)
+        self._serve_group(self._current)
+        self._serve_group(self._catching_up)
         if self._current or self._catching_up:
             self._schedule_flush()
-        if errors:
-            raise errors[-1]
 
     # Internal helpers
 
@@ -215,11 +197,10 @@ class SubscriptionManager:
         self._blocked.pop(subscription, None)
         (self._catching_up if subscription.is_catching_up else self._current).add(subscription)
 
-    def _serve_group(self, ready: RoundRobinQueue[Subscription]) -> list[Exception]:
-        """Serve ready subscriptions within the per-turn limits, and return the application's exceptions."""
+    def _serve_group(self, ready: RoundRobinQueue[Subscription]) -> None:
+        """Serve ready subscriptions within the per-turn limits."""
         # Subscriptions at the same position share a frame.
         frame_cache: dict[tuple[str, int], tuple[int, int, bytes]] = {}
-        errors: list[Exception] = []
         visited: set[Subscriber] = set()
         served_count = 0
         for first in ready.peek(SUBSCRIPTIONS_PER_TURN_MAX):
@@ -229,7 +210,7 @@ class SubscriptionManager:
             if len(frame_cache) < FRAMES_PER_TURN_MAX:  # A user who only gets shared frames keeps its place.
                 ready.rotate(first.owner)
             # Serve them together to share one system call, starting with the one that has waited longest.
-            for subscription in ({first.topic: first} | self.subscribers[subscriber]).values():
+            for subscription in ({(first.topic, first.id): first} | self.subscribers[subscriber]).values():
                 if subscription not in ready:
                     continue
                 if (
@@ -241,14 +222,9 @@ class SubscriptionManager:
                     break
                 ready.discard(subscription)
                 served_count += 1
-                try:
-                    self._serve(subscription, frame_cache)
-                except Exception as error:
-                    self._idle[subscription.topic][subscription] = None
-                    errors.append(error)
+                self._serve(subscription, frame_cache)
             if served_count >= SUBSCRIPTIONS_PER_TURN_MAX:
                 break
-        return errors
 
     def _serve(self, subscription: Subscription, frame_cache: dict[tuple[str, int], tuple[int, int, bytes]]) -> None:
         """Send events until the subscription is caught up or the connection's buffer is full."""
@@ -261,7 +237,7 @@ class SubscriptionManager:
                 cached = frame_cache[key] = self._build_frame(*key)
             first_position, count, frame = cached
             if count or subscription.needs_ack:
-                subscriber.send_events(frame)
+                subscriber.send_events(frame + self._encode(subscription.id))
                 subscription.position, subscription.needs_ack = first_position + count, False
                 self._metrics.subscription_events += count
             subscription.is_catching_up = count >= EVENTS_PER_FRAME_MAX
@@ -273,13 +249,19 @@ class SubscriptionManager:
         else:
             self._wake(subscription)
 
-    def _build_frame(self, topic: str, position: int) -> tuple[int, int, bytes]:
-        first_position, events = self._application.read_events(topic, position, EVENTS_PER_FRAME_MAX)
-        oldest_retained, _ = self._application.read_events(topic, 0, 0)
-        return first_position, len(events), self._encode(Events(topic, first_position, oldest_retained, tuple(events)))
+    def _build_frame(self, name: str, position: int) -> tuple[int, int, bytes]:
+        """Return the first position, the number of events, and a frame that lacks its last field, the ID."""
+        topic = self._directory.find(name)  # The next version of the application may add it.
+        first, events = (max(position, 0), []) if topic is None else topic.read(position, EVENTS_PER_FRAME_MAX)
+        oldest_retained = 0 if topic is None else topic.positions.start
+        return first, len(events), self._encode(Events(name, first, oldest_retained, tuple(events)))[:-1]
+
+    def _on_publish(self, topic: str) -> None:
+        if topic in self._topics:
+            self._dirty_topics[topic] = None
 
     def _drop(self, subscription: Subscription) -> None:
-        del self.subscribers[subscription.subscriber][subscription.topic]
+        del self.subscribers[subscription.subscriber][subscription.topic, subscription.id]
         subscriptions = self._topics[subscription.topic]
         del subscriptions[subscription]
         self._idle[subscription.topic].pop(subscription, None)

@@ -13,38 +13,16 @@ from click.testing import CliRunner
 from rich.console import Console
 from rich.text import Text
 
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.auction.cli import AuctionCli, format_status, parse_amount, parse_duration_ms
 from paxos_twisted.apps.auction.model import AuctionModel
-from paxos_twisted.apps.auction.state_machine import (
-    AuctionError,
-    AuctionEvent,
-    AuctionList,
-    AuctionOp,
-    AuctionResult,
-    Auctions,
-    AuctionStatus,
-    Bid,
-    BidResult,
-    Close,
-    Remove,
-    Start,
-    Status,
-)
+from paxos_twisted.apps.auction.operations import AuctionOp, AuctionResult, Auctions, Bid, Close, Remove, Start, Status
+from paxos_twisted.apps.auction.state_machine import AuctionEvent, AuctionList, AuctionStatus, BidResult
 from paxos_twisted.apps.chat.cli import ChatCli, ChatWorkload, format_message, generate_body
 from paxos_twisted.apps.chat.model import ChatModel
-from paxos_twisted.apps.chat.state_machine import (
-    ChatError,
-    ChatResult,
-    History,
-    Message,
-    Page,
-    Post,
-    Posted,
-    RoomList,
-    Rooms,
-    RoomSummary,
-)
-from paxos_twisted.apps.chat.state_machine import Remove as RemoveRoom
+from paxos_twisted.apps.chat.operations import ChatResult, History, Post, Rooms
+from paxos_twisted.apps.chat.operations import Remove as RemoveRoom
+from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, Posted, RoomList, RoomSummary
 from paxos_twisted.apps.cli import InputError
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted_client.cli.auction_screen import Countdown
@@ -58,7 +36,7 @@ from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.cli.manual_mode import format_toolbar
 from paxos_twisted_client.cli.terminal import print_line
 
-MESSAGE = Message(bytes(16), 1_700_000_000_000, "ann", "hello")
+MESSAGE = ChatMessage(bytes(16), 1_700_000_000_000, "ann", "hello")
 STATUS = AuctionStatus("vase", 1, True, 120, "ann", True, 3, 1_700_000_000_000, 1_700_000_045_000, 0, 30_500)
 CLOSED_STATUS = msgspec.structs.replace(STATUS, is_live=False, ended=1_700_000_045_000, remaining_ms=None)
 
@@ -116,7 +94,7 @@ def test_invalid_chat_command_is_rejected(tokens: tuple[str, ...], message: str)
         (Posted(4), "message 4", True),
         (Page(0, (), 0, 0), "no messages", True),
         (RoomList((), True), "no rooms", True),
-        (ChatError("new"), "rejected: new", False),
+        (Declined("new", "try later"), "rejected: try later", False),
     ],
 )
 def test_chat_result_formatting(result: ChatResult, text: str, succeeded: bool) -> None:
@@ -153,7 +131,12 @@ def test_workload_is_reproducible_except_for_ids() -> None:
 def test_checker_decodes_chat_history(op: Any) -> None:
     app_cli, model = ChatCli(), ChatModel()
     assert model.decode_op(json.dumps(app_cli.op_to_json(op)).encode()) == op
-    for result in (Posted(4), Page(0, (MESSAGE,), 0, 1), RoomList((RoomSummary("a", 0, 1, 5),), True), ChatError("no")):
+    for result in (
+        Posted(4),
+        Page(0, (MESSAGE,), 0, 1),
+        RoomList((RoomSummary("a", 0, 1, 5),), True),
+        Declined("no", ""),
+    ):
         assert model.decode_result(json.dumps(app_cli.result_to_json(result)).encode()) == result
 
 
@@ -194,7 +177,7 @@ def test_invalid_auction_command_is_rejected(tokens: tuple[str, ...], message: s
         (Bid("a", "ann", 5), BidResult("success", 5, "ann", True), "success: 5 is the highest bid", True),
         (Bid("a", "ann", 5), BidResult("fail", 9, "", True, "low"), "fail: 5 is not above the highest bid, 9", False),
         (Bid("a", "ann", 5), BidResult("fail", 9, "", False, "over"), "fail: auction 'a' is closed", False),
-        (Status("a"), AuctionError("unknown"), "rejected: auction 'a' does not exist", False),
+        (Status("a"), Declined("unknown", "auction 'a' does not exist"), "rejected: auction 'a' does not exist", False),
         (Auctions(), AuctionList((), True), "no auctions", True),
     ],
 )
@@ -215,7 +198,7 @@ def test_status_includes_all_required_fields() -> None:
 
 
 @pytest.mark.parametrize(
-    "op", [Start("a", 0), Bid("a", "b", 3), Status("a"), Close("a", 7), Auctions(), Remove("a")], ids=str
+    "op", [Start("a", 0), Bid("a", "b", 3), Status("a"), Close("a"), Auctions(), Remove("a")], ids=str
 )
 def test_checker_decodes_auction_history(op: AuctionOp) -> None:
     app_cli, model = AuctionCli(), AuctionModel()
@@ -225,7 +208,7 @@ def test_checker_decodes_auction_history(op: AuctionOp) -> None:
         STATUS,
         CLOSED_STATUS,
         AuctionList((STATUS,), True),
-        AuctionError("no"),
+        Declined("no", ""),
     ):
         assert model.decode_result(json.dumps(app_cli.result_to_json(result)).encode()) == result
 

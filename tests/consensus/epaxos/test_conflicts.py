@@ -15,7 +15,7 @@ from paxos_twisted.consensus.epaxos.interference import (
     merge_accesses,
 )
 from paxos_twisted.protocol.command import NOOP, Barrier, Command
-from paxos_twisted.statemachine.application import Application, Footprint
+from paxos_twisted.statemachine.state_machine import Footprint, StateMachine
 from tests.example_counts import scale_examples
 
 N = 3
@@ -68,7 +68,7 @@ def test_batch_interferes_if_any_command_does() -> None:
 
 
 def test_default_footprint_accesses_everything() -> None:
-    class DefaultApplication(Application):
+    class DefaultApplication(StateMachine):
         name, op_type, result_type = "unknown", int, int
         apply = tables = None  # type: ignore[assignment]
 

@@ -9,10 +9,11 @@ from hypothesis import strategies as st
 from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import Command
-from paxos_twisted.statemachine.application import Application
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
 from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
+from tests.apps.helpers import stamp
 
 FOR_EACH_WORKLOAD = pytest.mark.parametrize(
     "workload", [*map(Workload, APPLICATIONS)], ids=lambda workload: workload.name
@@ -36,8 +37,8 @@ def apply_random_requests(workload: Workload, seed: int, requests: int) -> tuple
             client = rng.randrange(5)
             seqs[client] += 1
             now_ms += rng.randrange(-100, 300)
-            op = application.stamp(workload.generate(rng.random, profile, client), now_ms)
-            command = Command(ClientId(client), -1, seqs[client], 1, op)
+            command = Command(ClientId(client), -1, seqs[client], 1, workload.generate(rng.random, profile, client))
+            command = stamp(command, now_ms) if application.uses_time else command
             sent.append(command)
         (result,) = state.apply(slot, [command])
         model.check(slot, command, result)
@@ -56,11 +57,11 @@ def test_generator_covers_all_operations(workload: Workload) -> None:
     rng = random.Random(1)
     application = workload.make_application()
     generated = {application.op_name(workload.generate(rng.random, WorkloadProfile(), 0)) for _ in range(500)}
-    assert generated == set(application.op_names) - {"unknown"}
+    assert generated == set(application.op_names) - {"unknown", "timer"}
 
 
 WITH_FOOTPRINT = [
-    name for name in BUILTIN_APPS if type(Workload(name).make_application()).footprint is not Application.footprint
+    name for name in BUILTIN_APPS if type(Workload(name).make_application()).footprint is not StateMachine.footprint
 ]
 
 

@@ -5,6 +5,7 @@ message that its sender sends, a pair of a node and a record that becomes durabl
 """
 
 import ast
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import cache
@@ -15,6 +16,7 @@ from typing import Any, get_args
 import pytest
 from msgspec.structs import replace
 
+from paxos_twisted.api import Application, command
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankResult
 from paxos_twisted.consensus.epaxos import messages as epaxos
@@ -36,9 +38,10 @@ from paxos_twisted.consensus.records import (
     VoteRecord,
 )
 from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotOffer
-from paxos_twisted.protocol.command import NOOP, KeyedCommand, MemberInfo, Reconfiguration, Rejection
+from paxos_twisted.protocol.command import NOOP, Command, KeyedCommand, MemberInfo, Reconfiguration, Rejection
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.reconfiguration import StartEpoch
+from paxos_twisted.statemachine.adapter import get_state_machine_class
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.storage.recovery import make_post_transition_result
 from paxos_twisted_lab import simulator
@@ -269,7 +272,22 @@ def check_keyed(slot: int, result: Any) -> call:
 
 SECOND_DEPOSIT = ("call", 2), ("ok 20", 2)
 
+
+class Stopwatch(Application):
+    name = "stopwatch"
+
+    @command
+    def press(self) -> int:
+        return time.time_ns()
+
+
+def press_stopwatch(model: ReferenceModel) -> None:
+    machine = get_state_machine_class(Stopwatch)()
+    ReferenceModel(machine).check(0, Command(7, -1, 1, 1, machine.client_operations["Press"]()), 0)
+
+
 MODEL: Triggers = {
+    r"determinism: .* uses time_ns\(\)": [press_stopwatch],
     "state-equality: a no-op": [call("check", 2, None, BankResult(1, 10))],
     "exactly-once: .* rejects a valid idempotency key": [check_keyed(2, Rejection("key-reused"))],
     "exactly-once: idempotency key": [check_keyed(2, BankResult(1, 30)), check_keyed(3, BankResult(1, 40))],
@@ -319,7 +337,7 @@ def reconfigure_to(node: int) -> Callable[[SimCluster], None]:
 
 def stamp_with_wrong_clock(cluster: SimCluster) -> None:
     clock = ClusterClock(lambda: 10**9, lambda: 0, 1)
-    InstrumentedProposerTime(Bank(), clock, Random(0), cluster.invariants, lambda: 0).stamp(make_command(1))
+    InstrumentedProposerTime(Bank(), clock, Random(0), cluster.invariants, lambda: 0).stamp(b"", make_command(1))
 
 
 def send(message: Any) -> Callable[[Any], None]:

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 
-from paxos_twisted.apps.chat.state_machine import History, Post
+from paxos_twisted.apps.chat.operations import History, Post
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.protocol.client import ANY_STALENESS

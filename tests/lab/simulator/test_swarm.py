@@ -262,6 +262,9 @@ FIXED_LIMITS = {
     "DISK_RESERVE_BYTES", "SNAPSHOT_FREE_BYTES_MIN",
     # Properties of links, on which the simulator scales the data instead.
     "BULK_BYTES_MIN", "REPLIES_MAX",
+    # Limits on what applications may declare, store and return.
+    "COST_MAX", "COUNTER_MAX", "DUE_OPERATIONS_MAX", "EVENT_BYTES_MAX", "NATIVE_COMMAND_BYTES_MAX",
+    "REJECTION_CHARACTERS_MAX", "TOPIC_CHARACTERS_MAX",
     # Limits on metrics and on features that random runs do not use.
     "SAMPLES_MAX", "USERS_MAX", "idempotency_keys", "idempotency_bytes",
     "idempotency_total_bytes", "PAPER_KEYS_MAX",

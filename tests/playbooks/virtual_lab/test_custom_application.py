@@ -18,8 +18,8 @@ COUNTER_V2 = """
 class DoublingCounter(Counter):
     version = 2
 
-    def apply(self, op, client):
-        return super().apply(Add(op.name, 2 * op.by) if isinstance(op, Add) else op, client)
+    def add(self, name: str, by: int = 1) -> int:
+        return super().add(name, 2 * by)
 """
 
 
@@ -28,7 +28,7 @@ def test_external_application_is_deployed_and_upgraded_under_load(run: Run, tmp_
     variables = ("-e", f"cluster_application=counter cluster_application_source={source}")
     add = "sudo -i paxosclient counter add visits 10"
     run(*playbook("deploy", "--skip-tags", "monitoring", *variables))
-    assert "value=10" in run("./paxoslab", "ssh", "monitor", add)
+    assert "10" in run("./paxoslab", "ssh", "monitor", add).splitlines()
     original = source.read_text()
     source.write_text(f"from paxos_twisted.api import Removed\n{original}")
     assert "Adapt counter to this release" in attempt_upgrade(run, *variables)
@@ -36,4 +36,4 @@ def test_external_application_is_deployed_and_upgraded_under_load(run: Run, tmp_
     assert "harmless_edits" in attempt_upgrade(run, *variables)
     source.write_text(original + COUNTER_V2)
     run(*playbook("upgrade", "-e", "upgrade_finalize=yes", *variables))
-    assert "value=30" in run("./paxoslab", "ssh", "monitor", add)
+    assert "30" in run("./paxoslab", "ssh", "monitor", add).splitlines()

@@ -9,8 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from paxos_twisted.api import Topics
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankResult
-from paxos_twisted.apps.chat.state_machine import Chat
+from paxos_twisted.apps.chat.state_machine import Chat, ChatMessage
 from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, KvOp, List, Put, Stored, Value
 from paxos_twisted.common.limits import (
     CHEAP_RESERVE_COST,
@@ -50,7 +51,9 @@ from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.clients.admission import DECODE_BYTES_PER_COST, FRAMES_PER_TURN_MAX, LEADER_WAIT_TIMEOUT_S
 from paxos_twisted.server.clients.availability import RETRY_AFTER_MS, DrainCause
 from paxos_twisted.server.clients.port import KEEPALIVE_INTERVAL_S
+from paxos_twisted.statemachine.adapter import get_state_machine_class
 from paxos_twisted.statemachine.users import hash_token, make_session_id
+from tests.apps.helpers import make_chat
 from tests.server.helpers import (
     NODE_1,
     NODE_2,
@@ -206,10 +209,11 @@ def test_user_is_limited_to_own_sessions_and_disconnected_on_deletion() -> None:
 @pytest.mark.parametrize(("is_current", "permissions"), [(True, ()), (True, ("all",)), (False, ())])
 def test_subscription_is_denied_only_from_current_state(is_current: bool, permissions: tuple[str, ...]) -> None:
     class PrivateChat(Chat):
-        def subscribe_permissions(self, topic: str) -> tuple[str]:
-            return (f"read {topic}",)
+        def __init__(self) -> None:
+            super().__init__()
+            self.messages = Topics("messages", ChatMessage, permissions="read {topic}", prefix="")
 
-    server = ServerHarness(PrivateChat())
+    server = ServerHarness(get_state_machine_class(PrivateChat)())
     server.clients.availability.start_barrier = lambda: lambda: is_current and server.clock.seconds() > 0.5
     server.clients.users.apply(UserChange("", 1, "set", "ann"))
     client = server.accept_client(Principal("demo", "user", "ann", 5))
@@ -839,7 +843,7 @@ def test_framing_error_after_queued_frames_closes_connection_later() -> None:
 
 
 def test_subscribe_requests_per_turn_are_bounded() -> None:
-    server = ServerHarness(application=Chat())
+    server = ServerHarness(application=make_chat())
     subscription_counts: list[int] = []
     server.on_flush = lambda: subscription_counts.append(server.metrics.subscriptions)
     for client_id in range(1, 101):
@@ -851,7 +855,7 @@ def test_subscribe_requests_per_turn_are_bounded() -> None:
 
 
 def test_removed_node_rejects_subscriptions() -> None:
-    server = ServerHarness(application=Chat())
+    server = ServerHarness(application=make_chat())
     server.clients.availability.is_removed = lambda: True
     client = server.accept_client()
     client.feed_frames(encode(Subscribe("hall", 0)))

@@ -9,16 +9,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
+from paxos_twisted.api import Declined
 from paxos_twisted.apps.chat.limits import CHAT_ROOM_MESSAGES_MAX
-from paxos_twisted.apps.chat.state_machine import Chat, ChatError, Message, Post, Posted
+from paxos_twisted.apps.chat.operations import Post
+from paxos_twisted.apps.chat.state_machine import ChatMessage, Posted
 from paxos_twisted.common.limits import (
     EVENTS_PER_FRAME_MAX,
     SUBSCRIPTION_BUFFER_BYTES,
     SUBSCRIPTIONS_PER_CONNECTION_MAX,
 )
-from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
+from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
-from paxos_twisted.protocol.command import Command, Rejection
 from paxos_twisted.server.clients.reply_delay import ReplyDelay
 from paxos_twisted.server.clients.subscriptions import (
     FRAMES_PER_TURN_MAX,
@@ -29,9 +30,10 @@ from paxos_twisted.statemachine.users import UserTable
 from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.core import subscription as client_subscription
 from paxos_twisted_client.core.subscription import PROBE_INTERVAL_S, Subscription
+from tests.apps.helpers import make_chat
 from tests.example_counts import scale_examples
 
-_decode_events = msgspec.msgpack.Decoder(Events[Message]).decode
+_decode_events = msgspec.msgpack.Decoder(Events[ChatMessage]).decode
 
 
 class FakeMetrics:
@@ -60,7 +62,7 @@ class FakeSubscriber:
     def on_no_leader(self) -> None:
         self.no_leader_count += 1
 
-    def drain(self) -> list[Events[Message]]:
+    def drain(self) -> list[Events[ChatMessage]]:
         frames, self.frames, self.buffered_bytes = self.frames, [], 0
         return [_decode_events(payload) for payload in frames]
 
@@ -69,22 +71,24 @@ class ChatReplica:
     """A chat state machine with a subscription manager."""
 
     def __init__(self) -> None:
-        self.chat = Chat()
+        self.chat = make_chat()
         self.flush_requests = 0
         self.leader = NodeId(1)
         self.metrics = FakeMetrics()
         self.subscriptions = SubscriptionManager(
-            self.chat, msgspec.msgpack.encode, self._schedule_flush, lambda: self.leader, self.metrics, UserTable()
+            self.chat.topics,
+            msgspec.msgpack.encode,
+            self._schedule_flush,
+            lambda: self.leader,
+            self.metrics,
+            UserTable(),
         )
 
     def _schedule_flush(self) -> None:
         self.flush_requests += 1
 
-    def apply(self, *ops: Post) -> None:
-        commands: list[Command[Any] | None] = [Command(ClientId(1), -1, 1, 1, op) for op in ops]
-        results = [self.chat.apply(op, 1) for op in ops]
-        if self.subscriptions.has_subscribers:
-            self.subscriptions.on_applied([*commands, None], [*results, None])
+    def apply(self, *ops: Post) -> list[Any]:
+        return [self.chat.apply(op, 1) for op in ops]
 
     def end_turn(self) -> None:
         """Deliver events until no further flush is requested."""
@@ -97,7 +101,7 @@ def post(number: int, room: str = "hall", size: int = 0) -> Post:
     return Post(room, number.to_bytes(16, "big"), "ann", f"message {number}".ljust(size, "."))
 
 
-def bodies(batches: list[Events[Message]]) -> list[str]:
+def bodies(batches: list[Events[ChatMessage]]) -> list[str]:
     return [event.body.rstrip(".") for events in batches for event in events.events]
 
 
@@ -284,7 +288,7 @@ def test_subscribers_at_same_position_share_encoding() -> None:
 
     node = ChatReplica()
     node.subscriptions = SubscriptionManager(
-        node.chat, encode, node._schedule_flush, lambda: node.leader, node.metrics, UserTable()
+        node.chat.topics, encode, node._schedule_flush, lambda: node.leader, node.metrics, UserTable()
     )
     subscribers = [FakeSubscriber() for _ in range(50)]
     for subscriber in subscribers:
@@ -292,7 +296,7 @@ def test_subscribers_at_same_position_share_encoding() -> None:
     encoded.clear()
     node.apply(post(0))
     node.subscriptions.push()
-    assert len(encoded) == 1
+    assert [type(message) for message in encoded].count(Events) == 1
     assert all(bodies(subscriber.drain())[-1:] == ["message 0"] for subscriber in subscribers)
 
 
@@ -343,39 +347,24 @@ def test_snapshot_install_wakes_subscriptions() -> None:
     node, subscriber = ChatReplica(), FakeSubscriber()
     subscribe(node, subscriber)
     subscriber.drain()
-    node.chat.apply(post(0), 1)
+    source = ChatReplica()
+    source.apply(post(0))
+    for table, contents in zip(node.chat.tables(), source.chat.tables(), strict=True):
+        table.replace_contents(contents)
     node.subscriptions.on_installed()
     node.subscriptions.push()
     assert bodies(subscriber.drain()) == ["message 0"]
 
 
-def test_rejections_and_noops_produce_no_events() -> None:
+def test_rejections_and_duplicates_produce_no_events() -> None:
     node, subscriber = ChatReplica(), FakeSubscriber()
-    subscribe(node, subscriber)
+    node.apply(post(0))
+    for topic in "hall", "\0":
+        subscribe(node, subscriber, topic=topic)
     subscriber.drain()
-    command: Command[Any] = Command(ClientId(1), -1, 1, 1, post(0))
-    node.subscriptions.on_applied([command, command, None], [Rejection("stale"), ChatError("full"), None])
+    assert [type(result) for result in node.apply(post(0), post(1, "\0"))] == [Posted, Declined]
     node.subscriptions.push()
     assert subscriber.drain() == []
-
-
-def test_failing_topic_does_not_affect_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    node, subscriber, other = ChatReplica(), FakeSubscriber(), FakeSubscriber()
-    subscribe(node, subscriber, topic="broken")
-    subscribe(node, other)
-    read_feed = node.chat.read_events
-
-    def broken(topic: str, start: int, limit: int) -> Any:
-        return {}["no topic"] if topic == "broken" else read_feed(topic, start, limit)
-
-    monkeypatch.setattr(node.chat, "read_events", broken)
-    monkeypatch.setattr(node.chat, "affected_topics", lambda op, result: {}["no topic"])
-    command: Command[Any] = Command(ClientId(1), -1, 1, 1, post(0))
-    with pytest.raises(KeyError):
-        node.subscriptions.on_applied([command], [node.chat.apply(command.op, 1)])
-    with pytest.raises(KeyError):
-        node.subscriptions.push()
-    assert bodies(other.drain()) == ["message 0"]
 
 
 # Server and client together
@@ -401,13 +390,13 @@ class FakePool:
 
     def __init__(self) -> None:
         self.current: FakeConnection | None = None
-        self.subscriptions: dict[str, Subscription] = {}
+        self.subscriptions: dict[int, Subscription] = {}
 
     def subscribe(self, clock: Any, topic: str, start: int, *callbacks: Any) -> Subscription:
         route: Any = self
         io, subscriber = make_reactor_io(clock, now_ns=lambda: 0), client_subscription.Subscriber(*callbacks)
-        self.subscriptions[topic] = Subscription(route, io, topic, start, subscriber, self.subscriptions.pop)
-        return self.subscriptions[topic]
+        self.subscriptions[0] = Subscription(route, io, Subscribe(topic, start), subscriber, self.subscriptions.pop)
+        return self.subscriptions[0]
 
 
 @given(seed=st.integers(0, 2**32))

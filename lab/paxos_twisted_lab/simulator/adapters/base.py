@@ -6,7 +6,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted_lab.simulator.invariants import Invariants
 from paxos_twisted_lab.simulator.model import ReferenceModel
 
@@ -31,7 +31,7 @@ class EngineAdapter(ABC, Generic[EngineT, SettingsT]):
 
     @abstractmethod
     def make_invariants(
-        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: SettingsT
+        self, nodes: Sequence[NodeId], model: ReferenceModel, application: StateMachine, settings: SettingsT
     ) -> Invariants:
         """Create the invariant checker for a cluster, given a fresh instance of its `application`."""
 

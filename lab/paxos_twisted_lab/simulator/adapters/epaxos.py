@@ -56,12 +56,12 @@ from paxos_twisted.protocol.command import (
     Command,
     InternalCommand,
     KeyedCommand,
-    make_request_type,
+    make_entry_type,
     split_run,
     wrap_in_array,
 )
-from paxos_twisted.statemachine.application import Application, Footprint
 from paxos_twisted.statemachine.replicated_state import ENGINE_STATE_ID
+from paxos_twisted.statemachine.state_machine import Footprint, StateMachine
 from paxos_twisted.statemachine.users import extract_user_id
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
@@ -147,7 +147,7 @@ class EPaxosInvariants(PartialOrderInvariants):
 
     exempt_messages = frozenset({FetchCommits, HeartbeatReply, Preempted})
 
-    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application) -> None:
+    def __init__(self, nodes: Sequence[NodeId], model: ReferenceModel, application: StateMachine) -> None:
         super().__init__(nodes, model, application.footprint)
         self.fast_quorum_size = fast_quorum(len(nodes))
         self.initial_proposals: dict[InstanceId, InitialProposal] = {}
@@ -170,7 +170,7 @@ class EPaxosInvariants(PartialOrderInvariants):
         """The number of committed instances that contain each `(client, seq)` request."""
         self._accesses: dict[InstanceId, ReferenceAccess] = {}
         self._by_key: dict[Any, list[InstanceId]] = {}
-        command_type = make_request_type(application.op_type)
+        command_type = make_entry_type(application.op_type)
         self._decode: Callable[[bytes], list[Any]] = msgspec.msgpack.Decoder(
             list[command_type | InternalCommand | None]  # type: ignore[valid-type]
         ).decode
@@ -626,7 +626,7 @@ class EPaxosAdapter(EngineAdapter[EPaxos, Settings]):
     has_leader = False
 
     def make_invariants(
-        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: Settings
+        self, nodes: Sequence[NodeId], model: ReferenceModel, application: StateMachine, settings: Settings
     ) -> EPaxosInvariants:
         """Create the EPaxos invariant checker."""
         return EPaxosInvariants(nodes, model, application)

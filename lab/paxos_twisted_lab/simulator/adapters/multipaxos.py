@@ -32,7 +32,7 @@ from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.records import PromiseRecord, Record, VoteRecord
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.protocol.command import split_run
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.invariants import (
     ROUND,
@@ -352,7 +352,7 @@ class MultiPaxosAdapter(EngineAdapter[MultiPaxos, Settings]):
     proposal_kinds = ("Accept",)
 
     def make_invariants(
-        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: Settings
+        self, nodes: Sequence[NodeId], model: ReferenceModel, application: StateMachine, settings: Settings
     ) -> MultiPaxosInvariants:
         """Create the Multi-Paxos invariant checker."""
         return MultiPaxosInvariants(nodes, model)

@@ -14,7 +14,7 @@ import msgspec
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
 from paxos_twisted.protocol.command import Command, InternalCommand
-from paxos_twisted.statemachine.application import Footprint
+from paxos_twisted.statemachine.state_machine import Footprint
 from paxos_twisted.statemachine.table import ShardedTable
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, NodeView
 from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel

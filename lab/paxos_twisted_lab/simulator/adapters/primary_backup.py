@@ -47,7 +47,7 @@ from paxos_twisted.consensus.records import (
 )
 from paxos_twisted.protocol.client import Reply
 from paxos_twisted.protocol.command import split_run
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.adapters.multipaxos import SETTINGS as VIEW_SETTINGS
@@ -440,7 +440,7 @@ class PrimaryBackupAdapter(EngineAdapter[PrimaryBackup, Settings]):
     proposal_kinds = ("Update",)
 
     def make_invariants(
-        self, nodes: Sequence[NodeId], model: ReferenceModel, application: Application, settings: Settings
+        self, nodes: Sequence[NodeId], model: ReferenceModel, application: StateMachine, settings: Settings
     ) -> PrimaryBackupInvariants:
         """Create the primary-backup invariant checker."""
         return PrimaryBackupInvariants(nodes, model, settings.mode)

@@ -3,7 +3,8 @@
 from types import UnionType
 from typing import Any
 
-from paxos_twisted.apps.auction.state_machine import Bid, BidResult
+from paxos_twisted.apps.auction.operations import Bid
+from paxos_twisted.apps.auction.state_machine import BidResult
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.base_replica import ADU_PERSIST_IDLE_MS
 from paxos_twisted.consensus.catch_up import CatchUpReply

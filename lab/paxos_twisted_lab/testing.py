@@ -1,0 +1,228 @@
+"""A cluster for an application's own tests. It runs in the test's process, and in virtual time.
+
+The nodes and the client are the production code, on the simulator's network and disks. See `docs/new-application.md`.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import product
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
+
+from paxos_twisted.api import Application
+from paxos_twisted.apps.registry import App, load_class
+from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.statemachine.adapter import get_state_machine_class
+from paxos_twisted.statemachine.methods import find_previous_version
+from paxos_twisted.statemachine.state_machine import StateMachine
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS
+from paxos_twisted_client.adapters.blocking import BlockingRunner
+from paxos_twisted_client.adapters.twisted import make_reactor_io
+from paxos_twisted_client.client import Client
+from paxos_twisted_client.core.executor import Call, RequestExecutor
+from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.exceptions import make_rejection
+from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, Workload
+from paxos_twisted_lab.simulator.clients import dial
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.spec import ClusterSpec
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+WAIT_MS: Final = 30_000
+"""Virtual time for which a test waits for an event or a leader."""
+
+SETTLE_MS: Final = 300
+"""Virtual time in which a healthy cluster polls its timers and applies them."""
+
+
+class Cluster:
+    """A running test cluster. Use `cluster` to create one. Its nodes are numbered from 1."""
+
+    def __init__(self, app: App, simulation: SimCluster) -> None:
+        self._app = app
+        self._simulation = simulation
+        self._client_count = 0
+        self._wait_until(simulation.is_serving)
+        self._client = self.connect()
+
+    def call(self, method: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a command or query as the operator. See `Client.call`."""
+        return self._client.call(method, *args, **kwargs)
+
+    def subscribe(self, topic: str, start: int = 0) -> Iterator[tuple[int, Any]]:
+        """Iterate over a topic as the operator. Waiting for an event advances the time, by at most 30 seconds."""
+        return self._client.subscribe(topic, start, incarnation=self._client.incarnation)
+
+    def connect(self, user: str = "", permissions: tuple[str, ...] = (ALL_PERMISSIONS,)) -> Client[BlockingRunner]:
+        """Open another blocking client.
+
+        Args:
+            user: The name of a user to create and to authenticate as. The default is the operator.
+            permissions: That user's permissions.
+        """
+        simulation, env = self._simulation, self._simulation.env
+        if user:
+            simulation.operator.change_users("set", user, permissions)
+            self._wait_until(lambda: simulation.model.has_user(user))
+            simulation.run(SETTLE_MS)
+        self._client_count += 1
+        io = make_reactor_io(
+            cast(Any, env.clock),
+            rng=env.make_rng(f"test client {self._client_count}"),
+            now_ns=env.clock.now_ns,
+            endpoint=dial(env, -self._client_count, user),
+        )
+        addresses = [parse_address(address) for address in env.spec.addresses.values()]
+        pool = Pool(addresses, cluster=env.spec.name, application=self._app, io=io)
+        return Client(_SimulatedRunner(pool, simulation), pool.codec, pool.incarnations)
+
+    # Time
+
+    @property
+    def now_ms(self) -> int:
+        """The cluster's time in Unix milliseconds. Each call takes a few milliseconds."""
+        return self._simulation.unix_ms
+
+    def advance(self, seconds: float) -> None:
+        """Let time pass, and run the timers that become due. Idle time is skipped, so it costs nothing.
+
+        Args:
+            seconds: The duration.
+        """
+        simulation, end_ms = self._simulation, self.now_ms + round(seconds * 1000)
+        while (remaining_ms := end_ms - self.now_ms) > 0:
+            simulation.scheduler.events = 0
+            simulation.run(min(remaining_ms, SETTLE_MS))
+            if self._is_available():
+                simulation.skip_to_timer(end_ms - SETTLE_MS - self.now_ms)
+
+    def _is_available(self) -> bool:
+        """Return whether the cluster is available, so that time can be skipped up to the next timer."""
+        simulation = self._simulation
+        drivers = [simulation.nodes[node].driver for node in simulation.get_live_nodes()]
+        return any(driver is not None and not driver.not_ready_reason for driver in drivers)
+
+    # Faults and upgrades
+
+    @property
+    def leader(self) -> int:
+        """The leader, after waiting for an election if necessary. With EPaxos, this is any running node."""
+        simulation = self._simulation
+        if not simulation.adapter.has_leader:
+            return simulation.get_live_nodes()[0]
+        simulation.scheduler.events = 0
+        return simulation.wait_for_leader(WAIT_MS)
+
+    def kill(self, *nodes: int) -> None:
+        """Kill nodes. They keep their data."""
+        for node in nodes:
+            self._simulation.kill(NodeId(node))
+
+    def kill_leader(self) -> int:
+        """Kill the leader, and return its ID."""
+        self.kill(leader := self.leader)
+        return leader
+
+    def restart(self, *nodes: int) -> None:
+        """Start killed nodes, which recover from their disks."""
+        for node in nodes:
+            self._simulation.restart(NodeId(node))
+
+    def partition(self, *nodes: int) -> None:
+        """Cut the links between some nodes and all others. Clients can still reach every node."""
+        for inside, outside in product(nodes, sorted({*self._simulation.ids} - {*nodes})):
+            self._simulation.cut_both(NodeId(inside), outside)
+
+    def heal(self) -> None:
+        """Restore all links, and start all killed nodes."""
+        self._simulation.heal_all()
+
+    def upgrade(self) -> None:
+        """Restart the nodes one at a time with the newest version of the application, and finalize the upgrade."""
+        simulation = self._simulation
+        for host in simulation.nodes.values():
+            host.change_version(NEXT_FORMAT)
+            simulation.run(SETTLE_MS)
+            self._wait_until(simulation.is_serving)
+        epoch = simulation.membership.epoch + 1
+        simulation.operator.set_members(simulation.ids, NEXT_FORMAT)
+        self._wait_until(lambda: all(host.epoch == epoch for host in simulation.nodes.values()))
+
+    def _wait_until(self, condition: Callable[[], bool]) -> None:
+        self._simulation.scheduler.events = 0
+        self._simulation.run_until(condition, WAIT_MS, "the cluster is available")
+
+
+@contextmanager
+def cluster(
+    application: type[Application],
+    *,
+    nodes: int = 3,
+    engine: str = "multipaxos",
+    version: int | None = None,
+    seed: int = 0,
+) -> Iterator[Cluster]:
+    """Run a cluster for the duration of a test. At the end, heal all faults and check that the replicas agree.
+
+    An exception in the application fails the test with its traceback, and so does a use of the clock or of `random`.
+
+    Args:
+        application: The application's class.
+        nodes: The number of nodes.
+        engine: "multipaxos", "epaxos" or "primary-backup".
+        version: An earlier version of the application to run until `Cluster.upgrade` is called.
+        seed: The seed of the simulated delays. A test runs in the same way each time.
+
+    Yields:
+        The cluster, which is ready to serve.
+    """
+    app = load_class(application)
+    first: type[Application] | None = application
+    while first is not None and version not in (None, first.version):
+        first = find_previous_version(first)
+    if first is None:
+        raise ValueError(f"{application.__name__} has no base class with version {version}")
+    spec = ClusterSpec(
+        nodes=nodes, engine=engine, application=_UpgradableWorkload(app, first), self_check_interval=1000
+    )
+    simulation = SimCluster(seed, spec)
+    simulation.start()
+    yield Cluster(app, simulation)
+    simulation.scheduler.events = 0
+    simulation.finish(is_probed=False)
+
+
+class _UpgradableWorkload(Workload):
+    """An application whose newest version arrives with the simulator's next release."""
+
+    def __init__(self, app: App, first: type[Application]) -> None:
+        super().__init__(app)
+        self._first = get_state_machine_class(first)
+
+    def make_application(self, version: int = NEXT_FORMAT) -> StateMachine:
+        application = super().make_application() if version >= NEXT_FORMAT else self._first()
+        application.name = self.name
+        return application
+
+
+class _SimulatedRunner(BlockingRunner):
+    """A runner that advances the simulation instead of blocking."""
+
+    def __init__(self, pool: Pool, simulation: SimCluster) -> None:
+        self._executor = RequestExecutor(pool)
+        self._scheduler = simulation.scheduler
+
+    async def perform(self, call: Call) -> None:
+        scheduler = self._scheduler
+        end_ms = scheduler.now_ms + WAIT_MS + round(1000 * (call.timeout_s or 0))
+        self._executor.start(call, self._executor.pool.now_ns())
+        while not call.is_done and scheduler.step(end_ms):
+            pass
+        if not call.is_done:
+            self._executor.cancel(call)
+            raise make_rejection("timeout", f"no event within {WAIT_MS // 1000} s")
+
+    def close(self) -> None:
+        self._executor.close()

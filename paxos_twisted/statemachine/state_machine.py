@@ -1,0 +1,398 @@
+"""The interface through which a node runs an application.
+
+The bank, key-value and etcd applications implement it directly. For the others, it is derived from an `Application`.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, ClassVar, NamedTuple, get_args
+
+from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
+from paxos_twisted.common.principal import OPERATOR
+from paxos_twisted.statemachine.failures import ApplicationFailed
+from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.topics import TopicDirectory
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS, UserTable
+
+
+class Footprint(NamedTuple):
+    """The keys that an operation accesses.
+
+    If the order of two operations matters, their footprints must share a key that at least one of them writes.
+    """
+
+    keys: tuple[int | str, ...] = ()
+    writes: bool = True
+    """Whether the operation may write the keys, as opposed to only reading them."""
+    everything: bool = False
+    """Whether the operation accesses all keys, including those not listed."""
+
+
+class MetricSpec(NamedTuple):
+    """The declaration of a Prometheus metric derived from the application state."""
+
+    name: str
+    """Metric name, such as "chat_rooms". A name ending in "_total" is a counter; any other is a gauge."""
+    description: str
+    label: str = ""
+    """Label name, or "" for an unlabeled metric. A labeled metric has one sample for each of `values`."""
+    values: tuple[str, ...] = ()
+
+
+class StateMachine(ABC):
+    """Base class of deterministic state machines.
+
+    The same operations in the same order must produce the same state and results on every replica. `apply` may
+    therefore depend only on its arguments and the tables. It must not use clocks, randomness, set iteration order,
+    floating point, or behavior that varies between Python versions (`repr`, `str.isprintable`, `casefold`).
+
+    Report expected failures as results with error codes, and leave messages to the client. An exception is treated as a
+    bug: every replica rolls the operation back (see `Table`) and rejects it.
+
+    Subclasses must set `op_type` and `result_type`, and implement `apply`. Everything else has a default.
+    """
+
+    name: str
+    """The name in the cluster configuration, such as "bank" or "kv". A custom application is named after its file."""
+
+    op_type: Any
+    """The type of `Command.op`: a msgspec struct or a tagged union of structs, without sets."""
+
+    has_nested_operations: ClassVar[bool] = False
+    """Whether an operation may be nested arbitrarily deep, so that nodes must check its depth before proposing it."""
+
+    result_type: Any
+    """The type returned by `apply`. Results must match it exactly, because a snapshot restores them as that type."""
+
+    version: ClassVar[int] = 1
+    harmless_edits: ClassVar[Mapping[str, str]] = {}
+    definition: ClassVar[type | None] = None
+    """The `Application` from which this class is derived, if any. It also documents the previous two attributes."""
+
+    on_failure: Callable[[ApplicationFailed], object] = staticmethod(lambda failure: None)
+    """Receives the exceptions that the state machine has handled itself."""
+
+    format: int = LATEST_FORMAT
+    """The cluster format version. See `paxos_twisted.common.format_version`.
+
+    Built-in applications make changed behavior conditional on this value. Custom applications use `version`.
+    """
+
+    @abstractmethod
+    def apply(self, op: Any, client: int) -> Any:
+        """Execute one operation.
+
+        Args:
+            op: An instance of `op_type`.
+            client: The ID of the session that sent it.
+
+        Returns:
+            An instance of `result_type`, never None.
+        """
+
+    def tables(self) -> Iterable[Table[Any, Any]]:
+        """Return the tables that make up the entire replicated state, always in the same order.
+
+        The default is every `Table` attribute, in the order in which `__init__` assigns them. Snapshots identify
+        tables by position, so a new version of an application must add its tables at the end.
+        """
+        return [value for value in vars(self).values() if isinstance(value, Table)]
+
+    def rebuild_indexes(self) -> None:
+        """Recompute derived data after a snapshot was installed or an operation was rolled back.
+
+        The outcome must be the same as if the current rows had been written by `apply`.
+        """
+        return
+
+    def on_recovery(self, time_ms: int) -> None:
+        """Adjust the tables after a restore, import or forced recovery, which may have lost acknowledged writes.
+
+        Use this to advance counters whose values must never be issued twice, such as fencing tokens. It runs before
+        the first operation of the new incarnation, and must be deterministic. An exception stops the node.
+
+        Args:
+            time_ms: The Unix time of the recovery. It is the same on all replicas, and differs each time that a backup
+                is restored.
+        """
+        return
+
+    def on_import(self) -> None:
+        """Adjust rows that were imported from JSON Lines. An export has no users, so their IDs will be reused."""
+        return
+
+    @property
+    def client_operations(self) -> Mapping[str, Any]:
+        """The operation types that command lines and generators use, by their name in CamelCase."""
+        return {struct.__name__: struct for struct in get_union_members(self.op_type)}
+
+    def op_name(self, op: Any) -> str:
+        """Return the name of `op` for metrics and histories, such as "deposit".
+
+        Args:
+            op: An instance of `op_type`.
+
+        Returns:
+            One of `op_names`. The default is the lowercase class name.
+        """
+        return type(op).__name__.lower()
+
+    def describe(self, op: Any) -> str:
+        """Describe an operation for display.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            Text such as "deposit 50 into account 17", or "" to use the command-line syntax.
+        """
+        return ""
+
+    @property
+    def op_names(self) -> tuple[str, ...]:
+        """All names that `op_name` can return."""
+        return tuple(struct.__name__.lower() for struct in get_union_members(self.op_type))
+
+    def outcome(self, result: Any) -> str:
+        """Classify a result for metrics.
+
+        Args:
+            result: A value returned by `apply`.
+
+        Returns:
+            "ok" if the operation succeeded, or "rejected" if the application declined it.
+        """
+        return "ok"
+
+    def retain_result(self, result: Any) -> Any:
+        """Return the value to store for retries of a write. Override this if write results can be large.
+
+        Args:
+            result: A value returned by `apply`, which is the reply to the first attempt.
+
+        Returns:
+            An instance of `result_type` of at most a few hundred bytes. The default is `result`.
+        """
+        return result
+
+    # Permissions. The operator has all permissions; `paxosctl user list` shows those of other users.
+
+    def required_permissions(self, op: Any) -> Sequence[str]:
+        """Return the permissions needed to execute `op`. They must not depend on the state.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            Permissions that are all required. If there are none, any user may execute it. The default is
+            `ALL_PERMISSIONS`.
+        """
+        return (ALL_PERMISSIONS,)
+
+    get_user_name: Callable[[int], str] = staticmethod(lambda user_id: OPERATOR)
+    """Returns the name of a user ID."""
+
+    def attach_users(self, users: UserTable) -> None:
+        """Receive the user table, with which `apply` can check permissions that depend on the state.
+
+        Args:
+            users: The replicated users. The application must not modify them.
+        """
+        return
+
+    def result_permissions(self, op: Any) -> Sequence[str]:
+        """Return the permissions needed to see the full result of `op`.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            Permissions that are all required. A user who lacks one gets the result from `redact`. The default is empty.
+        """
+        return ()
+
+    def redact(self, op: Any, result: Any) -> Any:
+        """Remove the parts of a result that require `result_permissions`.
+
+        Args:
+            op: The operation.
+            result: Its full result.
+
+        Returns:
+            The instance of `result_type` to send instead.
+        """
+        return result
+
+    # Admission control. Batches are limited by the total cost of their operations.
+
+    def cost(self, op: Any) -> int:
+        """Estimate the worst-case cost of `op` and its reply, for admission control.
+
+        This is called several times per command. It must be fast and depend only on `op`.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            The cost as a multiple of a typical command (about 10 µs). The default is 1.
+        """
+        return 1
+
+    extra_cost: int = 0
+    """A local running total, to which `apply` adds work that `cost` cannot predict because it depends on the state.
+
+    The node defers further operations to the next reactor turn once this has used up the turn's budget.
+    """
+
+    def has_variable_cost(self, op: Any) -> bool:
+        """Return whether `op` can add so much to `extra_cost` that the node must check it before the next command.
+
+        This is used only if `cost` is overridden.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            False by default.
+        """
+        return False
+
+    # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
+
+    has_exact_quota: ClassVar[bool] = False
+    """Whether the state quota is checked before every operation instead of periodically.
+
+    Set this if single operations can add megabytes. It needs `requires_leader` and a `size` that takes constant time.
+    """
+
+    def may_grow_state(self, op: Any) -> bool:
+        """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot.
+
+        Args:
+            op: An instance of `op_type`.
+
+        Returns:
+            By default, True unless the type of `op` is in `read_types`.
+        """
+        return type(op) not in self.read_types
+
+    def would_grow_state(self, op: Any) -> bool:
+        """Return whether `op` would grow the current state.
+
+        This is called only when a quota is exhausted. It may read the tables but must not modify them.
+
+        Args:
+            op: An instance of `op_type`.
+
+        Returns:
+            The result of `may_grow_state` by default.
+        """
+        return self.may_grow_state(op)
+
+    def size(self) -> int:
+        """Return the accounted size of the state in bytes, for quota enforcement.
+
+        It must depend only on the rows. It is called periodically and should take no more than about 0.1 ms.
+        """
+        return ROW_OVERHEAD_BYTES * sum(map(len, self.tables()))
+
+    # Interference. Leaderless engines order two commands only if their footprints conflict.
+
+    requires_leader: ClassVar[bool] = False
+    """Whether configurations with a leaderless engine are rejected."""
+
+    def footprint(self, op: Any) -> Footprint:
+        """Return the keys that `op` may read or write. They must not depend on the state.
+
+        Overestimating is safe. Operations that write the same row must share a key, even if they commute.
+
+        Args:
+            op: The operation.
+
+        Returns:
+            The footprint. The default conflicts with every other operation.
+        """
+        return Footprint(everything=True)
+
+    # Reads. They can bypass the log (see `paxos_twisted.replica.reads`), and must not write to any table.
+
+    read_types: tuple[type, ...] = ()
+    """The read-only operation types.
+
+    Their results can be large, so they are not cached even when a read goes through the log. A retry is executed again.
+    This is still linearizable, because a client retries only if it has not seen the first result.
+    """
+
+    def is_read(self, op: Any) -> bool:
+        """Return whether `op` is read-only.
+
+        Args:
+            op: An instance of `op_type`.
+
+        Returns:
+            Whether the type of `op` is in `read_types`.
+        """
+        return type(op) in self.read_types
+
+    # Time. Applications never read a clock; the proposing node writes the time into the log entry.
+
+    uses_time: bool = False
+    """Whether commands carry a timestamp. See `TimedCommand`."""
+
+    time_ms: int = 0
+    """The Unix time of the operation that is being applied, if `uses_time` is set."""
+
+    has_deadlines: bool = False
+    """Whether nodes should poll `due_operations`."""
+
+    def due_operations(self, now_ms: int) -> Sequence[Any]:
+        """Return the operations whose deadline has passed, for the node to propose.
+
+        This is called at most every 100 ms and sees only the applied state. An operation may be proposed repeatedly or
+        by several nodes, so it must be idempotent.
+
+        Args:
+            now_ms: The cluster time in Unix milliseconds.
+
+        Returns:
+            Hashable instances of `op_type`.
+        """
+        return ()
+
+    local_clock: Callable[[], float] = staticmethod(lambda: 0.0)
+    """The node's monotonic clock in seconds, for timers behind `due_operations`. Writes must not depend on it."""
+
+    def on_outage(self) -> None:
+        """Restart timers that are based on `local_clock`, because clients may have been unable to write.
+
+        A node with a leader-based engine calls this at startup, when the leader changes, and on every tick while it is
+        out of contact with a quorum. It must be fast and must not modify the tables.
+        """
+        return
+
+    # Metrics. To bound cardinality, never use client-supplied values as labels.
+
+    metrics: tuple[MetricSpec, ...] = ()
+    """The metrics that the application exports."""
+
+    def collect_metrics(self) -> Sequence[float | Mapping[str, int]]:
+        """Return the current metric values. This runs on every scrape and must be fast for any state size.
+
+        Returns:
+            One entry for each of `metrics`, in order: a number, or a mapping from label value to number.
+        """
+        return ()
+
+    topics: TopicDirectory | None = None
+    """The topics to which clients can subscribe, or None if there are none."""
+
+
+def get_union_members(union_type: Any) -> tuple[type[Any], ...]:
+    """Return the members of a union type, or a one-element tuple for any other type."""
+    return get_args(union_type) or (union_type,)
+
+
+def get_cost_function(application: StateMachine) -> Callable[[Any], int] | None:
+    """Return the application's `cost` method, or None if it is not overridden and every cost is 1."""
+    return application.cost if type(application).cost is not StateMachine.cost else None

@@ -1,0 +1,204 @@
+"""Topics: replicated, bounded lists of events to which clients can subscribe."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, Generic, TypeVar, overload
+
+import msgspec
+
+from paxos_twisted.common.limits import EVENT_BYTES_MAX, TOPIC_CHARACTERS_MAX
+from paxos_twisted.statemachine.row_validation import InvalidRow, are_valid_counters
+from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.table_schema import check_row_types, make_normalizer
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS
+
+Event = TypeVar("Event")
+
+_encode = msgspec.msgpack.Encoder().encode
+
+_HORIZON: Final = 0
+"""The key of the only row in the table of the first unused position."""
+
+
+class Topics(Generic[Event]):
+    """A family of topics, such as one for each user. `family[name]` is a `Topic`, which needs no creation.
+
+    Args:
+        name: A name that is unique among the application's tables and topics.
+        event_type: The type of the events, with the same restrictions as a table's rows.
+        keep: The number of events that each topic retains.
+        permissions: What a subscriber needs, as for `command`. "{topic}" stands for the topic's full name.
+        prefix: What clients put before a topic's name. The default is `name` and a slash.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        event_type: type[Event],
+        *,
+        keep: int = 1000,
+        permissions: str | Sequence[str] = ALL_PERMISSIONS,
+        prefix: str | None = None,
+    ) -> None:
+        if type(keep) is not int or keep < 1:
+            raise TypeError(f"topic {name!r} must keep at least one event, got {keep!r}")
+        check_row_types(name, str, event_type)
+        self.prefix = f"{name}/" if prefix is None else prefix
+        self.keep = keep
+        self.permissions = (permissions,) if isinstance(permissions, str) else tuple(permissions)
+        self.decode_event: Callable[[Any], Event] = msgspec.msgpack.Decoder(event_type).decode
+        self.normalize = make_normalizer(event_type)
+        self.on_publish: Callable[[str], object] = lambda topic: None
+        self.events: Table[tuple[str, int], Event] = Table(name, tuple[str, int], event_type, validate=False)
+        self.ranges = Table(f"{name}.ranges", str, tuple[int, int], validate=False)
+        """The positions of the oldest and of the next event of each topic."""
+        self.horizon = Table(f"{name}.horizon", int, int, shared=True, validate=False)
+        """The first position of a new topic."""
+
+    def __getitem__(self, name: str) -> "Topic[Event]":
+        topic: Topic[Event] = object.__new__(Topic)
+        topic.family, topic.name = self, f"{self.prefix}{name}"
+        return topic
+
+    def __iter__(self) -> Iterator[str]:
+        """Iterate over the names of the topics to which something was published."""
+        return (name.removeprefix(self.prefix) for name in self.ranges)
+
+    def __delitem__(self, name: str) -> None:
+        """Delete a topic. Its positions are not reused, so that subscribers cannot mistake new events for old ones."""
+        topic = self[name]
+        self.events.scope.check_all(self.events)
+        if positions := self.ranges.pop(topic.name, None):
+            self.events.delete_range((topic.name, positions[0]), (topic.name, positions[1]))
+            self.horizon[_HORIZON] = max(self.horizon.get(_HORIZON, 0), positions[1])
+
+    def find_invalid_rows(self) -> Iterator[InvalidRow]:
+        """Yield the imported rows that contradict each other."""
+        for name, (oldest, end) in self.ranges.items():
+            if not (are_valid_counters(oldest) and 0 <= end - oldest <= self.keep):
+                yield self.ranges, name, f"the position range must span 0 to {self.keep} events"
+            keys = [(name, position) for position in range(oldest, end)]
+            yield from ((self.events, key, "the event is missing") for key in keys if key not in self.events)
+        for (name, position), event in self.events.items():
+            if position not in range(*self.ranges.get(name, (0, 0))) or len(_encode(event)) > EVENT_BYTES_MAX:
+                yield self.events, (name, position), "the event is too large, or not in its topic's retained range"
+        for key, position in self.horizon.items():
+            if key != _HORIZON or not are_valid_counters(position):
+                yield self.horizon, key, f"expected a single row with key {_HORIZON} and a valid position"
+
+
+class Topic(Generic[Event]):
+    """A replicated list of events with consecutive positions. Subscribers receive each one once and in order.
+
+    Args:
+        name: The name to which clients subscribe. It must be unique among the application's tables and topics.
+        event_type: The type of the events, with the same restrictions as a table's rows.
+        keep: The number of events to retain. A subscriber that falls further behind sees a gap in the positions.
+        permissions: What a subscriber needs, as for `command`.
+    """
+
+    __slots__ = ("family", "name")
+
+    @overload
+    def __init__(
+        self, name: str, event_type: type[Event], *, keep: int = ..., permissions: str | Sequence[str] = ...
+    ) -> None: ...
+    @overload
+    def __init__(
+        self, name: str, event_type: Any, *, keep: int = ..., permissions: str | Sequence[str] = ...
+    ) -> None: ...
+    def __init__(
+        self, name: str, event_type: Any, *, keep: int = 1000, permissions: str | Sequence[str] = ALL_PERMISSIONS
+    ) -> None:
+        self.name = name
+        self.family: Topics[Event] = Topics(name, event_type, keep=keep, permissions=permissions, prefix=name)
+
+    @property
+    def positions(self) -> range:
+        """The positions of the retained events."""
+        return range(*self.family.ranges.get(self.name, (0, 0)))
+
+    def publish(self, event: Event) -> int:
+        """Append an event, and discard the oldest one if the topic is full.
+
+        Args:
+            event: The event, of at most 10 kB.
+
+        Returns:
+            Its position.
+
+        Raises:
+            TypeError: The event does not match the topic's type.
+            ValueError: The event is too large, or the topic's name has more than 64 characters.
+        """
+        family, name = self.family, self.name
+        try:
+            name.encode()
+            event, size = family.normalize(event)
+        except (msgspec.ValidationError, OverflowError, TypeError) as error:
+            raise TypeError(f"invalid event for topic {name!r}: {error}") from None
+        if size > EVENT_BYTES_MAX or len(name) > TOPIC_CHARACTERS_MAX:
+            raise ValueError(
+                f"cannot publish {size} bytes to {name!r}: the limits are {EVENT_BYTES_MAX} bytes for an event "
+                f"and {TOPIC_CHARACTERS_MAX} characters for a topic"
+            )
+        oldest, end = family.ranges.get(name) or (family.horizon.get(_HORIZON, 0),) * 2
+        family.events[name, end] = event
+        while end - oldest >= family.keep:
+            del family.events[name, oldest]
+            oldest += 1
+        family.ranges[name] = oldest, end + 1
+        family.on_publish(name)
+        return end
+
+    def discard_oldest(self) -> Event:
+        """Discard the oldest event before the topic is full.
+
+        Returns:
+            The event.
+
+        Raises:
+            KeyError: The topic is empty.
+        """
+        family, name = self.family, self.name
+        oldest, end = family.ranges[name]
+        event = family.events.pop((name, oldest))
+        family.ranges[name] = oldest + 1, end
+        return event
+
+    def read(self, start: int = 0, limit: int = 100) -> tuple[int, list[Event]]:
+        """Read consecutive events.
+
+        Args:
+            start: The position of the first event. Negative values count from the end: -10 selects the last ten.
+            limit: The maximum number of events.
+
+        Returns:
+            The position of the first returned event, and the events. The position is greater than `start` if earlier
+            events were discarded. If there are no events, it is the position of the next event to deliver.
+        """
+        positions, events, name = self.positions, self.family.events, self.name
+        start = max(positions.stop + start if start < 0 else start, positions.start)
+        return start, [events[name, position] for position in range(start, min(start + limit, positions.stop))]
+
+
+class TopicDirectory:
+    """All topics of an application, by the names that clients use."""
+
+    def __init__(self, topics: Iterable[Topic[Any] | Topics[Any]]) -> None:
+        topics = list(topics)
+        self._singles = {topic.name: topic for topic in topics if isinstance(topic, Topic)}
+        families = [topic for topic in topics if isinstance(topic, Topics)]
+        self._families = sorted(families, key=lambda family: -len(family.prefix))
+
+    def __str__(self) -> str:
+        return ", ".join([*self._singles, *(f"{family.prefix}NAME" for family in self._families)])
+
+    def find(self, name: str) -> Topic[Any] | None:
+        """Return the topic with a name, or None if the application cannot have one."""
+        members = (family[name[len(family.prefix) :]] for family in self._families if name.startswith(family.prefix))
+        return self._singles.get(name) or next(members, None)
+
+    def observe(self, on_publish: Callable[[str], object]) -> None:
+        """Report the topic of each published event from now on, even if its command is rolled back later."""
+        for family in (*self._families, *(topic.family for topic in self._singles.values())):
+            family.on_publish = on_publish
