@@ -256,7 +256,7 @@ def test_generated_plans_cover_edge_cases() -> None:
 FIXED_LIMITS = {
     # Properties of the wire and storage formats.
     "CHUNKS_MAX", "CLIENT_ID_MAX", "NODE_ID_MAX", "SNAPSHOT_CHUNK_BYTES_MAX",
-    "SLOTS_AHEAD_MAX",
+    "SECTION_BYTES_MAX", "SLOTS_AHEAD_MAX",
     # Accounting units, and thresholds of free space, which the nemesis varies instead.
     "BYTES_PER_COST_UNIT", "ROW_OVERHEAD_BYTES", "RUN_OVERHEAD_BYTES", "ADMIN_RESERVE_BYTES",
     "DISK_RESERVE_BYTES", "SNAPSHOT_FREE_BYTES_MIN",
@@ -264,7 +264,7 @@ FIXED_LIMITS = {
     "BULK_BYTES_MIN", "REPLIES_MAX",
     # Limits on what applications may declare, store and return.
     "COST_MAX", "COUNTER_MAX", "DUE_OPERATIONS_MAX", "EVENT_BYTES_MAX", "NATIVE_COMMAND_BYTES_MAX",
-    "REJECTION_CHARACTERS_MAX", "TOPIC_CHARACTERS_MAX",
+    "REJECTION_CHARACTERS_MAX", "RESULT_BYTES_MAX", "TOPIC_CHARACTERS_MAX",
     # Limits on metrics and on features that random runs do not use.
     "SAMPLES_MAX", "USERS_MAX", "idempotency_keys", "idempotency_bytes",
     "idempotency_total_bytes", "PAPER_KEYS_MAX",
