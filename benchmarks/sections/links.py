@@ -30,6 +30,9 @@ FSYNC_DELAY_MS: Final = 8
 REQUESTS_PER_S: Final = 67
 """The rate of the open loops across sites, at which about five requests overlap."""
 
+CONNECTIONS: Final = 40
+"""Enough for requests of seven round trips. With fewer, a slower system would queue in the load generator."""
+
 READ: Final = pack_call(GET_HEADERS, encode_range(b"key"))
 
 
@@ -50,7 +53,7 @@ def run_sites(runner: Runner) -> None:
 def _measure_latency(system: WireSystem, kind: str, role: str, seconds: float) -> Metrics:
     leader = system.leader()
     follower, writer = (node for node in system.addresses() if node != leader)
-    send = partial(_send, system, connections=8, seconds=seconds, rate=REQUESTS_PER_S)
+    send = partial(_send, system, connections=CONNECTIONS, seconds=seconds, rate=REQUESTS_PER_S)
     with ThreadPoolExecutor() as threads:
         writes = threads.submit(send, writer, _make_write()) if kind == "read during writes" else None
         sample = send(leader if role == "leader" else follower, _make_write() if kind == "write" else READ)
