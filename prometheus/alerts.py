@@ -158,7 +158,7 @@ and on (cluster, node) up{{job="{JOB}"}}""",
         severity="warning",
         expr=f"max by (cluster, node, peer) (avg_over_time(paxos_peer_queued_bytes[20s])) > {LINK_QUEUE_BYTES}",
         for_duration="1m",
-        summary=f"{NODE} has {{{{ $value | humanize1024 }}}}B queued for node {{{{ $labels.peer }}}}",
+        summary=f"{NODE} has a saturated link to node {{{{ $labels.peer }}}}",
         description=(
             "The link cannot carry the writes or a catch-up. Votes wait behind the queue, so commits are slow if "
             "they need this peer."

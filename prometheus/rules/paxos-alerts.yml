@@ -110,7 +110,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has {{ $value | humanize1024 }}B queued for node {{ $labels.peer }}"
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a saturated link to node {{ $labels.peer }}"
           description: "The link cannot carry the writes or a catch-up. Votes wait behind the queue, so commits are slow if they need this peer."
           runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxospeerlinksaturated"
       - alert: PaxosReplicaLagging

@@ -16,6 +16,7 @@ ROOT = Path(__file__).parents[2]
 SOURCE_DIRS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafana", "prometheus", "docs")
 
 ALLOWED_USES = {
+    ("lab/paxos_twisted_lab/simulator/determinism.py", "time.ctime"): "detects calls by applications",
     ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
     ("paxos_twisted/common/clock.py", "twisted.internet.reactor"): "installs the monotonic clock",
     ("paxos_twisted/server/monitor.py", "time.time_ns"): "event timestamps",

@@ -253,7 +253,7 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         "saturated link",
         queue(),
         160,
-        [firing("PaxosPeerLinkSaturated", "Node 2 of cluster lab has 768kiB queued for node 3", peer="3", **NODE_2)],
+        [firing("PaxosPeerLinkSaturated", "Node 2 of cluster lab has a saturated link to node 3", peer="3", **NODE_2)],
     ),
     (
         "diverged state",

@@ -143,7 +143,7 @@ class AuctionHouse(Application, MetricsProvider):
         self.events = Topics("events", AuctionEvent, keep=AUCTION_EVENTS_MAX, permissions=(), prefix="")
         self.catalog = Table("auctions", str, Auction, validate=False)
 
-    @command(keys="name", permissions="auctioneer", cost=2)
+    @command(keys="name", permissions="auctioneer", cost=4)
     def start(self, name: AuctionName, duration_ms: Duration = DEFAULT_DURATION_MS) -> AuctionStatus:
         """Start an auction, or restart a closed one as its next edition. A duration of 0 means no deadline."""
         previous = self._advance(name) if name in self.catalog else None
@@ -158,7 +158,7 @@ class AuctionHouse(Application, MetricsProvider):
         edition = 1 if previous is None else previous.edition + 1
         return _make_status(name, self._announce("started", name, Auction(edition, now_ms, deadline, 0, now_ms)))
 
-    @command(keys="name", permissions="speak-as {bidder}")
+    @command(keys="name", permissions="speak-as {bidder}", cost=2)
     def bid(self, name: AuctionName, bidder: Bidder, amount: int) -> BidResult:
         """Place a bid, which must exceed the highest one."""
         if name not in self.catalog:
@@ -176,12 +176,12 @@ class AuctionHouse(Application, MetricsProvider):
         self.counts[result.outcome] += 1
         return result
 
-    @command(keys="name", permissions=(), grows=False)
+    @command(keys="name", permissions=(), cost=2, grows=False)
     def status(self, name: AuctionName, bidder: Bidder = "") -> AuctionStatus:
         """Return an auction's status for `bidder`. This is not a query, because it closes an expired auction."""
         return _make_status(name, self._advance(name), bidder)
 
-    @command(keys="name", permissions="auctioneer", grows=False)
+    @command(keys="name", permissions="auctioneer", cost=2, grows=False)
     def close(self, name: AuctionName) -> AuctionStatus:
         """Close an auction now. This has no effect on a closed one."""
         auction = self._advance(name)
