@@ -196,7 +196,7 @@ class ProposalQueue:
         if self._time is None or not (self._time.has_deadlines and self._engine.accepts_proposals):
             return
         try:
-            proposals = self._time.poll_due(now_ms, self._state.session_start)
+            proposals = self._time.poll_due(now_ms, self._state.session_start, self._state.applied, self.pending_count)
         except Exception as error:
             self._on_event(ApplicationFailed.from_exception("propose", error, (now_ms,)))
             return

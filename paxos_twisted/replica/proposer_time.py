@@ -17,7 +17,7 @@ DUE_POLL_INTERVAL_MS: Final = 100
 """Interval between polls for due operations. It bounds how late an auction closes while there is a leader."""
 
 DUE_RETRY_INTERVAL_MS: Final = 1000
-"""Time after which an operation that is still due is proposed again.
+"""Time after which an operation that is still due is proposed again, unless it may still be queued.
 
 The first proposal may have been lost in a leader change, or its session may have expired.
 """
@@ -49,14 +49,21 @@ class ProposerTimeSource:
         self._session_start = -1
         self._seq = 0
         self._next_poll_ms = 0
-        self._in_flight: dict[Any, int] = {}  # Due operation -> time of its last proposal.
+        self._in_flight: dict[Any, tuple[int, int]] = {}  # Due operation -> time and expected slot of its proposal.
 
     def stamp(self, raw: bytes, command: Command[Any]) -> Proposal:
         """Return a request with the current cluster time added."""
         return add_time(raw, command, self.cluster_clock())
 
-    def poll_due(self, now_ms: int, session_start: Slot) -> list[Proposal]:
-        """Return the unstamped commands to propose, given the monotonic time and `ReplicatedState.session_start`."""
+    def poll_due(self, now_ms: int, session_start: Slot, applied: int = 0, pending_count: int = 0) -> list[Proposal]:
+        """Return the unstamped commands to propose.
+
+        Args:
+            now_ms: The monotonic time.
+            session_start: The value of `ReplicatedState.session_start`.
+            applied: The last applied slot.
+            pending_count: The number of this node's undecided commands. On a slow link, they can take many seconds.
+        """
         if now_ms < self._next_poll_ms or not self.cluster_clock.is_ready:
             return []
         self._next_poll_ms = now_ms + DUE_POLL_INTERVAL_MS
@@ -64,13 +71,16 @@ class ProposerTimeSource:
         if not ops and not self._in_flight:
             return []
         in_flight = {op: self._in_flight[op] for op in ops if op in self._in_flight}
-        to_propose = [
-            op for op in ops if now_ms - in_flight.get(op, now_ms - DUE_RETRY_INTERVAL_MS) >= DUE_RETRY_INTERVAL_MS
-        ]
+        waiting = {
+            op
+            for op, (time_ms, slot) in in_flight.items()
+            if now_ms - time_ms < DUE_RETRY_INTERVAL_MS or (pending_count and applied < slot)
+        }
+        to_propose = [op for op in ops if op not in waiting]
         if any(op in in_flight for op in to_propose) or not self._seq:
             self._client = ClientId(self._rng.randint(1, CLIENT_ID_MAX))
             self._session_start, self._seq = session_start, 0
-        self._in_flight = in_flight | dict.fromkeys(to_propose, now_ms)
+        self._in_flight = in_flight | dict.fromkeys(to_propose, (now_ms, applied + pending_count + len(to_propose)))
         return [self._make_proposal(op) for op in to_propose]
 
     def _make_proposal(self, op: Any) -> Proposal:

@@ -53,7 +53,7 @@ def test_full_run_is_proposed_and_cached() -> None:
 
 
 def test_failing_deadline_poll_is_reported_and_proposes_nothing() -> None:
-    def poll_due(now_ms: int, session_start: int) -> None:
+    def poll_due(now_ms: int, *position: int) -> None:
         raise ValueError("application bug")
 
     io, engine = RecordingIO(), SimpleNamespace(accepts_proposals=True, pending_count=0)

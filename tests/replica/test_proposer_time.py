@@ -82,6 +82,14 @@ def test_lost_proposal_is_retried_in_new_session() -> None:
     assert (second.seq, second.ack) == (1, 1)
 
 
+def test_proposal_is_not_repeated_while_it_may_be_queued() -> None:
+    proposer = FakeProposer()
+    proposer.wall_ms += 1000
+    assert proposer.time.poll_due(0, -1, applied=0, pending_count=9)
+    assert not proposer.time.poll_due(5 * DUE_RETRY_INTERVAL_MS, -1, applied=9, pending_count=3)
+    assert proposer.time.poll_due(6 * DUE_RETRY_INTERVAL_MS, -1, applied=10, pending_count=3)
+
+
 def test_due_operations_share_one_session() -> None:
     proposer = FakeProposer()
     proposer.apply(Command(ClientId(1), -1, 2, 1, Start("lamp", 1000)))

@@ -160,8 +160,8 @@ class InstrumentedProposerTime(ProposerTimeSource):
             raise InvariantError("timestamp-accuracy", f"the timestamp of {command!r} is off by {error_ms} ms")
         return super().stamp(raw, command)
 
-    def poll_due(self, now_ms: int, applied: Slot) -> list[Proposal]:
-        proposals = super().poll_due(now_ms, applied)
+    def poll_due(self, now_ms: int, session_start: Slot, applied: int = 0, pending_count: int = 0) -> list[Proposal]:
+        proposals = super().poll_due(now_ms, session_start, applied, pending_count)
         for raw, _ in proposals:
             self._invariants.on_request(raw)
         return proposals
