@@ -9,7 +9,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.settings import ElectionMode
 from paxos_twisted.consensus.state_transfer import SnapshotRequest
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.cluster import SLOT_BYTES, SimCluster
 from paxos_twisted_lab.simulator.invariants import InvariantError
 
 BYTES_PER_BYTE_MAX: Final = 2
@@ -52,6 +52,7 @@ def check_catch_up(cluster: SimCluster) -> None:
 
     cluster.network.filter = record_downloader
     cluster.nodes[others[0]].run_admin_request(lambda driver: driver.applied_hooks.append(count_decided))
+    applied_before_kill = cluster.adu(lagging)
     cluster.kill(lagging)
     sent_before = {node: _count_sent_bytes(cluster, node) for node in others}
     # With a small window, more concurrent requests would queue for longer than the client's timeout.
@@ -63,7 +64,8 @@ def check_catch_up(cluster: SimCluster) -> None:
     cluster.run_until(lambda: cluster.invariants.has_converged(others), cluster.liveness_timeout_ms(), "it converges")
 
     sent_before[lagging], leader = _count_sent_bytes(cluster, lagging), cluster.leader()
-    cluster.restart(lagging)
+    if cluster.restart(lagging):  # It also needs the decisions that it had not stored.
+        decided_bytes += SLOT_BYTES * max(applied_before_kill - cluster.engine(lagging).adu, 0)
     timeout_ms = cluster.liveness_timeout_ms()
     cluster.run_until(lambda: cluster.invariants.has_converged(live), timeout_ms, f"node {lagging} catches up")
     if cluster.membership.epoch == epoch:
