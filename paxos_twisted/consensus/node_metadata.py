@@ -52,6 +52,9 @@ def extract_process_nonce(incarnation_id: str) -> str:
     return incarnation_id.partition(".")[0]
 
 
+IncarnationHistory = Annotated[tuple[ShortStr, ...], Meta(max_length=INCARNATION_HISTORY_MAX)]
+
+
 class PeerWatermark(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The highest progress observed for a peer. A peer that returns with less has lost durable state."""
 
@@ -193,7 +196,7 @@ class JoinHandshake(msgspec.Struct, array_like=True, tag=205, frozen=True, kw_on
     """A nonce that identifies the sending process."""
     seq: int
     """The number of handshakes that the process has sent, used to discard delayed ones."""
-    incarnations: Annotated[tuple[ShortStr, ...], Meta(max_length=INCARNATION_HISTORY_MAX)]
+    incarnations: IncarnationHistory
     incarnation_number: int
     last_record_no: int
     """The number of the last record in the sender's log."""

@@ -27,6 +27,10 @@ Count = Annotated[int, Meta(ge=1)]
 NONE, PREACCEPTED, ACCEPTED, COMMITTED, EXECUTED = range(5)
 """Instance statuses, in the order in which they are reached."""
 
+FetchRanges = Annotated[
+    tuple[tuple[ReplicaIndex, SlotNumber, SlotNumber], ...], Meta(max_length=EPAXOS_FETCH_RANGES_MAX)
+]
+
 
 class PreAccept(msgspec.Struct, array_like=True, tag=40, frozen=True, gc=False):
     """The command leader's proposal, with the dependencies that it knows of [EP Fig. 2, phase 1]."""
@@ -197,7 +201,7 @@ class FetchCommits(msgspec.Struct, array_like=True, tag=53, frozen=True, gc=Fals
     """A request for the commits in `ranges`. The reply is a series of Commits or a snapshot offer."""
 
     sender: NodeId
-    ranges: Annotated[tuple[tuple[ReplicaIndex, SlotNumber, SlotNumber], ...], Meta(max_length=EPAXOS_FETCH_RANGES_MAX)]
+    ranges: FetchRanges
     """Tuples of `(replica, start, stop)`, where `stop` is exclusive."""
     executed: Deps
     """The sender's highest executed slot in each log, which any offered snapshot must cover."""

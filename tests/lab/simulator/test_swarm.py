@@ -1,5 +1,6 @@
 """End-to-end simulator tests: determinism, swarm runs, scenarios and the `paxossim` commands."""
 
+import inspect
 import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -466,3 +467,9 @@ def test_membership_changes_option_reconfigures_a_run_that_otherwise_has_none() 
     assert run(SimConfig(nodes=3), 1000).reconfigurations == 0
     assert run(config, 1000).membership_changes >= 1
     assert run(config, 3).reconfigurations >= 1  # Too short, so the change completes after the faults are healed.
+
+
+def test_no_annotation_names_an_overridden_constant() -> None:
+    """Python 3.14 evaluates annotations lazily, so a decoder would keep the value of the first seed that uses it."""
+    fields = re.compile(rf"^ +\w+: .*Meta\(.*\b({'|'.join(SMALL_CONSTANTS)})\b", re.MULTILINE)
+    assert not [name for module in list_simulated_modules() for name in fields.findall(inspect.getsource(module))]
