@@ -191,8 +191,8 @@ TAIL_REPLY_BYTES: Final = 1024 * 1024
 REQUEST_BATCH_MAX: Final = 4096
 """Maximum number of commands in one client frame, so that decoding it does not delay other clients."""
 
-REPLY_FRAME_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Maximum size of a frame sent to a client."""
+REPLY_FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Maximum size of a frame sent to a client. The etcd application has the largest results."""
 
 REVOKED_ISSUE_TIMES_MAX: Final = 32
 """Maximum number of postdated certificates revoked individually per user. The latest are kept."""
@@ -224,10 +224,10 @@ PERMISSION_CHARACTERS_MAX: Final = 256
 PEER_BUFFER_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size of a peer's send buffer. Further messages to that peer are dropped."""
 
-CLIENT_BUFFER_BYTES_MAX: Final = 4 * 1024 * 1024
+CLIENT_BUFFER_BYTES_MAX: Final = 8 * 1024 * 1024
 """Maximum size of a client's send buffer. Above it, the connection is closed."""
 
-CLIENT_READ_REPLY_BYTES_MAX: Final = CLIENT_BUFFER_BYTES_MAX // 2
+CLIENT_READ_REPLY_BYTES_MAX: Final = CLIENT_BUFFER_BYTES_MAX // 4
 """Send buffer size above which a client's reads are rejected as "overloaded", to be retried.
 
 This lets a client pipeline large reads (256 values of 64 KiB) without being disconnected as a slow consumer.
@@ -437,7 +437,7 @@ APPLIED_LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 
 assert NATIVE_COMMAND_BYTES_MAX < CLIENT_FRAME_BYTES_MAX
 assert COMMAND_BYTES_MAX + 2 * LIMITS.chunk_bytes < SNAPSHOT_CHUNK_BYTES_MAX < COMMIT_BYTES_MAX
-assert HANDSHAKE_BYTES_MAX < REPLY_FRAME_BYTES_MAX <= SNAPSHOT_CHUNK_BYTES_MAX
+assert HANDSHAKE_BYTES_MAX < REPLY_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX - CLIENT_READ_REPLY_BYTES_MAX
 assert LIMITS.apply_cost_per_turn < LIMITS.inflight_cost
 assert NATIVE_COMMAND_BYTES_MAX <= LIMITS.run_bytes <= COMMAND_BYTES_MAX < LIMITS.window_bytes < PROPOSED_BYTES_MAX
 assert LIMITS.window_bytes + COMMAND_BYTES_MAX < LIMITS.unapplied_bytes

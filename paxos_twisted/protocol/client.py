@@ -20,6 +20,8 @@ Event = TypeVar("Event")
 
 WireClientId = Annotated[ClientId, Meta(ge=0)]
 SubscriptionId = Annotated[int, Meta(ge=0)]
+WatchCursor = tuple[int, int]
+"""A revision and, if some of its changes were delivered, the position of the next one in the history (otherwise 0)."""
 
 
 class OpReply(msgspec.Struct, Generic[Result], array_like=True, tag=2, frozen=True, gc=False):
@@ -200,6 +202,32 @@ class EnableForwarding(msgspec.Struct, array_like=True, tag=20, frozen=True, gc=
 
     A `Redirect` with `seq` 0 is then only a hint. The node sends one whenever another node has become the leader.
     """
+
+
+class Watch(msgspec.Struct, array_like=True, tag=21, frozen=True, gc=False, forbid_unknown_fields=True):
+    """A request for the next changes in a key range of the etcd application.
+
+    The node replies with `Changes` at once, and again when there are events. Events or an error end the watch, as does
+    an `Unsubscribe` with an empty topic. Repeating the request is a liveness probe.
+    """
+
+    id: SubscriptionId
+    key: bytes
+    range_end: bytes
+    cursor: WatchCursor
+
+
+class Changes(msgspec.Struct, array_like=True, tag=22, frozen=True):
+    """A reply to `Watch`."""
+
+    id: SubscriptionId
+    cursor: WatchCursor
+    """The point from which to continue, on any node."""
+    events: tuple[tuple[bytes, bytes | None, int], ...] = ()
+    """The key, value and revision of each change. The value of a deleted key is None."""
+    reason: str = ""
+    """Error code: "compacted", "invalid", "limit", or "forbidden" according to this node's state, which may lag."""
+    text: str = ""
 
 
 _REQUEST_BATCH_PREFIX = b"\x92\x0d"

@@ -27,6 +27,7 @@ from paxos_twisted.replica.reconfiguration import (
     StartEpoch,
     SuspendDriver,
 )
+from paxos_twisted.replica.state_access import Outlet
 from paxos_twisted.server.clients.availability import DrainCause
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
@@ -227,6 +228,8 @@ class EpochHost:
         turn = self._connections.turn
         turn.before_flush, turn.flush, turn.after_flush = clients.admit_pending, self.inputs.flush, self._after_flush
         clients.attach()
+        if clients.watches is not None:
+            clients.watches.hub.may_deliver = lambda: driver.access.permits(Outlet.WATCH)
         clients.availability.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
         driver.state.is_awaited = clients.pending.is_connected
 

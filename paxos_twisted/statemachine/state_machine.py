@@ -387,6 +387,9 @@ class StateMachine(ABC):
     topics: TopicDirectory | None = None
     """The topics to which clients can subscribe, or None if there are none."""
 
+    has_watches: ClassVar[bool] = False
+    """Whether clients can watch key ranges. Only the etcd application supports this."""
+
 
 def get_union_members(union_type: Any) -> tuple[type[Any], ...]:
     """Return the members of a union type, or a one-element tuple for any other type."""

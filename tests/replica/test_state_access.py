@@ -11,17 +11,17 @@ import pytest
 from prometheus_client import CollectorRegistry
 from twisted.internet.task import Clock
 
+from paxos_twisted.apps.etcd.errors import RpcError
 from paxos_twisted.common.types import NodeId, StateStatus
 from paxos_twisted.consensus.state_transfer import ProgressReport, SnapshotRequest
 from paxos_twisted.observability.metric_types import NodeLabels
 from paxos_twisted.observability.metrics import Metrics
-from paxos_twisted.protocol.client import ANY_STALENESS, Subscribe
+from paxos_twisted.protocol.client import ANY_STALENESS, Subscribe, Watch
 from paxos_twisted.replica import divergence, log_tail
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.state_access import Outlet, StateAccess
 from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.etcd.api import EtcdApi
-from paxos_twisted.server.etcd.calls import RpcError
 from paxos_twisted.server.health import HealthMonitor
 from paxos_twisted.server.state_hash import StateHasher
 from paxos_twisted.server.web.admin_api import AdminApi
@@ -168,11 +168,14 @@ class Node:
         return batch.send_results.called
 
     def try_watch(self) -> bool:
-        if (subscriptions := self.host.port.subscriptions) is None:
-            return succeeds(lambda: EtcdApi(self.components).open_stream(Mock(caller=Mock(principal=None))))
-        subscriber = Mock(user_id=0, is_blocked=False, buffer_space_bytes=1)
-        subscriptions.handle_request(subscriber, Subscribe("room", 0))
+        port, subscriber = self.host.port, Mock(user_id=0, is_blocked=False, buffer_space_bytes=1)
+        port.subscriptions.handle_request(
+            subscriber, Watch(0, b"a", b"", (1, 0)) if port.watches else Subscribe("room", 0)
+        )
         self.driver.flush()
+        if port.watches:
+            is_open = succeeds(lambda: EtcdApi(self.components).open_stream(Mock(caller=Mock(principal=None))))
+            assert is_open == subscriber.send_events.called
         return subscriber.send_events.called
 
     def try_metrics(self) -> bool:

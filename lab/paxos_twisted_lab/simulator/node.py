@@ -530,7 +530,7 @@ class SimNode:
 
     def _after_input(self) -> None:
         """Choose randomly whether the reactor turn ends after this input or includes further inputs."""
-        while self._process_clock.at_end_of_turn is not None and not self._is_turn_end_scheduled:
+        while self._process_clock.at_end_of_turn and not self._is_turn_end_scheduled:
             roll = self._rng.random()
             if roll < 0.5:
                 self._end_turn()
@@ -549,9 +549,8 @@ class SimNode:
         self._after_input()  # The callback may have scheduled another turn.
 
     def _end_turn(self) -> None:
-        callback, self._process_clock.at_end_of_turn = self._process_clock.at_end_of_turn, None
-        if callback is not None:
-            callback()
+        if callbacks := self._process_clock.at_end_of_turn:
+            callbacks.pop(0)()
         self._flushes += 1
         if self.engine is not None and not self._flushes % self._env.spec.self_check_interval:
             self.engine.check_invariants()

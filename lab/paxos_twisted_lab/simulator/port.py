@@ -28,8 +28,8 @@ class ProcessClock:
 
     def __init__(self, scheduler: Scheduler, dispatch: Callable[[Action], None]) -> None:
         self.seconds = VirtualClock(scheduler).seconds
-        self.at_end_of_turn: Action | None = None
-        """The callback to run at the end of the current reactor turn."""
+        self.at_end_of_turn: list[Action] = []
+        """The callbacks to run at the end of the current reactor turn."""
         self._scheduler = scheduler
         self._dispatch = dispatch
         self._is_stopped = False
@@ -38,13 +38,13 @@ class ProcessClock:
         """Schedule a call after `delay` seconds, or at the end of this turn if `delay` is 0."""
         action: Action = partial(callable, *args) if args else callable
         if not delay:
-            self.at_end_of_turn = action
+            self.at_end_of_turn.append(action)
             return Timer(action)
         return self._scheduler.start_timer(ceil(delay * 1000), lambda: self._call(action))
 
     def stop(self) -> None:
         """Drop all scheduled calls."""
-        self._is_stopped, self.at_end_of_turn = True, None
+        self._is_stopped, self.at_end_of_turn = True, []
 
     def _call(self, action: Action) -> None:
         if not self._is_stopped:

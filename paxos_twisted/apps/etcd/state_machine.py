@@ -109,6 +109,7 @@ class Etcd(StateMachine):
     has_deadlines = True
     requires_leader = True
     has_exact_quota = True
+    has_watches = True
     metrics = (
         MetricSpec("etcd_revision", "Current revision."),
         MetricSpec("etcd_compact_revision", "Oldest revision that can be read or watched."),

@@ -19,6 +19,7 @@ from paxos_twisted.protocol.client import (
     RequestBatch,
     Subscribe,
     Unsubscribe,
+    Watch,
     encode_read_batch,
     encode_request_batch,
 )
@@ -59,6 +60,8 @@ class RequestCodec:
             frame_type |= ReadRequestBatch[application.op_type]  # type: ignore[name-defined]
         if application.topics is not None:
             frame_type |= Subscribe | Unsubscribe
+        if application.has_watches:
+            frame_type |= Watch | Unsubscribe
         self.frame_type = frame_type
         """The union of the message types that clients may send."""
         self._decode = msgspec.msgpack.Decoder(frame_type).decode

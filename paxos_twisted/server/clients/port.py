@@ -42,6 +42,7 @@ from paxos_twisted.server.clients.interfaces import (
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.protocol import ClientProtocol, Login
 from paxos_twisted.server.clients.subscriptions import SubscriptionManager
+from paxos_twisted.server.clients.watches.native import NativeWatches
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
 from paxos_twisted.server.handshake import LocalNode
@@ -55,9 +56,6 @@ KEEPALIVE_INTERVAL_S: Final = 0.25
 
 SESSION_BYTES: Final = 400
 """Approximate memory usage of a connected session."""
-
-SUBSCRIPTION_BYTES: Final = 700
-"""Approximate memory usage of a subscription, excluding its topic name."""
 
 
 class ClientPort:
@@ -99,7 +97,10 @@ class ClientPort:
         self.authenticator = Authenticator(self.users, connections.clock, local_node.identity)
         self.availability = Availability(local_node.node, addresses)
         self.admission = AdmissionController(request_sink, pending, self.availability, turn, connections.clock, limits)
-        self.subscriptions: SubscriptionManager | None = None
+        self.watches = (
+            NativeWatches(state, connections.clock, lambda: request_sink.leader) if application.has_watches else None
+        )
+        self.subscriptions: SubscriptionManager | NativeWatches | None = self.watches
         """The subscription manager, or None if the application publishes no events."""
         if application.topics is not None:
             self.subscriptions = SubscriptionManager(
@@ -252,10 +253,7 @@ class ClientPort:
                     != stream.user_id
                 ):
                     raise AuthenticationError("the user was deleted and recreated")
-                if self.subscriptions is not None and not all(
-                    self.subscriptions.can_subscribe(stream.user_id, topic)
-                    for topic, _ in self.subscriptions.subscribers.get(stream, ())
-                ):
+                if self.subscriptions is not None and not self.subscriptions.is_authorized(stream):
                     raise AuthenticationError("permission for an active subscription was revoked")
             except AuthenticationError as error:
                 stream.is_closed = True
@@ -273,10 +271,8 @@ class ClientPort:
                 yield source.connection, size
         for stream in self.streams:
             yield stream.connection, SESSION_BYTES * self.pending.count_sessions(stream)
-        if self.subscriptions is not None:
-            for subscriber, topics in self.subscriptions.subscribers.items():
-                assert isinstance(subscriber, ClientProtocol)
-                yield subscriber.connection, sum(SUBSCRIPTION_BYTES + 4 * len(topic) for topic, _ in topics)
+            if self.subscriptions is not None:
+                yield stream.connection, self.subscriptions.measure(stream)
 
     def _update_forwarding_streams(self) -> None:
         """Announce the leader to clients that enabled request forwarding after the last election."""

@@ -21,8 +21,6 @@ from paxos_twisted.protocol.client import (
     ReplyBatch,
     RequestBatch,
     RequestRejected,
-    Subscribe,
-    Unsubscribe,
     extract_run,
     format_subscription_denial,
     make_rejection_reply,
@@ -39,6 +37,7 @@ from paxos_twisted.server.clients.interfaces import (
 )
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.subscriptions import SubscriptionManager
+from paxos_twisted.server.clients.watches.native import NativeWatches
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection
 
@@ -73,7 +72,7 @@ class ClientProtocol:
         codec: RequestCodec,
         admission: AdmissionController,
         pending: PendingRequests,
-        subscriptions: SubscriptionManager | None,
+        subscriptions: SubscriptionManager | NativeWatches | None,
         connections: ConnectionRegistry,
         on_closed: Callable[["ClientProtocol"], object],
     ) -> None:
@@ -252,6 +251,10 @@ class ClientProtocol:
         self.mark_active()
         self.connection.send(payload)
 
+    def write_pending(self) -> None:
+        """Write the queued frames now."""
+        self.connection.write_pending()
+
     def on_no_leader(self) -> None:
         """Notify the client that this node has lost its leader."""
         reply = self._admission.availability.make_redirect(NO_NODE, self._client_id, 0)
@@ -296,12 +299,15 @@ class ClientProtocol:
         body, commands = b"".join(encoded for encoded, _ in accepted), [command for _, command in accepted]
         return CommandRun(body, commands, self._codec.compute_cost(body, commands))
 
-    def _update_subscription(self, message: Subscribe | Unsubscribe) -> None:
-        """Subscribe to or unsubscribe from a topic."""
+    def _update_subscription(self, message: Any) -> None:
+        """Start or end a subscription or a watch. The codec accepts only the kind that the application has."""
         assert self._subscriptions is not None
         if self._admission.availability.is_removed():
             self.is_closed = True
             self.connection.finish()  # The client reconnects to another node.
+            return
+        if isinstance(self._subscriptions, NativeWatches):
+            self._subscriptions.handle_request(self, message)
             return
         if not self._subscriptions.can_subscribe(self.user_id, message.topic):
             self.is_closed = True
@@ -313,7 +319,7 @@ class ClientProtocol:
             self.fail(error)
 
     def _deny_subscription(self, topic: str, is_current: bool) -> None:
-        assert self._subscriptions is not None
+        assert isinstance(self._subscriptions, SubscriptionManager)
         if is_current and not self._subscriptions.can_subscribe(self.user_id, topic):
             self._close_with_error(format_subscription_denial(topic), "permission denied: cannot subscribe")
         else:

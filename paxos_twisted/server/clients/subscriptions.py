@@ -25,6 +25,9 @@ from paxos_twisted.statemachine.users import ALL_PERMISSIONS, UserTable
 FRAMES_PER_TURN_MAX: Final = 16
 """Approximate maximum number of distinct frames to encode per turn and group, so that other work is not starved."""
 
+SUBSCRIPTION_BYTES: Final = 700
+"""Approximate memory usage of a subscription, excluding its topic name."""
+
 SUBSCRIPTIONS_PER_TURN_MAX: Final = 512
 """Approximate maximum number of subscriptions to serve per turn and group. This many take a few milliseconds."""
 
@@ -46,6 +49,10 @@ class Subscriber(Protocol):
 
     def send_events(self, payload: bytes) -> None:
         """Queue a frame for the end of this turn. This must not raise."""
+        ...
+
+    def write_pending(self) -> None:
+        """Write the queued frames now, so that `is_blocked` accounts for them."""
         ...
 
     def on_no_leader(self) -> None:
@@ -117,6 +124,14 @@ class SubscriptionManager:
         found = self._directory.find(topic)
         permissions = (ALL_PERMISSIONS,) if found is None else found.family.permissions
         return self._users.has_permission(user_id, [permission.replace("{topic}", topic) for permission in permissions])
+
+    def is_authorized(self, subscriber: Subscriber) -> bool:
+        """Return whether a connection's user still has permission for all of its subscriptions."""
+        return all(self.can_subscribe(subscriber.user_id, topic) for topic, _ in self.subscribers.get(subscriber, ()))
+
+    def measure(self, subscriber: Subscriber) -> int:
+        """Return the memory that a connection's subscriptions use, in bytes."""
+        return sum(SUBSCRIPTION_BYTES + 4 * len(topic) for topic, _ in self.subscribers.get(subscriber, ()))
 
     def handle_request(self, subscriber: Subscriber, message: Subscribe | Unsubscribe) -> str | None:
         """Add, reposition or remove a subscription, and return an error message or None."""

@@ -11,28 +11,28 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from paxos_twisted.apps.etcd.errors import COMPACTED, FUTURE_REVISION, PERMISSION_DENIED
+from paxos_twisted.apps.etcd.errors import COMPACTED, FUTURE_REVISION, PERMISSION_DENIED, Code, RpcError
 from paxos_twisted.apps.etcd.operations import DeferredResult, EtcdOp, Failure, Range, RangeResult, SortTarget, Txn
 from paxos_twisted.apps.etcd.permissions import list_permissions
 from paxos_twisted.apps.etcd.state_machine import Etcd, estimate_size
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.replica.state_access import Outlet
 from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.clients.shared_budget import SharedBudget
 from paxos_twisted.server.etcd import failures, pb
 from paxos_twisted.server.etcd.authentication import CallAuthenticator
-from paxos_twisted.server.etcd.calls import Call, Caller, Code, RpcError, StreamHandler
+from paxos_twisted.server.etcd.calls import Call, Caller, StreamHandler
 from paxos_twisted.server.etcd.cluster_info import describe_status, list_alarms, list_members
 from paxos_twisted.server.etcd.conversion import ResponseFactory, parse_request
 from paxos_twisted.server.etcd.elections import ObserveStream, parse_election_request, send_election_result
 from paxos_twisted.server.etcd.freshness import FreshnessMonitor
 from paxos_twisted.server.etcd.health import HealthStream, check_health
-from paxos_twisted.server.etcd.history import HistoryReader
 from paxos_twisted.server.etcd.keep_alive import KeepAliveStream
 from paxos_twisted.server.etcd.locks import LOCK_MEMORY_BYTES_MAX, LockRequest
 from paxos_twisted.server.etcd.paced_results import PacedResult
 from paxos_twisted.server.etcd.range_reader import RangeReader
-from paxos_twisted.server.etcd.submission import SERIALIZABLE, Route, SharedBudget, Submitter
-from paxos_twisted.server.etcd.watches import WatchHub, WatchStream
+from paxos_twisted.server.etcd.submission import SERIALIZABLE, Route, Submitter
+from paxos_twisted.server.etcd.watches import WatchStream
 
 RECHECK_INTERVAL_S: Final = 1.0
 """Interval at which tokens are checked for expiry, and the retention of the history is updated."""
@@ -87,15 +87,10 @@ class EtcdApi:
         self._users = clients.users
         self._authenticator = CallAuthenticator(clients)
         settings = self._components.driver.state.settings
-        self._history = HistoryReader(self._store, lambda: settings.state_quota_bytes)
-        self._watches = WatchHub(
-            self._history,
-            self._users,
-            self._responses,
-            clients.connections.clock,
-            self._check_local_state,
-            lambda: self._components.driver.access.permits(Outlet.WATCH),
-        )
+        assert clients.watches is not None
+        self._watches = clients.watches.hub
+        self._history = self._watches.dispatcher.history
+        self._history.get_capacity = lambda: settings.state_quota_bytes  # `on_tick` releases what is retained.
         self._sweep: Iterator[None] = iter(())
 
     # Node events
@@ -243,7 +238,9 @@ class EtcdApi:
             raise failures.make_error(failures.STOPPED)  # After `NO_LEADER`, the Go client would not retry.
         if name == "Observe" and not call.is_synchronized:  # Its first response is a linearizable read.
             raise failures.make_tentative(failures.BEHIND)
-        stream = self._watches.open_stream(call, user_id, ObserveStream if name == "Observe" else WatchStream)
+        stream_type = ObserveStream if name == "Observe" else WatchStream
+        stream = stream_type(call, user_id, self._watches.resources, self._responses, self._check_local_state)
+        self._watches.add_stream(stream)
         self._track(call, user_id, stream.list_permissions, partial(self._watches.close_stream, stream))
         return stream
 

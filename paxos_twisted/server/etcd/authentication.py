@@ -6,12 +6,13 @@ token works on every node until it expires or is revoked. As in etcd, a token ta
 
 from typing import Final, NamedTuple
 
+from paxos_twisted.apps.etcd.errors import Code
 from paxos_twisted.apps.etcd.operations import Failure
 from paxos_twisted.common.principal import AuthenticationError
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.etcd import failures
-from paxos_twisted.server.etcd.calls import Call, Code
+from paxos_twisted.server.etcd.calls import Call
 from paxos_twisted.server.etcd.connection import EtcdConnection
 
 REVOCATION_GRACE_S: Final = 5.0

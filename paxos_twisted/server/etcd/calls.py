@@ -6,11 +6,11 @@ the call with that status. Any other exception is logged and fails the call with
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from enum import IntEnum
 from typing import Any, Final, Protocol
 
 from google.protobuf.message import Message
 
+from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.apps.etcd.operations import Failure
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.server.assemble import NodeComponents
@@ -18,37 +18,6 @@ from paxos_twisted.server.etcd.schema import Method
 
 ETCD_VERSION: Final = "3.6.0"
 """The version reported to clients. It has no suffix, because Patroni parses each part as an integer."""
-
-
-class Code(IntEnum):
-    """A gRPC status code."""
-
-    OK = 0
-    CANCELED = 1
-    UNKNOWN = 2
-    INVALID_ARGUMENT = 3
-    DEADLINE_EXCEEDED = 4
-    NOT_FOUND = 5
-    ALREADY_EXISTS = 6
-    PERMISSION_DENIED = 7
-    RESOURCE_EXHAUSTED = 8
-    FAILED_PRECONDITION = 9
-    ABORTED = 10
-    OUT_OF_RANGE = 11
-    UNIMPLEMENTED = 12
-    INTERNAL = 13
-    UNAVAILABLE = 14
-    DATA_LOSS = 15
-    UNAUTHENTICATED = 16
-
-
-class RpcError(Exception):
-    """A call failed with a gRPC status."""
-
-    def __init__(self, code: Code, message: str) -> None:
-        super().__init__(message)
-        self.code = code
-        self.message = message
 
 
 class TentativeError(RpcError):

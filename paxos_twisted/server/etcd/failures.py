@@ -2,8 +2,9 @@
 
 from typing import Final
 
+from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.apps.etcd.operations import Failure
-from paxos_twisted.server.etcd.calls import Call, Code, RpcError, TentativeError
+from paxos_twisted.server.etcd.calls import Call, TentativeError
 
 TOO_LARGE: Final = Failure(Code.INVALID_ARGUMENT, "etcdserver: request is too large")
 TOO_MANY_REQUESTS: Final = Failure(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
@@ -12,7 +13,6 @@ NO_LEADER: Final = Failure(Code.UNAVAILABLE, "etcdserver: no leader")
 TIMED_OUT: Final = Failure(Code.UNAVAILABLE, "etcdserver: request timed out")
 STOPPED: Final = Failure(Code.UNAVAILABLE, "etcdserver: server stopped")
 BEHIND: Final = Failure(Code.UNAVAILABLE, "etcdserver: this node is not ready; try another one")
-OVERTAKEN: Final = Failure(Code.UNAVAILABLE, "etcdserver: the response was compacted before the client had read it")
 NO_CREDENTIALS: Final = Failure(Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
 INVALID_TOKEN: Final = Failure(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
 LOGIN_FAILED: Final = Failure(Code.INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password")

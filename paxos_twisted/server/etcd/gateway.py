@@ -18,8 +18,9 @@ from wsproto.events import AcceptConnection, BytesMessage, CloseConnection, Ping
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import RemoteProtocolError
 
+from paxos_twisted.apps.etcd.errors import Code
 from paxos_twisted.common.sanitize import describe_parse_error
-from paxos_twisted.server.etcd.calls import ETCD_VERSION, Call, Code, LazyMessage
+from paxos_twisted.server.etcd.calls import ETCD_VERSION, Call, LazyMessage
 from paxos_twisted.server.etcd.connection import EtcdConnection
 from paxos_twisted.server.etcd.json_codec import decode_request, encode_in_steps, encode_response, find_value_end
 from paxos_twisted.server.etcd.schema import METHODS, Method

@@ -5,8 +5,9 @@ See https://github.com/grpc/grpc/blob/master/doc/health-checking.md.
 
 from collections.abc import Callable
 
+from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.server.etcd import pb
-from paxos_twisted.server.etcd.calls import Call, Code, RpcError
+from paxos_twisted.server.etcd.calls import Call
 
 
 def check_health(request: pb.HealthCheckRequest, is_ready: bool) -> pb.HealthCheckResponse:

@@ -17,9 +17,10 @@ import ngh2
 from google.protobuf.message import Message
 from hpack import HPACKError
 
+from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.common.sanitize import describe_parse_error
 from paxos_twisted.server.etcd.authority import AuthorityFilter
-from paxos_twisted.server.etcd.calls import Call, Code, LazyMessage, RpcError
+from paxos_twisted.server.etcd.calls import Call, LazyMessage
 from paxos_twisted.server.etcd.connection import EtcdConnection
 from paxos_twisted.server.etcd.protobuf_codec import decode_request, encode_in_steps
 from paxos_twisted.server.etcd.schema import METHODS, Method

@@ -13,8 +13,9 @@ from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.common.sanitize import describe_parse_error
-from paxos_twisted.server.etcd.calls import Code, LazyMessage, RpcError
+from paxos_twisted.server.etcd.calls import LazyMessage
 
 VALUES_MAX: Final = 4096
 """Maximum number of JSON values in a request. A transaction with 128 entries in each list has about 2,500."""

@@ -14,8 +14,8 @@ from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.limits import CLIENT_MEMORY_BYTES_MAX
 from paxos_twisted.consensus.settings import TICK_MS
+from paxos_twisted.server.clients.shared_budget import SharedBudget
 from paxos_twisted.server.etcd.connection import EtcdConnection
-from paxos_twisted.server.etcd.submission import SharedBudget
 
 OUTPUT_BYTES_MAX: Final = CLIENT_MEMORY_BYTES_MAX // 4
 CONNECTION_OUTPUT_BYTES_MAX: Final = OUTPUT_BYTES_MAX // 8

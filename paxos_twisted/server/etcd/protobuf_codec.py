@@ -9,7 +9,8 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
 
-from paxos_twisted.server.etcd.calls import Code, LazyMessage, RpcError
+from paxos_twisted.apps.etcd.errors import Code, RpcError
+from paxos_twisted.server.etcd.calls import LazyMessage
 
 FIELDS_MAX: Final = 16_384
 """Maximum number of fields in a request, including nested ones. The largest valid transaction has fewer."""

@@ -10,9 +10,10 @@ from google.protobuf.message import Message
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
+from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.apps.etcd.operations import Failure
 from paxos_twisted.observability.etcd_metrics import EtcdPortMetrics
-from paxos_twisted.server.etcd.calls import Caller, Code, Handlers, LazyMessage, RpcError, StreamHandler, TentativeError
+from paxos_twisted.server.etcd.calls import Caller, Handlers, LazyMessage, StreamHandler, TentativeError
 from paxos_twisted.server.etcd.connection import EtcdConnection
 from paxos_twisted.server.etcd.pacer import STALL_TICKS, OutputPacer
 from paxos_twisted.server.etcd.scheduler import StepScheduler

@@ -10,7 +10,6 @@ are active at once, and a client that connects for every request creates no new 
 """
 
 import secrets
-from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
@@ -35,6 +34,7 @@ from paxos_twisted.protocol.command import Command
 from paxos_twisted.server.clients.admission import AdmissionController
 from paxos_twisted.server.clients.interfaces import CommandRun, ReadRun
 from paxos_twisted.server.clients.port import ClientPort
+from paxos_twisted.server.clients.shared_budget import SharedBudget
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import make_session_id
@@ -71,28 +71,6 @@ _REJECTIONS: Final = {
 
 _encode = msgspec.msgpack.Encoder().encode
 _log = Logger()
-
-
-class SharedBudget:
-    """A node-wide limit that one user cannot exhaust. Above half of the capacity, only light users get more."""
-
-    def __init__(self, capacity: int) -> None:
-        self.used = 0
-        self._capacity = capacity
-        self._shares: Counter[object] = Counter()
-
-    def allows(self, owner: object, amount: int) -> bool:
-        """Return whether `owner` may use an additional `amount`."""
-        total, capacity = self.used + amount, self._capacity
-        return 2 * total <= capacity or (total <= capacity and self._shares[owner] + amount <= capacity // 32)
-
-    def charge(self, owner: object, amount: int) -> None:
-        """Add to the usage of `owner`, or release usage if `amount` is negative."""
-        self.used += amount
-        if share := self._shares.get(owner, 0) + amount:
-            self._shares[owner] = share
-        else:
-            self._shares.pop(owner, None)
 
 
 @dataclass(slots=True)

@@ -13,9 +13,9 @@ import pytest
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
+from paxos_twisted.apps.etcd.errors import Code
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.server.etcd import pb
-from paxos_twisted.server.etcd.calls import Code
 from paxos_twisted.server.etcd.schema import METHODS
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted_lab.local.cluster import LocalCluster

@@ -11,12 +11,14 @@ from twisted.internet.task import Clock
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.server.etcd import pb, watches
+from paxos_twisted.server.clients.watches import hub
+from paxos_twisted.server.clients.watches.history import HistoryReader
+from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.etcd.calls import LazyMessage
 from paxos_twisted.server.etcd.conversion import ResponseFactory
 from paxos_twisted.server.etcd.elections import ObserveStream
-from paxos_twisted.server.etcd.history import HistoryReader
 from paxos_twisted.server.etcd.protobuf_codec import encode_in_steps
+from paxos_twisted.server.etcd.watches import WatchStream
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 ANN, BOB = 1, 2
@@ -32,9 +34,13 @@ class Node:
         self.clock: Any = Clock()
         self.capacity = 10**6
         self.history = HistoryReader(self.store, lambda: self.capacity)
-        self.hub = watches.WatchHub(
-            self.history, self.state.users, ResponseFactory("test", 1), self.clock, lambda _: None, lambda: True
-        )
+        self.hub = hub.WatchHub(self.history, self.state.users, self.clock)
+        self.hub.may_deliver = lambda: True
+
+    def open_stream(self, call: Any, user_id: int, stream_type: type[WatchStream] = WatchStream) -> WatchStream:
+        stream = stream_type(call, user_id, self.hub.resources, ResponseFactory("test", 1), lambda _: None)
+        self.hub.add_stream(stream)
+        return stream
 
     def apply(self, *operations: ops.EtcdOp) -> None:
         for op in operations:
@@ -61,7 +67,7 @@ class Client:
         self.is_blocked = self.is_stalled = self.is_sending = False
         self.responses: list[Message] = []
         self.send = self.responses.append
-        self.stream = node.hub.open_stream(self.caller, user_id)
+        self.stream = node.open_stream(self.caller, user_id)
 
     def has_room(self, size: int) -> bool:
         return size < 200
@@ -95,7 +101,7 @@ def test_events_are_complete_and_ordered_under_any_schedule(seed: int, monkeypat
     rng = random.Random(seed)
     costs = {"TURN_COST": (3, 60, 900), "SHARE_COST": (5, 99), "CATCH_UP_COST_MIN": (1, 30)}
     for name, values in (costs | {"MATCHES_MAX": (1, 8), "INITIAL_LAG_MAX": (0, 20), "LAG_MAX": (0, 20)}).items():
-        monkeypatch.setattr(watches, name, rng.choice(values))
+        monkeypatch.setattr(hub, name, rng.choice(values))
     node = Node()
     keys = [b"a", b"a/", b"a/1", b"a/2", b"a0", b"a\xff", b"b", b"b/1", b"c"]
     clients = [Client(node, ANN), Client(node, ANN), Client(node, BOB)]
@@ -250,7 +256,7 @@ def test_snapshot_that_skips_events_cancels_watchers_and_wakes_listeners(node: N
 
 
 def test_one_connection_cannot_take_all_watchers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watches, "WATCH_MEMORY_BYTES_MAX", 100 * watches.WATCHER_BYTES)
+    monkeypatch.setattr(hub, "WATCH_MEMORY_BYTES_MAX", 100 * hub.WATCHER_BYTES)
     node = Node()
     greedy, modest = Client(node), Client(node)
     for _ in range(100):
@@ -268,7 +274,7 @@ def test_search_for_an_election_leader_does_not_delay_watchers(node: Node) -> No
     client, observer = Client(node), Client(node)
     observer.send = client.responses.append
     client.watch(b"k")
-    node.hub.open_stream(observer.caller, 0, ObserveStream).on_request(pb.LeaderRequest(name=b"e"))
+    node.open_stream(observer.caller, 0, ObserveStream).on_request(pb.LeaderRequest(name=b"e"))
     node.apply(ops.Put(b"k"))
     node.settle()
     assert list(map(type, client.responses)) == [pb.WatchResponse, pb.WatchResponse, pb.LeaderResponse]
@@ -298,7 +304,7 @@ def test_events_and_handovers_do_not_wait_for_catch_up(node: Node, user_id: int)
     client, observer, latecomer = (Client(node, user_id) for _ in range(3))
     wakeups = []
     client.watch(b"e/1", start_revision=1)  # It becomes current.
-    node.hub.open_stream(observer.caller, user_id, ObserveStream).on_request(pb.LeaderRequest(name=b"e"))
+    node.open_stream(observer.caller, user_id, ObserveStream).on_request(pb.LeaderRequest(name=b"e"))
     node.hub.dispatcher.add_listener(b"e/1", lambda: wakeups.append(True))
     node.settle()
     client.watch(b"absent", start_revision=1)

@@ -8,17 +8,30 @@ from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
+from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.apps.etcd.operations import OPEN_END, KeyValue
 from paxos_twisted.apps.etcd.store import Change, HistoryIndex, Store
-from paxos_twisted.server.etcd import failures
-from paxos_twisted.server.etcd.calls import Call
 
 KEYS_PER_STEP: Final = 128
 """Number of keys or changes that a reader examines between two chances to yield to the reactor."""
 
 RELEASES_PER_TICK: Final = 1000
+
+OVERTAKEN: Final = "etcdserver: the response was compacted before the client had read it"
+
+
+class PacedCall(Protocol):
+    """A call of the etcd port whose response takes many turns."""
+
+    @property
+    def is_sending(self) -> bool: ...
+
+    @property
+    def is_stalled(self) -> bool: ...
+
+    def finish(self, code: Code, message: str) -> None: ...
 
 
 class Event(NamedTuple):
@@ -38,12 +51,12 @@ class HistoryReader:
 
     def __init__(self, store: Store, get_capacity: Callable[[], int]) -> None:
         self.store = store
-        self._get_capacity = get_capacity
+        self.get_capacity = get_capacity
         self._retained: OrderedDict[int, Change] = OrderedDict()
         self._index = HistoryIndex()
         self._first = self._end = 0  # The positions between these are retained without a gap.
         self._needed_from = self._next_needed_from = store.end_position
-        self._holds: dict[Call, int] = {}
+        self._holds: dict[PacedCall, int] = {}
         store.on_freed = self._retain
 
     # Retention
@@ -59,7 +72,7 @@ class HistoryReader:
         self._needed_from = min(self._needed_from, position)
         self._next_needed_from = min(self._next_needed_from, position)
 
-    def hold(self, call: Call, position: int) -> None:
+    def hold(self, call: PacedCall, position: int) -> None:
         """Retain the changes from a position while a call is sending its current paced response."""
         self._holds[call] = position
         self.keep_from(position)
@@ -74,7 +87,7 @@ class HistoryReader:
         held = (position for call, position in self._holds.items() if not call.is_stalled)
         self._needed_from = min([self._next_needed_from, *held])
         for call in [call for call, position in self._holds.items() if position < self.start_position]:
-            failures.fail_call(call, failures.OVERTAKEN)  # It would keep old values in memory.
+            call.finish(Code.UNAVAILABLE, OVERTAKEN)  # It would keep old values in memory.
 
     def on_tick(self) -> None:
         """Release some of the changes that no reader needs."""
@@ -91,7 +104,7 @@ class HistoryReader:
             self._first = position
         self._retained[position], self._end = change, position + 1
         self._index.update(position, None, change)
-        while self._index.size > self._get_capacity():
+        while self._index.size > self.get_capacity():
             self._release_oldest()
 
     def _release_oldest(self) -> None:
@@ -165,4 +178,4 @@ class HistoryReader:
 
     def _check_readable(self, position: int) -> None:
         if position < self.start_position:
-            raise failures.make_error(failures.OVERTAKEN)
+            raise RpcError(Code.UNAVAILABLE, OVERTAKEN)
