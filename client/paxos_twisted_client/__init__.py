@@ -6,11 +6,15 @@ from typing import TYPE_CHECKING, Any
 from paxos_twisted_client.exceptions import (
     ClientClosedError,
     ClusterRecoveredError,
+    CompactedError,
     CompareFailedError,
     ConfigurationError,
     IdempotencyKeyReusedError,
     InsufficientFundsError,
     KeyExistsError,
+    LeaseLostError,
+    LockLostError,
+    LockTimeoutError,
     OutcomeUnknownError,
     PaxosError,
     RejectedError,
@@ -25,6 +29,7 @@ if TYPE_CHECKING:
     from paxos_twisted_client.bank import BankClient
     from paxos_twisted_client.chat import ChatClient
     from paxos_twisted_client.client import Client
+    from paxos_twisted_client.etcd import EtcdClient
     from paxos_twisted_client.factory import connect
     from paxos_twisted_client.kv import KVClient
 else:
@@ -46,12 +51,17 @@ __all__ = [
     "Client",
     "ClientClosedError",
     "ClusterRecoveredError",
+    "CompactedError",
     "CompareFailedError",
     "ConfigurationError",
+    "EtcdClient",
     "IdempotencyKeyReusedError",
     "InsufficientFundsError",
     "KVClient",
     "KeyExistsError",
+    "LeaseLostError",
+    "LockLostError",
+    "LockTimeoutError",
     "OutcomeUnknownError",
     "PaxosError",
     "RejectedError",

@@ -15,7 +15,7 @@ from paxos_twisted.apps.auction.operations import (
 from paxos_twisted.apps.auction.operations import Auctions as ListAuctions
 from paxos_twisted.apps.auction.state_machine import AuctionEvent, AuctionList, AuctionStatus, BidResult
 from paxos_twisted_client.client import BaseClient
-from paxos_twisted_client.exceptions import RejectedError, make_rejection
+from paxos_twisted_client.exceptions import PaxosError, make_rejection
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 
 
@@ -132,7 +132,7 @@ class AuctionClient(BaseClient[Runner]):
         async for position, event in self._iter_events(name, start, incarnation):
             yield position, event
 
-    def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> RejectedError | None:
+    def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> PaxosError | None:
         if isinstance(result, BidResult) and result.is_declined:
             return make_rejection(result.error, explain_failed_bid(op, result))
         return super()._get_rejection(op, result)

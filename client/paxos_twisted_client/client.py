@@ -14,7 +14,13 @@ from paxos_twisted.statemachine.methods import Declined, unwrap_result
 from paxos_twisted_client.core.codec import Codec, validate_idempotency_key
 from paxos_twisted_client.core.executor import EventsCall, OperationCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_recovery
-from paxos_twisted_client.exceptions import ClusterRecoveredError, ConfigurationError, RejectedError, make_rejection
+from paxos_twisted_client.exceptions import (
+    ClusterRecoveredError,
+    ConfigurationError,
+    PaxosError,
+    RejectedError,
+    make_rejection,
+)
 from paxos_twisted_client.runners import P, Runner, T, runner_iterator, runner_method
 
 if TYPE_CHECKING:
@@ -126,7 +132,7 @@ class BaseClient(Generic[Runner]):
                 yield position, event
             start = first + len(events)
 
-    def _get_rejection(self, op: Any, result: Any) -> RejectedError | None:
+    def _get_rejection(self, op: Any, result: Any) -> PaxosError | None:
         """Return the exception to raise if `result` is a rejection by the application, or None."""
         return RejectedError(result.reason, result.text) if isinstance(result, Declined) else None
 

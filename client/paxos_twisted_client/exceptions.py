@@ -48,6 +48,14 @@ class UnavailableError(RejectedError):
     """The request timed out without taking effect, for example because no leader was reachable."""
 
 
+class CompactedError(RejectedError):
+    """A watch or a listing needs history that has been discarded. List the keys again, and continue from there."""
+
+
+class LockTimeoutError(RejectedError):
+    """A lock or leadership was not acquired in time. The request has been withdrawn."""
+
+
 class ClientClosedError(RejectedError):
     """The client is closed, or belongs to another event loop."""
 
@@ -75,8 +83,17 @@ class ClusterRecoveredError(PaxosError):
         """Whether the request was sent before the recovery, so that the recovered state may include its effect."""
 
 
+class LeaseLostError(PaxosError):
+    """A lease has ended, or may soon end, because it was not renewed."""
+
+
+class LockLostError(LeaseLostError):
+    """A lock or leadership is no longer held. A guarded write that raises this was not applied."""
+
+
 _REJECTION_TYPES: dict[str, type[RejectedError]] = {
     "closed": ClientClosedError,
+    "compacted": CompactedError,
     "different": CompareFailedError,
     "exists": KeyExistsError,
     "funds": InsufficientFundsError,

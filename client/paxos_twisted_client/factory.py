@@ -26,6 +26,7 @@ from paxos_twisted_client.core.forwarding import ForwardingState
 from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.core.timeouts import Timeouts
+from paxos_twisted_client.etcd import EtcdClient
 from paxos_twisted_client.exceptions import ConfigurationError
 from paxos_twisted_client.kv import KVClient
 
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
 CLIENT_CLASSES: Final[dict[str, Any]] = {
     "kv": KVClient,
+    "etcd": EtcdClient,
     "bank": BankClient,
     "chat": ChatClient,
     "auction": AuctionClient,
@@ -178,6 +180,14 @@ def connect(
 ) -> Connection[KVClient[BlockingRunner], KVClient[AsyncioRunner], KVClient[TwistedRunner]]: ...
 @overload
 def connect(
+    config: str | Path | None, application: Literal["etcd"], **options: Unpack[ConnectOptions]
+) -> Connection[EtcdClient[BlockingRunner], EtcdClient[AsyncioRunner], EtcdClient[TwistedRunner]]: ...
+@overload
+def connect(
+    config: str | Path | None = None, *, application: Literal["etcd"], **options: Unpack[ConnectOptions]
+) -> Connection[EtcdClient[BlockingRunner], EtcdClient[AsyncioRunner], EtcdClient[TwistedRunner]]: ...
+@overload
+def connect(
     config: str | Path | None, application: Literal["bank"], **options: Unpack[ConnectOptions]
 ) -> Connection[BankClient[BlockingRunner], BankClient[AsyncioRunner], BankClient[TwistedRunner]]: ...
 @overload
@@ -224,7 +234,7 @@ def connect(
     Args:
         config: The path to the cluster configuration. The default is `PAXOS_CONFIG`, `cluster.yml` in the working
             directory, or the configuration created by `paxoscluster up`.
-        application: "kv", "bank", "chat", "auction", or the class, file or name of a custom application.
+        application: "kv", "etcd", "bank", "chat", "auction", or the class, file or name of a custom application.
         **options: `endpoints`, `cluster`, `identity`, `plaintext`, `forward`, `timeout` or `max_staleness`. The API
             reference describes them under `ConnectOptions`.
 

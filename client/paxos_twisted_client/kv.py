@@ -56,7 +56,7 @@ class KVClient(BaseClient[Runner]):
             RejectedError: The key (reason "key") or the value ("value") has an invalid size.
             OutcomeUnknownError: No reply arrived in time. The write may still take effect.
         """
-        await self._execute(Put(key, _to_bytes(value)), idempotency_key)
+        await self._execute(Put(key, to_bytes(value)), idempotency_key)
 
     @runner_method
     async def create(self, key: str, value: bytes | str, *, idempotency_key: str | None = None) -> None:
@@ -71,7 +71,7 @@ class KVClient(BaseClient[Runner]):
             KeyExistsError: The key already exists.
             OutcomeUnknownError: No reply arrived in time. The write may still take effect.
         """
-        await self._execute(CompareAndSet(key, None, _to_bytes(value)), idempotency_key)
+        await self._execute(CompareAndSet(key, None, to_bytes(value)), idempotency_key)
 
     @runner_method
     async def compare_and_set(
@@ -89,7 +89,7 @@ class KVClient(BaseClient[Runner]):
             CompareFailedError: The key is missing or has a different value.
             OutcomeUnknownError: No reply arrived in time. The write may still take effect.
         """
-        await self._execute(CompareAndSet(key, _to_bytes(expected), _to_bytes(value)), idempotency_key)
+        await self._execute(CompareAndSet(key, to_bytes(expected), to_bytes(value)), idempotency_key)
 
     @runner_method
     async def delete(self, key: str, *, idempotency_key: str | None = None) -> bool:
@@ -166,5 +166,6 @@ class KVClient(BaseClient[Runner]):
         return None
 
 
-def _to_bytes(value: bytes | str) -> bytes:
+def to_bytes(value: bytes | str) -> bytes:
+    """Encode a string as UTF-8, and return bytes unchanged."""
     return value.encode() if isinstance(value, str) else value

@@ -19,9 +19,9 @@ import grpc
 import pytest
 import urllib3
 
+from paxos_twisted.apps.etcd.errors import Code
 from paxos_twisted.apps.etcd.operations import Put
 from paxos_twisted.server.etcd import pb
-from paxos_twisted.server.etcd.calls import Code
 from paxos_twisted_client import OutcomeUnknownError, RejectedError, connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.compat.faults import stop, stop_with_backlog, wait_for_writes

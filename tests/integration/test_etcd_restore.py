@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd.operations import Put, Range
-from paxos_twisted_client import connect
+from paxos_twisted_client import CompactedError, connect
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.maintenance import back_up, paxosctl
 
@@ -38,7 +37,8 @@ def test_revisions_never_repeat_unless_the_restore_is_exact(tmp_path: Path) -> N
         for args in ("restore", backup, "all"), ("restore", backup, "all"), ("force-new-cluster", "1", "--yes"):
             recover(*args)
             with connect(cluster.config_path, "etcd", timeout=60) as client:
-                assert client.execute(Range(b"a", revision=revision + 1)) == errors.COMPACTED
+                with pytest.raises(CompactedError):
+                    client.execute(Range(b"a", revision=revision + 1))
                 assert client.execute(Range(b"a")).kvs[0].value == b"saved"
                 previous, revision = revision, client.execute(Put(b"b")).revision
             assert previous < revision < 10**14

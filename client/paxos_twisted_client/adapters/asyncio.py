@@ -12,9 +12,26 @@ from paxos_twisted_client.adapters.sockets import SocketTransport
 from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.tasks import BackgroundJob, CancelScope
 from paxos_twisted_client.exceptions import make_rejection
 
 T = TypeVar("T")
+
+
+class _TaskScope(CancelScope):
+    """A block in the current task. Like `asyncio.timeout`, it does not absorb other cancellations."""
+
+    def __init__(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task, self._earlier_count = task, task.cancelling()
+
+    def cancel(self) -> None:
+        self.is_canceled = self._task.cancel()
+
+    def exit(self, error: BaseException | None) -> bool:
+        is_only_cause = self.is_canceled and self._task.uncancel() <= self._earlier_count
+        return is_only_cause and isinstance(error, asyncio.CancelledError)
 
 
 class AsyncioRunner:
@@ -36,10 +53,7 @@ class AsyncioRunner:
 
     async def perform(self, call: Call) -> None:
         """Start `call` and wait until it is done. Canceling the task cancels the call."""
-        if os.getpid() != self._pid or asyncio.get_running_loop() is not self._loop:
-            raise make_rejection("closed", "the client belongs to another process or event loop; open a new one")
-        done: asyncio.Future[None] = self._loop.create_future()
-        call.on_done = lambda: None if done.done() else done.set_result(None)
+        done, call.on_done = self._create_waiter()
         self._executor.start(call, monotonic_ns())
         try:
             await done
@@ -47,10 +61,26 @@ class AsyncioRunner:
             self._executor.cancel(call)
             raise
 
+    async def run_in_background(self, job: BackgroundJob) -> None:
+        """Start `job` and wait for its callback. Canceling the task does not affect the job."""
+        done, wake = self._create_waiter()
+        job(self._executor, wake)
+        await done
+
+    def open_scope(self) -> CancelScope:
+        """Return the means to cancel the caller."""
+        return _TaskScope()
+
     def close(self) -> None:
         """Fail all pending calls and close the connections, unless they belong to a parent process."""
         if os.getpid() == self._pid and not self._loop.is_closed():
             self._executor.close()
+
+    def _create_waiter(self) -> tuple[asyncio.Future[None], Callable[[], None]]:
+        if os.getpid() != self._pid or asyncio.get_running_loop() is not self._loop:
+            raise make_rejection("closed", "the client belongs to another process or event loop; open a new one")
+        done: asyncio.Future[None] = self._loop.create_future()
+        return done, lambda: None if done.done() else done.set_result(None)
 
     def _report_error(self, error: Exception) -> None:
         self._loop.call_exception_handler({"message": "client callback failed", "exception": error})

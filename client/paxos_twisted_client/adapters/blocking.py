@@ -1,4 +1,4 @@
-"""The blocking adapter, which performs all I/O in the calling thread.
+"""The blocking adapter, which performs the I/O of each call in the calling thread.
 
 Each call borrows a *channel*: a private instance of the core with its own session and sockets. An exception from a
 signal handler or from gevent can interrupt the core between any two instructions, so a channel is reused only if its
@@ -26,12 +26,14 @@ from types import BuiltinFunctionType
 from typing import Any, Final, TypeVar
 from weakref import ref
 
+from paxos_twisted_client.adapters.background import BackgroundThread
 from paxos_twisted_client.adapters.poll_loop import PollLoop
 from paxos_twisted_client.adapters.sockets import SocketTransport
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.executor import Call, EventsCall, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.tasks import BackgroundJob, CancelScope
 from paxos_twisted_client.exceptions import OutcomeUnknownError, make_closed_error, make_rejection
 
 T = TypeVar("T")
@@ -245,6 +247,8 @@ class BlockingRunner:
     """A runner that blocks the caller. Threads, greenlets, signal handlers and forked children may share it."""
 
     def __init__(self, create_pool: Callable[[PoolIO], Pool], timeout_s: float) -> None:
+        self._create_pool = create_pool
+        self._threads: dict[int, BackgroundThread] = {}  # By process ID.
         self._create_channels = partial(ChannelPool, create_pool, timeout_s)
         self._channels: dict[int, tuple[ChannelPool, ChannelPool]] = {}  # Process ID -> (requests, subscriptions).
         self._is_closed = False
@@ -271,11 +275,27 @@ class BlockingRunner:
         requests, subscriptions = self._channels.get(os.getpid()) or self._enter_process()
         if self._is_closed:
             raise make_closed_error()
-        (subscriptions if type(call) is EventsCall else requests).perform(call)
+        (subscriptions if isinstance(call, EventsCall) else requests).perform(call)
+
+    async def run_in_background(self, job: BackgroundJob) -> None:
+        """Start `job` in this process's background thread, and block until its callback."""
+        self._enter_process()
+        pid = os.getpid()
+        if pid not in self._threads:
+            thread = BackgroundThread(self._create_pool)
+            if self._threads.setdefault(pid, thread) is not thread or self._is_closed:
+                thread.close()
+        self._threads[pid].run(job)
+
+    def open_scope(self) -> CancelScope:
+        """Return a scope that does nothing, because a thread cannot be canceled."""
+        return CancelScope()
 
     def close(self) -> None:
         """Close the connections without blocking. Calls in other threads fail."""
         self._is_closed = True
+        if thread := self._threads.get(os.getpid()):
+            thread.close()
         for pools in list(self._channels.values()):
             for channels in pools:
                 channels.close()
@@ -286,4 +306,6 @@ class BlockingRunner:
         for parent in set(self._channels) - {pid}:
             for channels in self._channels.pop(parent, ()):
                 channels.close_inherited()
+            if thread := self._threads.pop(parent, None):
+                thread.close_sockets()
         return self._channels.setdefault(pid, (self._create_channels(CHANNELS_MAX), self._create_channels(math.inf)))

@@ -2,11 +2,13 @@
 
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine
+from contextvars import ContextVar, copy_context
+from functools import wraps
 from random import Random
 from time import monotonic_ns
-from typing import Any, Final, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.error import ConnectionDone
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
@@ -22,8 +24,10 @@ from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO, Transport, TransportObserver
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Request, Session
+from paxos_twisted_client.core.tasks import BackgroundJob, CancelScope
 from paxos_twisted_client.exceptions import make_rejection
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 CLOSE_TIMEOUT_S: Final = 1.0
@@ -161,6 +165,54 @@ def send_request(session: Session, op: Any, idempotency_key: str | None = None) 
     return done
 
 
+_current_task: ContextVar[tuple[Any, Callable[[], None]]] = ContextVar("current_task")
+"""The innermost `cancelable` coroutine, and the function that cancels it."""
+
+
+def cancelable(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Deferred[T]]:
+    """Decorate a coroutine function so that it can hold leases and locks with a Twisted client.
+
+    A block that loses its lock must be canceled, but Twisted offers no way to find the Deferred of a running coroutine.
+
+    Args:
+        function: The function. The coroutines that it awaits directly need no decorator.
+
+    Returns:
+        A function that starts the coroutine, and returns its Deferred.
+    """
+
+    @wraps(function)
+    def start(*args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+        def cancel() -> None:
+            task.cancel()
+
+        coroutine, context = function(*args, **kwargs), copy_context()
+        context.run(_current_task.set, (coroutine, cancel))
+        task: Deferred[T] = context.run(lambda: Deferred.fromCoroutine(coroutine))
+        return task
+
+    return start
+
+
+class _DeferredScope(CancelScope):
+    """A block in a `cancelable` coroutine."""
+
+    def __init__(self) -> None:
+        coroutine, self._cancel = _current_task.get((None, lambda: None))
+        if coroutine is None or not coroutine.cr_running:  # Other coroutines can inherit the context.
+            raise RuntimeError(
+                "this block could not be canceled if its lease were lost; decorate the coroutine function with "
+                "@paxos_twisted_client.adapters.twisted.cancelable"
+            )
+
+    def cancel(self) -> None:
+        self.is_canceled = True
+        self._cancel()
+
+    def exit(self, error: BaseException | None) -> bool:
+        return self.is_canceled and isinstance(error, CancelledError)
+
+
 class TwistedRunner:
     """A runner that returns cancelable Deferreds. Use it only in the reactor's thread."""
 
@@ -178,12 +230,26 @@ class TwistedRunner:
 
     async def perform(self, call: Call) -> None:
         """Start `call` and wait until it is done."""
-        if os.getpid() != self._pid:
-            raise make_rejection("closed", "the client belongs to another process; open a new one")
+        self._check_process()
         done: Deferred[None] = Deferred(lambda _: self._executor.cancel(call))
         call.on_done = lambda: done.callback(None)
         self._executor.start(call, self._executor.pool.now_ns())
         await done
+
+    async def run_in_background(self, job: BackgroundJob) -> None:
+        """Start `job` and wait for its callback. Canceling the caller does not affect the job."""
+        self._check_process()
+        done: Deferred[None] = Deferred()
+        job(self._executor, lambda: self._executor.pool.call_later(0, done.callback, None))
+        await done
+
+    def open_scope(self) -> CancelScope:
+        """Return the means to cancel the caller, or raise `RuntimeError` if it is not `cancelable`."""
+        return _DeferredScope()
+
+    def _check_process(self) -> None:
+        if os.getpid() != self._pid:
+            raise make_rejection("closed", "the client belongs to another process; open a new one")
 
     async def close(self) -> None:
         """Fail all pending calls and close the connections, unless they belong to a parent process."""

@@ -8,6 +8,7 @@ import msgspec
 from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.common.limits import IDEMPOTENCY_KEY_CHARACTERS_MAX, NESTING_MAX
 from paxos_twisted.protocol.client import (
+    Changes,
     Events,
     MembershipUpdate,
     NoLeader,
@@ -49,6 +50,8 @@ class Codec:
         reply_type |= MembershipUpdate | ProtocolError
         if state_machine.topics is not None:
             reply_type |= Events[msgspec.Raw]
+        if state_machine.has_watches:
+            reply_type |= Changes
         self.application = app.name
         self._decode_op = _make_decoder(state_machine.op_type).decode
         self.is_read = state_machine.is_read

@@ -11,6 +11,7 @@ from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX, REPLY_FRAME_BY
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.common.types import ReconnectCause
 from paxos_twisted.protocol.client import (
+    Changes,
     EnableForwarding,
     Events,
     MembershipUpdate,
@@ -26,6 +27,7 @@ from paxos_twisted.protocol.client import (
     RequestRejected,
     Subscribe,
     Unsubscribe,
+    Watch,
 )
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameError, FrameReader, encode_frame
@@ -48,7 +50,7 @@ TIMEOUT_CAUSES: Final = frozenset(
 _handshake_decoder = msgspec.msgpack.Decoder(ClientHandshakeReply)
 NS_PER_S: Final = 1_000_000_000
 
-StandaloneMessage = Subscribe | Unsubscribe
+StandaloneMessage = Subscribe | Unsubscribe | Watch
 """A message that is sent in its own frame, unlike commands and reads, which are batched."""
 
 HANDSHAKE_ROUND_TRIPS: Final = 4
@@ -98,8 +100,8 @@ class ConnectionObserver(Protocol):
         """Handle a reply that carries no result."""
         ...
 
-    def on_events(self, connection: "NodeConnection", events: Events[Any]) -> None:
-        """Handle events for a subscribed topic."""
+    def on_events(self, connection: "NodeConnection", events: Events[Any] | Changes) -> None:
+        """Handle events for a subscription or a watch."""
         ...
 
     def on_members(self, connection: "NodeConnection", members: MembershipUpdate) -> None:
@@ -434,6 +436,8 @@ class NodeConnection:
     def _on_reply(self, reply: Any) -> None:
         if type(reply) is Events:
             self._observer.on_events(self, self._codec.decode_events(reply))
+        elif type(reply) is Changes:
+            self._observer.on_events(self, reply)
         elif type(reply) is MembershipUpdate:
             self._observer.on_members(self, reply)
         elif type(reply) is ProtocolError:

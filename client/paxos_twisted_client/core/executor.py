@@ -6,11 +6,13 @@ from functools import partial
 from typing import Any, Final
 
 from paxos_twisted.common.limits import SUBSCRIPTIONS_PER_CONNECTION_MAX
+from paxos_twisted.protocol.client import WatchCursor
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
+from paxos_twisted_client.core.interfaces import Timer
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import FAILED, OK, Request, Session, WindowFullError
-from paxos_twisted_client.core.subscription import Subscription
+from paxos_twisted_client.core.subscription import Subscriber, Subscription
 from paxos_twisted_client.exceptions import (
     ClusterRecoveredError,
     OutcomeUnknownError,
@@ -48,6 +50,8 @@ class OperationCall(_BaseCall):
 
     attempt: tuple[Session, Request] | None = None
     has_renewed_session = False
+    is_background = False
+    """Whether the program did not make this call, so that it cannot be the one that reports a recovery."""
 
     def __init__(self, op: Any, idempotency_key: str | None = None) -> None:
         self.op = op
@@ -69,7 +73,24 @@ class EventsCall(_BaseCall):
         """The cluster incarnation that `start` and the result refer to."""
 
 
-Call = OperationCall | EventsCall
+class WatchCall(EventsCall):
+    """A call that waits for the next changes in a key range. Its result is (cursor, events)."""
+
+    def __init__(self, key: bytes, range_end: bytes, cursor: WatchCursor, incarnation: str) -> None:
+        super().__init__("", 0, incarnation)
+        self.range = key, range_end
+        self.cursor = cursor
+        """The point from which to continue. It also advances while there are no events."""
+
+
+class SleepCall(_BaseCall):
+    """A call that only waits."""
+
+    def __init__(self, delay_s: float) -> None:
+        self.delay_s = max(delay_s, 0.001)
+
+
+Call = OperationCall | EventsCall | SleepCall
 
 
 class RequestExecutor:
@@ -82,6 +103,7 @@ class RequestExecutor:
         # Waiting calls need no timer, because the running ones have earlier deadlines. Calls with their own
         # timeouts therefore neither wait nor count as running.
         self._waiting: OrderedDict[OperationCall, None] = OrderedDict()
+        self._sleeping: dict[SleepCall, Timer] = {}
         self._is_closed = False
 
     def start(self, call: Call, started_ns: int) -> None:
@@ -90,9 +112,11 @@ class RequestExecutor:
         self.pool.follow_incarnation()
         if self._is_closed:
             call.finish(error=make_closed_error())
-        elif not isinstance(call, OperationCall):
+        elif isinstance(call, SleepCall):
+            self._sleeping[call] = self.pool.call_later(call.delay_s, self._wake, call)
+        elif isinstance(call, EventsCall):
             self._subscribe(call)
-        elif self.pool.incarnations.is_unreported:
+        elif self.pool.incarnations.is_unreported and not call.is_background:
             self._report_recovery(call)
         elif call.timeout_s or (self._running < CONCURRENCY_MAX and not self._waiting):
             self._submit(call)
@@ -105,6 +129,9 @@ class RequestExecutor:
         if isinstance(call, EventsCall):
             if call.subscription is not None:
                 call.subscription.close()
+        elif isinstance(call, SleepCall):
+            if timer := self._sleeping.pop(call, None):
+                timer.cancel()
         elif call.attempt is None:
             self._waiting.pop(call, None)
         else:
@@ -116,7 +143,15 @@ class RequestExecutor:
         self._is_closed = True
         while self._waiting:
             self._waiting.popitem(last=False)[0].finish(error=make_closed_error())
+        while self._sleeping:
+            call, timer = self._sleeping.popitem()
+            timer.cancel()
+            call.finish(error=make_closed_error())
         self.pool.close(on_closed)
+
+    def _wake(self, call: SleepCall) -> None:
+        del self._sleeping[call]
+        call.finish()
 
     def _submit(self, call: OperationCall) -> None:
         if self._session.is_expired:
@@ -157,7 +192,8 @@ class RequestExecutor:
 
     def _report_recovery(self, call: OperationCall, *, may_be_applied: bool = False) -> None:
         """Fail `call` and the waiting calls, all of which may depend on results that were rolled back."""
-        self.pool.incarnations.is_unreported = False
+        if not call.is_background:
+            self.pool.incarnations.is_unreported = False
         text = describe_recovery(self.pool.incarnations.latest)
         waiting, self._waiting = self._waiting, OrderedDict()
         call.finish(error=ClusterRecoveredError(text, may_be_applied=may_be_applied))
@@ -175,25 +211,28 @@ class RequestExecutor:
             call.finish(error=make_rejection("timeout", f"not sent within {timeout_s:g} s ({cause})"))
 
     def _subscribe(self, call: EventsCall) -> None:
-        if len(self.pool.subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
+        if type(call) is EventsCall and len(self.pool.subscriptions) >= SUBSCRIPTIONS_PER_CONNECTION_MAX:
             text = f"a client can have {SUBSCRIPTIONS_PER_CONNECTION_MAX} subscriptions; open another client for more"
             call.finish(error=ValueError(text))
             return
 
-        def on_events(first: int, events: Sequence[Any]) -> None:
+        def on_events(first: Any, events: Sequence[Any]) -> None:
+            call.incarnation = subscription.incarnation
+            if isinstance(call, WatchCall):
+                call.cursor = first
             if events:
                 subscription.close()
-                call.incarnation = subscription.incarnation
                 call.finish((first, events))
 
         def on_error(reason: str, text: str) -> None:
             call.finish(error=ClusterRecoveredError(text) if reason == RECOVERED else make_rejection(reason, text))
 
-        call.subscription = subscription = self.pool.subscribe(
-            call.topic,
-            call.start,
-            on_events,
-            on_error=on_error,
-            incarnation=call.incarnation,
-            timeout_s=call.timeout_s or self.pool.timeouts.request_s,
-        )
+        timeout_s = call.timeout_s or self.pool.timeouts.request_s
+        if isinstance(call, WatchCall):
+            subscriber = Subscriber(on_events, None, on_error, timeout_s, call.incarnation)
+            subscription = self.pool.watch(*call.range, call.cursor, subscriber)
+        else:
+            subscription = self.pool.subscribe(
+                call.topic, call.start, on_events, on_error=on_error, incarnation=call.incarnation, timeout_s=timeout_s
+            )
+        call.subscription = subscription

@@ -29,6 +29,7 @@ from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import ClientId, DiscoveryAction, ReconnectCause
 from paxos_twisted.protocol.client import (
     LEADER_ONLY,
+    Changes,
     Events,
     MembershipUpdate,
     NoLeader,
@@ -36,6 +37,8 @@ from paxos_twisted.protocol.client import (
     Redirect,
     RequestRejected,
     Subscribe,
+    Watch,
+    WatchCursor,
 )
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted_client.core.codec import Codec
@@ -46,7 +49,7 @@ from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
 from paxos_twisted_client.core.leader_discovery import LeaderFinder
 from paxos_twisted_client.core.route import Route
 from paxos_twisted_client.core.session import Session
-from paxos_twisted_client.core.subscription import Subscriber, Subscription
+from paxos_twisted_client.core.subscription import RangeWatch, Subscriber, Subscription
 from paxos_twisted_client.core.timeouts import AdaptiveTimeouts, Timeouts
 from paxos_twisted_client.limits import (
     DISCOVERY_STEPS_MAX,
@@ -134,7 +137,7 @@ class Pool:
         """
         assert addresses
         self.timeouts = timeouts or Timeouts()
-        self.now_ns = io.now_ns
+        self.now_ns, self.call_later, self.rng = io.now_ns, io.call_later, io.rng
         self.max_staleness_ms = max_staleness_ms
         self.codec = Codec(application)
         self.sessions: dict[int, Session] = {}
@@ -221,8 +224,15 @@ class Pool:
         """
         subscriber = Subscriber(on_events, on_gap, on_error, timeout_s, incarnation)
         request = Subscribe(topic, start, next(self._subscription_ids))
-        subscription = Subscription(self._route, self._io, request, subscriber, self.subscriptions.pop)
-        self.subscriptions[request.id] = subscription
+        return self._add_subscription(Subscription(self._route, self._io, request, subscriber, self.subscriptions.pop))
+
+    def watch(self, key: bytes, range_end: bytes, cursor: WatchCursor, subscriber: Subscriber) -> Subscription:
+        """Wait for the next changes in a key range, across failovers. See `RangeWatch`."""
+        request = Watch(next(self._subscription_ids), key, range_end, cursor)
+        return self._add_subscription(RangeWatch(self._route, self._io, request, subscriber, self.subscriptions.pop))
+
+    def _add_subscription(self, subscription: Subscription) -> Subscription:
+        self.subscriptions[subscription.id] = subscription
         self._send_pending()
         self.discover_leader()
         return subscription
@@ -492,7 +502,7 @@ class Pool:
         ]
         return min((sent_ns for sent_ns in oldest_ns if sent_ns is not None), default=None)
 
-    def on_events(self, connection: NodeConnection, events: Events[Any]) -> None:
+    def on_events(self, connection: NodeConnection, events: Events[Any] | Changes) -> None:
         self._adopt_first_incarnation(connection)
         self.follow_incarnation()
         if connection.incarnation != self._incarnation:

@@ -7,7 +7,9 @@ duplicates events. A lagging node sends the events once it has applied them.
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe, format_subscription_denial
+from msgspec.structs import replace
+
+from paxos_twisted.protocol.client import Changes, Events, Subscribe, Unsubscribe, Watch, format_subscription_denial
 from paxos_twisted_client.core.connection import NodeConnection
 from paxos_twisted_client.core.incarnation import RECOVERED, describe_recovery
 from paxos_twisted_client.core.interfaces import PoolIO, Timer
@@ -20,7 +22,7 @@ PROBE_INTERVAL_S: Final = 2.0
 class Subscriber(NamedTuple):
     """The callbacks and options of a subscription. See `Pool.subscribe`."""
 
-    on_events: Callable[[int, Sequence[Any]], None]
+    on_events: Callable[[Any, Sequence[Any]], None]
     on_gap: Callable[[int, int], None] | None = None
     on_error: Callable[[str, str], None] | None = None
     timeout_s: float | None = None
@@ -65,12 +67,8 @@ class Subscription:
         self.is_closed = True
         self._on_close(self.id)
         self._cancel_deadline()
-        connection = self.connection
-        self._requested_ns = None
         self._cancel_probe()
-        self.connection = None
-        if connection is not None and connection.is_open:
-            connection.send(Unsubscribe(self.topic, self.id))
+        self._unsubscribe()
 
     # Called by the pool
 
@@ -86,7 +84,7 @@ class Subscription:
         connection = self._route.current
         if connection is None or connection is self.connection or self.is_closed:
             return
-        self._requested_ns = None
+        self._unsubscribe()
         self.connection = connection
         self._send_subscribe()
 
@@ -100,7 +98,7 @@ class Subscription:
             if connection.protocol_error == format_subscription_denial(self.topic):
                 self.fail("forbidden", connection.protocol_error)
 
-    def handle_events(self, events: Events[Any], incarnation: str) -> None:
+    def handle_events(self, events: Events[Any] | Changes, incarnation: str) -> None:
         """Deliver new events, skipping duplicates and reporting evicted positions."""
         if self.incarnation not in ("", incarnation):
             if incarnation:
@@ -110,6 +108,11 @@ class Subscription:
         was_requested = self._requested_ns is not None
         self._requested_ns = None
         self._cancel_deadline()
+        self._deliver(events, was_requested)
+        if not self.is_closed and self.connection is not None:
+            self._schedule_probe()
+
+    def _deliver(self, events: Any, was_requested: bool) -> None:
         first, received = events.first, events.events
         if self.position < 0:
             self.position = first
@@ -127,8 +130,6 @@ class Subscription:
         if new_events or (was_requested and not self._has_delivered):
             self._has_delivered = True
             self._run_callback(self._subscriber.on_events, self.position - len(new_events), new_events)
-        if not self.is_closed and self.connection is not None:
-            self._schedule_probe()
 
     def get_oldest_pending_ns(self, connection: NodeConnection) -> int | None:
         """Return the send time of the unanswered subscribe request on `connection`, or None."""
@@ -143,6 +144,14 @@ class Subscription:
             # A faulty callback must not affect the connection or other subscriptions.
             self._io.report_error(error)
 
+    def _make_request(self) -> Subscribe | Watch:
+        return Subscribe(self.topic, self.position, self.id)
+
+    def _unsubscribe(self) -> None:
+        connection, self.connection, self._requested_ns = self.connection, None, None
+        if connection is not None and connection.is_open:
+            connection.send(Unsubscribe(self.topic, self.id))
+
     def _send_subscribe(self) -> None:
         connection = self.connection
         assert connection is not None
@@ -151,7 +160,7 @@ class Subscription:
             return
         self._requested_ns = self._io.now_ns()
         self._start_deadline()
-        connection.send(Subscribe(self.topic, self.position, self.id))
+        connection.send(self._make_request())
         self._schedule_probe()
 
     def _schedule_probe(self) -> None:
@@ -187,3 +196,27 @@ class Subscription:
         timer, self._probe_timer = self._probe_timer, None
         if timer is not None:
             timer.cancel()
+
+
+class RangeWatch(Subscription):
+    """A wait for the next changes in a key range. Create one with `Pool.watch`.
+
+    `on_events` receives the new cursor and the events, and must close the watch if there are any. All cursors that one
+    watch sends therefore lead to the same next event, so that no reply can cause a gap or a duplicate.
+    """
+
+    def __init__(
+        self, route: Route, io: PoolIO, request: Watch, subscriber: Subscriber, on_close: Callable[[int], object]
+    ) -> None:
+        super().__init__(route, io, Subscribe("", 0, request.id), subscriber, on_close)
+        self._request = request
+
+    def _make_request(self) -> Watch:
+        return self._request
+
+    def _deliver(self, events: Changes, was_requested: bool) -> None:
+        if events.reason:
+            self.fail(events.reason, events.text)
+        else:
+            self._request = replace(self._request, cursor=max(self._request.cursor, events.cursor))
+            self._run_callback(self._subscriber.on_events, self._request.cursor, events.events)

@@ -1,0 +1,62 @@
+"""Leader election. A campaign is a lock whose key has a value, as in etcd's `concurrency.Election`."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Generic
+
+from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted_client.core.executor import WatchCall
+from paxos_twisted_client.etcd.coordination import Acquisition, Lock, prepare_lock
+from paxos_twisted_client.etcd.requests import execute_until_done, make_range, wait_for_changes
+from paxos_twisted_client.exceptions import CompactedError
+from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
+
+
+class Election(Generic[Runner]):
+    """An election among any number of clients. Create one with `EtcdClient.election`."""
+
+    def __init__(self, runner: Runner, name: str, execute: Callable[[ops.EtcdOp], Awaitable[Any]]) -> None:
+        self.runner: Runner = runner
+        self._name = name
+        self._execute = execute
+        self._queue = make_range(name + "/")
+        self._read_leader = ops.Range(*self._queue, 1, 0, ops.SortOrder.ASCEND, ops.SortTarget.CREATE)
+
+    def campaign(self, value: bytes | str, *, ttl: int = 10, timeout: float | None = None) -> Acquisition[Runner, Lock]:
+        """Lead for the duration of a block. This works like `EtcdClient.lock`, and raises the same errors.
+
+        Args:
+            value: The value that observers see while this client leads, such as its address.
+            ttl: The seconds after which a leader that has died is replaced.
+            timeout: The maximum wait in seconds, or None for no limit.
+
+        Returns:
+            A context manager that waits to be elected, and resigns on exit.
+        """
+        return prepare_lock(self.runner, self._name, value, ttl, timeout)
+
+    @runner_method
+    async def leader(self) -> bytes | None:
+        """Find the leader.
+
+        Returns:
+            The value of its campaign, or None if there is no candidate.
+        """
+        result: ops.RangeResult = await self._execute(self._read_leader)
+        return result.kvs[0].value if result.kvs else None
+
+    @runner_iterator
+    async def observe(self) -> AsyncIterator[bytes | None]:
+        """Follow the leader indefinitely. A leader that is replaced at once may be skipped.
+
+        Yields:
+            The result of `leader`, now and after each change.
+        """
+        result, previous = await self._execute(self._read_leader), None
+        while True:
+            if (kvs := result.kvs) != previous:
+                yield kvs[0].value if kvs else None
+            key, range_end = (kvs[0].key, b"") if kvs else self._queue
+            with suppress(CompactedError):
+                await wait_for_changes(self.runner.perform, WatchCall(key, range_end, (result.revision + 1, 0), ""))
+            result, previous = (await execute_until_done(self.runner.perform, self._read_leader)).result, kvs

@@ -1,0 +1,211 @@
+"""The blocking and asyncio etcd clients on real nodes."""
+
+import asyncio
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from paxos_twisted_client import (
+    BlockingRunner,
+    ClientClosedError,
+    ClusterRecoveredError,
+    EtcdClient,
+    LockLostError,
+    LockTimeoutError,
+    connect,
+)
+from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local.maintenance import back_up, paxosctl
+from tests.compat.test_etcdctl import Etcdctl
+from tests.server.etcd.conftest import etcd_cluster  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.integration
+core = pytest.mark.stage("core")
+
+Store = EtcdClient[BlockingRunner]
+SCHEDULER = Path(__file__).parents[3] / "examples" / "scheduler.py"
+
+
+@pytest.fixture
+def cluster(request: pytest.FixtureRequest) -> LocalCluster:
+    return request.getfixturevalue("etcd_cluster")
+
+
+@pytest.fixture
+def store(cluster: LocalCluster) -> Iterator[Store]:
+    with connect(cluster.config_path, "etcd", timeout=60) as client:
+        yield client
+
+
+@contextmanager
+def start_python(cluster: LocalCluster, *args: str | Path) -> Iterator[Any]:
+    env = os.environ | {"PAXOS_CONFIG": str(cluster.config_path)}
+    with subprocess.Popen(
+        [sys.executable, "-u", *args], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def wait_for_queue(cluster: LocalCluster, store: Store, name: str, length: int) -> None:
+    cluster.wait_until(lambda: len(list(store.items(name + "/"))) == length, 60, "the queue has another length")
+
+
+@core
+def test_threads_exclude_each_other(store: Store) -> None:
+    def increment(_: int) -> None:
+        with store.lock("threads", ttl=60):
+            store.put("count", str(int(store.get("count") or 0) + 1))
+
+    with ThreadPoolExecutor(20) as threads:
+        list(threads.map(increment, range(60)))
+    assert store.get("count") == b"60"
+
+
+@core
+def test_blocking_holder_gets_an_event_and_an_error(store: Store) -> None:
+    for lose in store.delete, lambda _: store.close():
+        with pytest.raises(LockLostError), store.lock("event", ttl=60) as lock:
+            lost = lock.lost
+            lose(lock.key)
+            assert lost.wait(30)
+    with pytest.raises(ClientClosedError), store.lock("event"):
+        pass
+
+
+@core
+def test_asyncio_block_is_canceled_without_affecting_other_cancellations(cluster: LocalCluster) -> None:
+    async def main() -> None:
+        async with connect(cluster.config_path, "etcd", timeout=60) as store:
+            with pytest.raises(LockLostError, match="'outer'"):
+                async with store.lock("outer", ttl=60) as outer, store.lock("inner", ttl=60):
+                    await store.delete(outer.key)
+                    await asyncio.sleep(60)
+                    pytest.fail("the block was not canceled")
+            assert not asyncio.current_task().cancelling()
+            async with store.lock("inner", ttl=60, timeout=30):
+                with pytest.raises(TimeoutError):
+                    async with asyncio.timeout(0.2), store.lock("inner"):
+                        pass
+
+    asyncio.run(main())
+
+
+@core
+@pytest.mark.requires("etcdctl")
+def test_python_and_go_exclude_each_other(cluster: LocalCluster, store: Store) -> None:
+    etcdctl, election = Etcdctl(cluster), store.election("mixed")
+    with ThreadPoolExecutor(1) as reader:
+        for command in "lock mixed --ttl 60", "elect mixed go":
+            campaign = election.campaign("python", ttl=60)
+            campaign.__enter__()
+            with etcdctl.start(command) as read_lines:
+                key = reader.submit(read_lines, 1)
+                wait_for_queue(cluster, store, "mixed", 2)
+                with etcdctl.start("elect --listen mixed") as read_leader:
+                    assert read_leader(2)[1] == "python"
+                assert not key.done()
+                campaign.__exit__(None, None, None)
+                assert key.result()[0].startswith("mixed/")
+                assert election.leader() == (b"go" if "elect" in command else b"")
+                with pytest.raises(LockTimeoutError), store.lock("mixed", timeout=0.3):
+                    pass
+
+
+def test_large_values_can_be_listed_and_watched(store: Store) -> None:
+    expected = [(f"large/{index:02}", bytes([index]) * 500_000) for index in range(20)]
+    _, events = store.list_and_watch("large/")
+    for key, value in expected:
+        store.put(key, value)
+    assert list(store.items("large/")) == expected == [event[:2] for event in islice(events, 20)]
+    store.delete_prefix("large/")
+
+
+def test_forked_child_neither_holds_nor_releases(cluster: LocalCluster) -> None:
+    program = """
+import os
+from paxos_twisted_client import LockLostError, connect
+store = connect(application="etcd", timeout=60).open()
+try:
+    with store.lock("fork", ttl=60) as lock:
+        if os.fork():
+            os.wait()
+            store.put("parent", "", guard=lock)
+        print(lock.is_held, lock.lost.is_set())
+except LockLostError:
+    with store.lock("child", ttl=60):
+        print("own lock")
+"""
+    with start_python(cluster, "-c", program) as process:
+        assert process.communicate(timeout=120)[0].splitlines() == ["False True", "own lock", "True False"]
+
+
+def test_guarded_write_of_a_paused_holder_fails(cluster: LocalCluster, store: Store) -> None:
+    program = """
+from paxos_twisted_client import LockLostError, connect
+with connect(application="etcd", timeout=60) as store, store.lock("paused") as lock:
+    lock.check = lambda: input(f"{lock.token}\\n")  # The pause comes after the client's own check.
+    try:
+        store.put("owner", "old", guard=lock)
+    except LockLostError:
+        print("rejected", lock.is_held)
+"""
+    with start_python(cluster, "-c", program) as process:
+        token = int(process.stdout.readline())
+        process.send_signal(signal.SIGSTOP)
+        with store.lock("paused", ttl=60) as lock:
+            assert lock.token > token
+            process.send_signal(signal.SIGCONT)
+            print(file=process.stdin, flush=True)
+            assert process.stdout.readline() == "rejected False\n"
+    assert store.get("owner") is None
+
+
+def test_scheduler_keeps_its_lock_through_leader_kills_and_a_rolling_restart(
+    cluster: LocalCluster, store: Store
+) -> None:
+    with start_python(cluster, SCHEDULER) as leader:
+        first_line = leader.stdout.readline()
+        with start_python(cluster, SCHEDULER) as standby:
+            wait_for_queue(cluster, store, "scheduler", 2)
+            queue = list(store.items("scheduler/"))
+            for node in [None] * 20 + list(cluster.members):
+                stopped = cluster.kill(cluster.leader()) if node is None else cluster.stop(node)
+                cluster.start(*stopped)
+                cluster.wait_ready()
+            next(store.watch("last-run"))
+            assert list(store.items("scheduler/")) == queue
+            leader.send_signal(signal.SIGINT)
+            assert set(leader.stdout) == {first_line}
+            assert int(standby.stdout.readline().split()[-1]) > int(first_line.split()[-1])
+
+
+def test_restore_ends_locks_and_watches_and_is_still_reported(
+    cluster: LocalCluster, store: Store, tmp_path: Path
+) -> None:
+    _, events = store.list_and_watch("restored/")
+    with pytest.raises(LockLostError, match="restored or recreated"), store.lock("restore", ttl=600) as lock:
+        back_up(cluster.config_path, tmp_path / "backup")
+        cluster.kill_all()
+        shutil.rmtree(cluster.directory / "data")
+        paxosctl(cluster.config_path, "restore", tmp_path / "backup", "all")
+        cluster.start()
+        assert lock.lost.wait(120)
+    with pytest.raises(ClusterRecoveredError):
+        next(events)
+    with pytest.raises(ClusterRecoveredError):
+        store.get("a")
+    with store.lock("restore", ttl=60, timeout=60) as successor:
+        assert successor.token > lock.token

@@ -1,0 +1,335 @@
+"""The etcd client on a simulated cluster: directed schedules, random faults, and mutants of the lock's rules."""
+
+import inspect
+import textwrap
+from collections.abc import Callable
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred, gatherResults
+
+from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted.server.clients.watches import hub, native
+from paxos_twisted_client import (
+    CompactedError,
+    CompareFailedError,
+    EtcdClient,
+    KeyExistsError,
+    LeaseLostError,
+    LockLostError,
+    LockTimeoutError,
+    RejectedError,
+    UnavailableError,
+)
+from paxos_twisted_client.etcd import Acquisition, Compare, Delete, Get, Lock, Put
+from paxos_twisted_client.etcd.keeper import LeaseKeeper, LockKeeper
+from paxos_twisted_lab.simulator import sockets
+from paxos_twisted_lab.simulator.invariants import InvariantError
+from tests.client.etcd.simulation import Simulation, Store, run_seed
+
+slow = pytest.mark.stage("checks")
+
+
+def simulated(test: Any) -> Callable[[], None]:
+    def run() -> None:
+        sim = Simulation()
+        sim.run(test(sim, sim.connect()))
+
+    return run
+
+
+async def hold(sim: Simulation, store: Store, seconds: float = 0, **options: Any) -> int:
+    async with store.lock("l", **options) as lock:
+        await sim.sleep(seconds)
+    return lock.token
+
+
+async def take(events: Any, count: int = 1) -> list[Any]:
+    return [await anext(events) for _ in range(count)]
+
+
+@simulated
+async def test_keys_and_transactions(sim: Simulation, store: Store) -> None:
+    revision = await store.put("a", "1")
+    assert await store.get_entry("a") == ("a", b"1", revision, revision, 1, 0)
+    with pytest.raises(KeyExistsError):
+        await store.create("a", "2")
+    with pytest.raises(CompareFailedError):
+        await store.compare_and_set("a", "0", "2")
+    parts = [Compare("a", "mod_revision", "<", revision + 1)], [Put("a", "2"), Delete("b")], [Get("a"), Get("b")]
+    assert await store.transaction(*parts)
+    assert not (result := await store.transaction(*parts))
+    assert {key: entry.value for key, entry in result.entries.items()} == {"a": b"2"}
+    for key in "a\udcff", "a\udcff\udcff", "b":
+        await store.create(key, "")
+    assert [key async for key, _ in store.items(start="a\0", end="b")] == ["a\udcff", "a\udcff\udcff"]
+    assert await store.delete_prefix("a\udcff") == 2
+    assert [await store.delete("b"), await store.delete("b"), await store.get("b")] == [True, False, None]
+    with pytest.raises(TypeError, match="operand"):
+        await store.transaction([Compare("a", "value", "==", 1)])
+
+
+@simulated
+async def test_lease_outlives_its_ttl_and_ends_with_its_block(sim: Simulation, store: Store) -> None:
+    async with store.lease(2) as lease:
+        await store.put("a", "1", lease=lease)
+        await sim.sleep(3)
+        await store.compare_and_set("a", "1", "2")
+    assert await store.get("a") is None
+    assert lease.lost.is_set()
+    with pytest.raises(LeaseLostError):
+        await store.put("a", "1", lease=lease)
+    sim.disconnect(store, 9)
+    with pytest.raises(UnavailableError):
+        await store.with_options(timeout=0.1).lease().__aenter__()
+
+
+@slow
+@simulated
+async def test_listing_is_a_snapshot_and_a_watch_resumes_inside_a_revision(sim: Simulation, store: Store) -> None:
+    keys = [f"k/{index:03}" for index in range(800)]
+    for start in range(0, 800, 100):
+        await store.transaction(success=[Put(key, "") for key in keys[start : start + 100]])
+    items, events = await store.list_and_watch("k/")
+    listing = store.items("k/")
+    listed = await take(listing)
+    await store.delete_prefix("k/")
+    assert list(items) == keys == [key for key, _ in listed + await take(listing, 799)]
+    received = await take(events)
+    sim.cluster.kill(sim.cluster.leader())
+    await store.put("k/last", "")
+    assert [event[:2] for event in received + await take(events, 800)] == [
+        *dict.fromkeys(keys).items(),
+        ("k/last", b""),
+    ]
+
+
+@simulated
+async def test_compaction_ends_only_the_watches_that_are_behind(sim: Simulation, store: Store) -> None:
+    quiet = sim.start(take(sim.connect().watch("quiet")))
+    await sim.sleep(0.1)
+    first = await store.put("a", "")
+    await store.execute(ops.Compact(await store.put("a", "")))
+    with pytest.raises(CompactedError):
+        await anext(store.watch("a", start_revision=first))
+    await sim.sleep(2.1)
+    sim.cluster.kill(sim.cluster.leader())
+    revision = await store.put("quiet", "")
+    assert await quiet == [("quiet", b"", revision)]
+
+
+@simulated
+async def test_watch_leaves_a_partitioned_node(sim: Simulation, store: Store) -> None:
+    events = sim.start(take(sim.connect().watch("a")))
+    await sim.sleep(0.1)
+    sim.cluster.isolate(sim.cluster.leader())
+    await store.put("a", "")
+    assert await events
+
+
+@simulated
+async def test_lost_permission_ends_watches_and_locks(sim: Simulation, store: Store) -> None:
+    sim.cluster.operator.change_users("set", "ann", ("read l/*", "write l/*", "read a"))
+    await sim.sleep(0.1)
+    ann = sim.connect("ann")
+    watch, holder = sim.start(take(ann.watch("a"))), sim.start(hold(sim, ann, 60))
+    await sim.sleep(0.2)
+    sim.cluster.operator.change_users("set", "ann", ("read b",))
+    await store.put("a", "secret")
+    with pytest.raises(RejectedError, match="permission denied"):
+        await watch
+    with pytest.raises(LockLostError, match="permission denied"):
+        await holder
+    with pytest.raises(RejectedError, match="permission denied"):
+        await hold(sim, ann)
+
+
+@patch.object(hub, "WATCH_MEMORY_BYTES_MAX", 3 * hub.WATCHER_BYTES)
+@simulated
+async def test_watches_count_toward_the_memory_limit(sim: Simulation, store: Store) -> None:
+    for _ in range(2):
+        watch = sim.start(take(store.watch("a")))
+        with pytest.raises(RejectedError, match="too many watchers"):
+            await take(store.watch("b"))
+        watch.cancel()
+        with pytest.raises(CancelledError):
+            await watch
+
+
+@slow
+@simulated
+async def test_many_waiters_are_served_in_order_without_polling(sim: Simulation, store: Store) -> None:
+    waiters = []
+    async with store.lock("l", ttl=60):
+        for _ in range(80):
+            waiters.append(sim.start(hold(sim, store, ttl=60)))
+            await sim.sleep(0.05)
+        requests = len(sim.cluster.model.reads), sim.state.revision
+        await sim.sleep(3)
+        assert (len(sim.cluster.model.reads), sim.state.revision) == requests
+    order: list[int] = []
+    tokens = await gatherResults([waiter.addCallback(lambda token: order.append(token) or token) for waiter in waiters])
+    assert order == tokens == sorted(set(tokens))
+
+
+@simulated
+async def test_timeout_and_cancellation_at_any_time_leave_no_key(sim: Simulation, store: Store) -> None:
+    async with store.lock("l", timeout=0) as lock:
+        for timeout in 0, 0.1:
+            with pytest.raises(LockTimeoutError):
+                await hold(sim, store, timeout=timeout)
+        for delay_ms in range(0, 40, 2):
+            sim.cluster.scheduler.after(delay_ms, (waiter := sim.start(hold(sim, store))).cancel)
+            with pytest.raises(CancelledError):
+                await waiter
+        assert [key async for key, _ in store.items()] == [lock.key]
+
+
+@simulated
+async def test_server_rejects_the_guarded_write_of_an_unaware_holder(sim: Simulation, store: Store) -> None:
+    with pytest.raises(LockLostError, match="its key was deleted"):
+        async with store.lock("l") as lock:
+            await store.delete(lock.key)
+            assert lock.is_held
+            with pytest.raises(LockLostError):
+                await store.put("a", "", guard=lock)
+            await sim.sleep(1)
+    assert await store.get("a") is None
+
+
+@simulated
+async def test_late_reply_does_not_extend_the_lease(sim: Simulation, store: Store) -> None:
+    with pytest.raises(LockLostError, match="no renewal"):
+        async with store.lock("l", ttl=2) as lock:
+            while sim.cluster.model.application.leases.renewals[0] < 2:
+                await sim.sleep(0.001)
+            sim.disconnect(store, 0.7)  # The renewal is applied, and its reply is retransmitted after 0.8 s.
+            await sim.sleep(0.801)
+            with patch.object(sockets, "LATENCY_MS", (9000, 9000)):
+                while sim.state.get(lock.key.encode()):
+                    await sim.sleep(0.01)
+
+
+@simulated
+async def test_lost_lock_is_not_released_while_its_block_cleans_up(sim: Simulation, store: Store) -> None:
+    with pytest.raises(LockLostError):
+        async with store.lock("l", ttl=5) as lock:
+            sim.disconnect(store, 4)
+            with pytest.raises(CancelledError):
+                await sim.sleep(5)
+            await sim.sleep(0.8)
+            assert sim.state.get(lock.key.encode())
+
+
+@slow
+@simulated
+async def test_waiter_keeps_its_place_through_a_long_outage(sim: Simulation, store: Store) -> None:
+    holder = sim.start(hold(sim, store, 60, ttl=2))
+    await sim.sleep(0.2)
+    waiter = sim.start(hold(sim, sim.connect(), ttl=2))
+    await sim.sleep(0.2)
+    token = sim.state.revision
+    for node in sim.cluster.ids:
+        sim.cluster.kill(node)
+    with pytest.raises(LockLostError):
+        await holder
+    await sim.sleep(30)
+    sim.cluster.heal_all()
+    assert await waiter == token
+
+
+@simulated
+async def test_observer_follows_the_leader(sim: Simulation, store: Store) -> None:
+    election = store.election("e")
+    seen = sim.start(take(election.observe(), 4))
+    async with election.campaign("ann") as leader:
+        await sim.sleep(0.1)
+        await store.compare_and_set(leader.key, "ann", "ann:80", guard=leader)
+        await sim.sleep(0.2)
+        assert await election.leader() == b"ann:80"
+    assert await seen == [None, b"ann", b"ann:80", None]
+
+
+@simulated
+async def test_misuse_is_refused(sim: Simulation, store: Store) -> None:
+    with pytest.raises(RuntimeError, match="cancelable"):
+        await Deferred.fromCoroutine(hold(sim, store))
+    async with (acquisition := store.lock("l", timeout=0)):
+        with pytest.raises(RuntimeError, match="not reentrant"):
+            await acquisition.__aenter__()
+    with pytest.raises(TypeError, match="async with"), acquisition:
+        pass
+    with pytest.raises(ValueError, match="ttl"):
+        store.lock("l", ttl=1)
+
+
+@slow
+def test_random_faults() -> None:
+    for seed in range(20):
+        run_seed(seed)
+
+
+MUTANTS = {
+    "gives-up-late": (LeaseKeeper._get_time_to_age, "age * self.ttl", "2 * age * self.ttl", test_random_faults),
+    "counts-from-reply": (
+        LeaseKeeper._renew,
+        "call.started_ns",
+        "self._executor.pool.now_ns()",
+        test_late_reply_does_not_extend_the_lease,
+    ),
+    "block-not-canceled": (Acquisition._enter, "scope.cancel()", "pass", test_random_faults),
+    "revokes-on-loss": (
+        LeaseKeeper._fail,
+        "self._cancel_tasks()",
+        "self._abandon_lease(str)",
+        test_lost_lock_is_not_released_while_its_block_cleans_up,
+    ),
+    "skips-the-queue": (LockKeeper._wait_for_turn, "await self._find_predecessor()", "None", test_random_faults),
+    "misses-a-release": (LockKeeper._wait_for_change, "self._revision + 1", "self._revision + 3", test_random_faults),
+    "token-is-not-ordered": (Lock.token.fget, "self._keeper.token", "self.id", test_random_faults),
+    "leaves-its-key": (
+        LeaseKeeper._abandon_lease,
+        "self.lease_id",
+        "0",
+        test_timeout_and_cancellation_at_any_time_leave_no_key,
+    ),
+    "guard-is-only-local": (
+        EtcdClient._transact,
+        "(is_held,)",
+        "()",
+        test_server_rejects_the_guarded_write_of_an_unaware_holder,
+    ),
+    "watch-skips": (native._NativeStream._respond, "revision + 1", "revision + 2", test_random_faults),
+    "watch-repeats": (
+        native._NativeStream.on_watch,
+        "max(watcher.position, position)",
+        "watcher.position",
+        test_listing_is_a_snapshot_and_a_watch_resumes_inside_a_revision,
+    ),
+    "watch-has-no-progress": (
+        native._NativeStream.on_watch,
+        "if is_current",
+        "if False",
+        test_compaction_ends_only_the_watches_that_are_behind,
+    ),
+    "watch-keeps-permission": (
+        native.NativeWatches.is_authorized,
+        "stream is None",
+        "True",
+        test_lost_permission_ends_watches_and_locks,
+    ),
+}
+"""The function to change, the text to replace in it, the replacement, and the test that must then fail."""
+
+
+@slow
+@pytest.mark.parametrize("name", MUTANTS)
+def test_mutant_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    function, old, new, test = MUTANTS[name]
+    source, scope = textwrap.dedent(inspect.getsource(function)).removeprefix("@property"), {}
+    assert source.count(old) == 1
+    exec(source.replace(old, new), function.__globals__, scope)
+    monkeypatch.setattr(function, "__code__", scope[function.__name__].__code__)
+    with pytest.raises((AssertionError, InvariantError, CompactedError, pytest.fail.Exception)):
+        test()
