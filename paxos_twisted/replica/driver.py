@@ -72,6 +72,9 @@ THROTTLE_DURATION_MS = 3 * TICK_MS
 OUTAGE_STALENESS_MS = 1500
 """Time without a confirmed and applied read index after which a node assumes that clients cannot write."""
 
+OUTAGE_SLOW_LINK_MS = 15_000
+"""Upper bound on that time, which grows by two read index requests on a slow or busy link."""
+
 
 def _noop(*_: object) -> None:
     pass
@@ -132,6 +135,7 @@ class Driver:
         """Whether all replicas apply commands in the same total order."""
         self.now_ms = 0
         self._last_commit_s = 0.0
+        self._outage_ms = OUTAGE_STALENESS_MS
         self._last_tick_round = self.engine.round
         self.applied_hooks = [] if observers.on_applied is None else [observers.on_applied]
         """Observers that receive the first slot and the commands of each applied run."""
@@ -289,9 +293,11 @@ class Driver:
         self.host.flush_soon()
 
     def _detect_outage(self) -> None:
-        if self.engine.round != self._last_tick_round or not self.reads.is_fresh(OUTAGE_STALENESS_MS):
+        if self.engine.round != self._last_tick_round or not self.reads.is_fresh(self._outage_ms):
             self._last_tick_round = self.engine.round
             self.call_guarded("propose", self.state.application.on_outage)
+        # This takes effect at the next tick, so that a stall cannot excuse itself.
+        self._outage_ms = min(OUTAGE_STALENESS_MS + 2 * self.reads.round_trip_ms, OUTAGE_SLOW_LINK_MS)
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """Handle a state change of the connection to `node`."""

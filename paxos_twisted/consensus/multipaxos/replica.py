@@ -508,7 +508,9 @@ class MultiPaxos(LogReplica):
         # Limit the start of the run, not its end. A run at adu + 1 must be handled regardless of its length.
         if learn.slot > self.adu + self.limits.decisions_buffered or stop <= self.adu + 1:
             return
-        if self.disk is DiskState.FULL and learn.sender != self.node:
+        # The read index covers the votes that a leader has shared, so it must learn those slots even on a full disk.
+        is_awaited = self.role == Role.LEADER and stop <= self._own_votes.stop
+        if self.disk is DiskState.FULL and learn.sender != self.node and not is_awaited:
             return
         decisions = self.learner.handle_learn(learn)
         if decisions is not None:

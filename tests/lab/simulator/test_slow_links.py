@@ -2,6 +2,7 @@
 
 from collections import Counter
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -224,3 +225,34 @@ def test_leader_is_not_deposed_by_a_follower_that_learned_first() -> None:
     cluster.network.filter = None
     write(cluster, 1, 2000)
     assert cluster.engine(leader).round == rnd
+
+
+@pytest.mark.stage("checks")
+@pytest.mark.parametrize("engine", ["multipaxos", "primary-backup"])
+def test_slow_confirmations_do_not_restart_lease_timers(engine: str) -> None:
+    cluster = SimCluster(1, ClusterSpec(nodes=5, engine=engine, application="etcd", wan=Wan((Site(150, 100),) * 5)))
+    cluster.start()
+    cluster.run(15_000)
+    outages = Mock()
+    for host in cluster.nodes.values():
+        host.state.application.on_outage = outages
+    cluster.run(5000)
+    assert not outages.called
+    cluster.isolate(cluster.followers()[0])
+    cluster.run(5000)
+    assert outages.called
+
+
+def test_leader_with_a_full_disk_serves_reads_after_sharing_a_vote() -> None:
+    cluster = start("multipaxos", Wan((Site(20, 100),) * 3))
+    leader, (waiting, dead) = cluster.wait_for_leader(), cluster.followers()
+    cluster.add_clients(1, WorkloadProfile(requests=30, think_ms=10, reads=True, proxy_to=(waiting,)))
+    cluster.kill(dead)
+    cluster.run(1500)
+    batch = Batch(msgspec.msgpack.encode(HashCheckpoint("0" * 8)), 1)
+    for delay_ms in 30, 500:  # The second write fails before the follower's vote for the first one arrives.
+        cluster.nodes[leader].run_admin_request(lambda driver: driver.engine.on_propose(batch))
+        cluster.run(delay_ms)
+        cluster.disk(leader).is_full = True
+    (reader,) = cluster.add_clients(1, WorkloadProfile(requests=1, reads=True, proxy_to=(leader,)))
+    cluster.run_until(lambda: reader.served_count == 1, 3000, "the leader serves a read")
