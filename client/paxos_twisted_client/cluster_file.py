@@ -57,7 +57,8 @@ def read_cluster_file(path: Path, first_node: int | None = None, app: App | None
     application = content.get("application")
     try:
         if app is None and isinstance(application, str):
-            app = find_application(application, path.parent)
+            # The program may have loaded another copy of the file, such as the previous version.
+            app = _find_loaded_copy(application) or find_application(application, path.parent)
     except ValueError as error:
         raise ClusterFileError(f"{path}: application: {error}") from error
     if app is None:
@@ -92,3 +93,7 @@ def read_cluster_file(path: Path, first_node: int | None = None, app: App | None
     return ClusterTarget(
         cluster, app.name, tuple(addresses), path.parent / CERT_DIR_NAME if security == "tls" else None, port, tunnel
     )
+
+
+def _find_loaded_copy(spec: str) -> App | None:
+    return next((app for app in APPLICATIONS.values() if Path(app.spec).name == Path(spec).name), None)

@@ -1,6 +1,7 @@
 """The fallback operation generator, which derives random operations from an application's types."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Any, Final
@@ -13,6 +14,9 @@ from paxos_twisted.statemachine.state_machine import StateMachine
 
 EXTRA_ITEMS_MAX: Final = 2
 """Maximum number of items in a generated sequence beyond its minimum length."""
+
+ATTEMPTS_MAX: Final = 1000
+"""Maximum number of attempts to draw a valid operation."""
 
 _CONVERSIONS: Final[dict[type, Callable[[int], Any]]] = {
     inspect.AnyType: int,
@@ -46,11 +50,16 @@ class TypeDrivenGenerator(OpGenerator):
         self._read_factories = [factory for op, factory in factories.items() if op in application.read_types]
 
     def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> Any:
-        return self._make_op(lambda count: int(rand() * count), profile.accounts)
+        for _ in range(ATTEMPTS_MAX):
+            with suppress(Exception):  # An argument may validate itself.
+                return self._make_op(lambda count: int(rand() * count), profile.accounts)
+        raise LookupError("cannot generate arguments that pass __post_init__; define a subclass of OpGenerator")
 
     def make_final_reads(self, keys: int) -> Sequence[Any]:
-        def make_reads(index: int) -> list[Any]:
-            return [make_read(lambda count: index % count, keys) for make_read in self._read_factories]
+        def make_reads(index: int) -> Iterator[Any]:
+            for make_read in self._read_factories:
+                with suppress(Exception):
+                    yield make_read(lambda count: index % count, keys)
 
         return [read for index in range(keys) for read in make_reads(index)]
 

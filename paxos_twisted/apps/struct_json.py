@@ -9,6 +9,7 @@ The class name becomes `kind`, a field of that name becomes `kind_`, and bytes a
 from collections.abc import Callable, Container, Iterator
 from functools import cache
 from itertools import cycle
+from math import inf, isinf
 from types import UnionType
 from typing import Any, Generic, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -97,6 +98,8 @@ def _encode_value(value: Any, hint: Any, exclude: Container[str]) -> object:
         return value.hex()
     if isinstance(value, msgspec.Struct) and (structs := _list_structs(hint)):
         return to_json(value, exclude) if len(structs) > 1 else _encode_fields(value, exclude)
+    if type(value) is float and isinf(value) and hint is not Any:
+        return {"float": str(value)}
     if type(value) in (tuple, list):
         return [_encode_value(*pair, exclude) for pair in zip(value, _find_item_hints(hint), strict=False)]
     return msgspec.to_builtins(value, str_keys=True)
@@ -123,6 +126,8 @@ def _decode_value(value: object, hint: Any) -> Any:
             return bytes.fromhex(value)
         except ValueError as error:
             raise msgspec.ValidationError(f"{value!r} is not hexadecimal: {error}") from None
+    if float in _list_members(hint) and value in ({"float": "inf"}, {"float": "-inf"}):
+        return inf if value == {"float": "inf"} else -inf
     if structs := _list_structs(hint):
         if isinstance(value, dict):
             return StructDecoder(*structs).convert(value) if len(structs) > 1 else _decode_struct(value, structs[0])

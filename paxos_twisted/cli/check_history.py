@@ -190,12 +190,11 @@ def check_history_command(
         raise click.UsageError(str(error)) from error
     model = make_model(fresh=initial_state == "empty")
     checked = CheckedHistory(check_loaded_history(model, history, max_steps), history, model)
-    if (
-        initial_state == "empty"
-        and checked.verdict.outcome is Outcome.VIOLATION
-        and check_loaded_history(make_model(fresh=False), history, max_steps).outcome is Outcome.OK
-    ):
-        history.warnings.append(INITIAL_STATE_HINT)
+    if initial_state == "empty" and checked.verdict.outcome is Outcome.VIOLATION:
+        otherwise = check_loaded_history(make_model(fresh=False), history, max_steps).outcome
+        if otherwise is not Outcome.VIOLATION:
+            assumption = "this verdict assumes that the cluster was empty when the history began"
+            history.warnings.append(INITIAL_STATE_HINT if otherwise is Outcome.OK else assumption)
     click.echo(_format_json(checked) if output == "json" else _format_table(checked))
     context.exit(EXIT_CODES[checked.verdict.outcome])
 

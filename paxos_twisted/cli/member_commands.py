@@ -29,7 +29,7 @@ from paxos_twisted.admin.membership_plan import (
     is_intact,
     plan_membership_change,
 )
-from paxos_twisted.apps.registry import find_application
+from paxos_twisted.apps.registry import BUILTIN_APPS, find_application
 from paxos_twisted.cli.command_line import (
     EXIT_CODES_HELP,
     EXIT_FAILED,
@@ -435,6 +435,8 @@ def _finalize_upgrade(options: GlobalOptions, config: Config, statuses: Statuses
         click.echo(
             f"nothing to do: the cluster uses format {common_format}, the latest that its nodes support", err=True
         )
+        if config.shared.application not in BUILTIN_APPS:
+            click.echo(f"application {latest.application_version} is active; nodes load new code at startup", err=True)
 
 
 def _target_member_ids(action: str, nodes: tuple[int, ...], config: Config, latest: NodeStatus) -> list[NodeId]:

@@ -1,12 +1,13 @@
 """The adapter that runs an `Application` as a `StateMachine`, and contains the mistakes that it can make."""
 
 import inspect
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import reduce
+from enum import Enum
+from functools import cached_property, reduce
 from itertools import islice
 from operator import or_
-from random import Random
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
@@ -96,10 +97,14 @@ class ApplicationAdapter(StateMachine):
         self.application = application = self.definition()
         self._request = request = Request(self._get_user_name, self._encode_timer)
         self._indexes: set[str] = set()  # The attributes that `rebuild_indexes` assigns for the empty state.
+        self._has_assigned = False  # Whether the current method has assigned one of them.
         self._undo_log: list[UndoEntry] = []  # Used until the replicated state attaches its own.
         self._decode_timer = msgspec.msgpack.Decoder(self._timer_type).decode
         self._rebuild_indexes(self._indexes.add)
         attributes = {name: value for name, value in vars(application).items() if name not in self._indexes}
+        for name in self._indexes:
+            if isinstance(getattr(application, name), defaultdict):
+                raise TypeError(f"reading the defaultdict {name} would change it on one replica; use dict.setdefault")
         _check_attributes(self.definition, attributes)
         vars(application)["context"] = Context(request)
         topics = [value for value in attributes.values() if isinstance(value, Topic | Topics)]
@@ -133,7 +138,7 @@ class ApplicationAdapter(StateMachine):
         request, scope = self._request, self._request.scope
         arguments = handler.get_arguments(op if signature.is_flat else signature.copy_op(op))
         keys = handler.get_keys(arguments)
-        request.has_read_time = False
+        request.has_read_time = self._has_assigned = False
         method = getattr(self.application, signature.name)
         scope.enter(signature.name, keys, is_read_only=options.is_query)
         try:
@@ -144,7 +149,7 @@ class ApplicationAdapter(StateMachine):
             bytes_max = NATIVE_COMMAND_BYTES_MAX if options.is_query else RESULT_BYTES_MAX
             result = None if options.is_internal else signature.make_result(value, method, bytes_max)
         except Rejected as error:
-            if request.timers.undo_log:
+            if request.timers.undo_log or self._may_have_changed_indexes():
                 self._roll_back()
             result = Declined(_to_text(error.reason), _to_text(error))
         except BaseException as error:
@@ -170,6 +175,9 @@ class ApplicationAdapter(StateMachine):
                 self.on_failure(ApplicationFailed.from_exception("apply", error, self.describe(op)))
             request.timers.pop(timer, None)
         return TimerFired()
+
+    def _may_have_changed_indexes(self) -> bool:
+        return self._has_assigned or any(_is_stateful(getattr(self.application, name)) for name in self._indexes)
 
     def _roll_back(self) -> None:
         roll_back(self._request.timers.undo_log or [])
@@ -233,6 +241,9 @@ class ApplicationAdapter(StateMachine):
     def _check_assignment(self, name: str) -> None:
         if name not in self._indexes:
             raise AttributeError(f"attribute {name} would not be replicated; {_STATE_HINT}")
+        if self._request.scope.is_read_only:
+            raise AttributeError(f"{self._request.scope.method} must not modify {name}, because it is not a command")
+        self._has_assigned = True
 
     def on_recovery(self, time_ms: int) -> None:
         request = self._request
@@ -272,7 +283,7 @@ class ApplicationAdapter(StateMachine):
     def describe(self, op: Any) -> str:
         try:
             return f"{TIMER_NAME} {self._decode_timer(op.call)!r}" if type(op) is FireTimer else ""
-        except msgspec.DecodeError:
+        except Exception:  # The call is malformed, or an argument has a faulty `__repr__`.
             return ""
 
     def outcome(self, result: Any) -> str:
@@ -289,8 +300,9 @@ class ApplicationAdapter(StateMachine):
         cost = 1 if type(op) is FireTimer else self._handlers[type(op)].options.cost
         if type(cost) is int:
             return cost
+        signature = self._handlers[type(op)].signature
         try:
-            return min(max(int(cost(op)), 1), COST_MAX)  # type: ignore[operator]
+            return min(max(int(cost(op if signature.is_flat else signature.copy_op(op))), 1), COST_MAX)  # type: ignore[operator]
         except Exception as error:
             self.on_failure(ApplicationFailed.from_exception("propose", error, op))
             return 1
@@ -370,7 +382,12 @@ def _check_attributes(cls: type[Application], attributes: Mapping[str, Any]) -> 
     for name, value in inspect.getmembers_static(cls):
         if _list_tables(value):
             raise TypeError(f"{name} is a class attribute; create it in __init__")
-        if not name.startswith("__") and name != "harmless_edits" and _is_stateful(value):
+        if (
+            not name.startswith("__")
+            and name != "harmless_edits"
+            and value is not MetricsProvider.counts
+            and _is_stateful(value)
+        ):
             raise TypeError(f"class attribute {name} is mutable; keep state in a Table, and constants in the module")
     for name, value in attributes.items():
         if not _list_tables(value) and _is_stateful(value):
@@ -378,8 +395,22 @@ def _check_attributes(cls: type[Application], attributes: Mapping[str, Any]) -> 
 
 
 def _is_stateful(value: Any) -> bool:
-    parts = value if isinstance(value, tuple) else getattr(value, "__dict__", {}).values()
-    return type(value).__hash__ is None or isinstance(value, Random | Iterator) or any(map(_list_tables, parts))
+    """Return whether a value can change, or can hold a table."""
+    if isinstance(value, Enum) or type(value).__name__.endswith("Logger"):
+        return False
+    if (
+        type(value).__hash__ is None
+        or isinstance(value, Iterator | cached_property | Topic)
+        or hasattr(value, "cache_info")
+    ):
+        return True
+    if isinstance(value, tuple):
+        return any(map(_is_stateful, value))
+    parts = getattr(value, "__dict__", None)
+    if parts is None or callable(value) or hasattr(value, "__get__") or inspect.ismodule(value):
+        return any(map(_list_tables, (parts or {}).values()))
+    is_frozen = any("__setattr__" in vars(base) for base in type(value).__mro__[:-1])
+    return not is_frozen or any(map(_is_stateful, parts.values()))
 
 
 def _list_tables(value: Any) -> list[Table[Any, Any]]:

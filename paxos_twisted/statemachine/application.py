@@ -29,7 +29,9 @@ class Record(msgspec.Struct, array_like=True, frozen=True):
 
 
 @dataclass_transform(frozen_default=True)
-class Message(msgspec.Struct, array_like=True, tag=True, frozen=True, forbid_unknown_fields=True):
+class Message(
+    msgspec.Struct, array_like=True, tag=True, tag_field="paxos.type", frozen=True, forbid_unknown_fields=True
+):
     """Like `Record`, but the encoding includes the class name, so that a union can contain several such classes."""
 
     @property
@@ -81,9 +83,9 @@ class Application:
     def rebuild_indexes(self) -> None:
         """Recompute derived data from the tables, at startup and after a snapshot or a rollback.
 
-        Commands may modify only those attributes that this method assigns, and must first write the rows from which
-        they are derived. A method that declares keys must not use what other keys contribute to them. An exception
-        stops the node.
+        Commands may modify only those attributes that this method assigns, and must leave them as it would. If one of
+        them is mutable, it also runs after every `Rejected`. A method that declares keys must not use what other keys
+        contribute to them. An exception stops the node.
         """
 
     def on_recovery(self) -> None:

@@ -38,4 +38,8 @@ def reraise_if_nondeterministic(error: Exception) -> None:
 def format_failure(error: BaseException, context: object) -> str:
     """Format an exception and the value being processed for `ApplicationFailed.text`."""
     formatted_traceback = "".join(traceback.format_exception(error))
-    return f"{repr(context)[:1000]}\n{formatted_traceback}"
+    try:
+        description = repr(context)[:1000]
+    except Exception:  # An argument has a faulty `__repr__`.
+        description = type(context).__name__
+    return f"{description}\n{formatted_traceback}"

@@ -1,8 +1,11 @@
 """The key and row types that a table accepts."""
 
+import dataclasses
 from collections.abc import Callable, Iterator
 from datetime import date, datetime
 from itertools import repeat
+from math import isnan
+from types import BuiltinFunctionType
 from typing import Any, Final
 from uuid import UUID
 
@@ -55,6 +58,7 @@ def check_row_types(table: str, key_type: Any, value_type: Any) -> None:
                 f"the rows of table {table!r} cannot contain {_describe(part)}: they must be immutable and have a "
                 "fixed encoding; use a tuple, a Record or another table"
             )
+    check_message_type(value_type)
 
 
 @cache_by_class
@@ -77,7 +81,37 @@ def make_normalizer(annotation: Any) -> Callable[[Any], tuple[Any, int]]:
         encoded = encode(value)
         return decode(encode(decode(encoded)) if has_inexact_default else encoded), len(encoded)
 
-    return normalize
+    def normalize_and_check(value: Any) -> tuple[Any, int]:
+        normalized, size = normalize(value)
+        _check_fixed_encoding(value if has_dict else normalized)
+        if has_hook and encode(normalize(normalized)[0]) != encode(normalized):
+            raise ValueError("__post_init__ must not change a value again each time that it is decoded")
+        return normalized, size
+
+    has_hook = any(hasattr(getattr(part, "cls", None), "__post_init__") for part in parts)
+    has_float = any(isinstance(part, inspect.FloatType) for part in parts)
+    return normalize_and_check if has_dict or has_hook or has_float else normalize
+
+
+def _check_fixed_encoding(value: Any) -> None:
+    """Raise `TypeError` or `ValueError` if an encodable value contains a set or NaN."""
+    pending = [value]
+    while pending:
+        match part := pending.pop():
+            case str() | int() | bytes():
+                pass
+            case set() | frozenset():
+                raise TypeError("the order of a set differs between replicas; use sorted()")
+            case float() if isnan(part):
+                raise ValueError("the encoding of NaN differs between processors; use None")
+            case list() | tuple():
+                pending += part
+            case dict():
+                pending += part.items()
+            case msgspec.Struct():
+                pending += msgspec.structs.astuple(part)
+            case _ if dataclasses.is_dataclass(part):
+                pending += (getattr(part, field.name) for field in dataclasses.fields(part))
 
 
 def _list_optional_fields(parts: list[inspect.Type]) -> list[inspect.Field]:
@@ -110,6 +144,8 @@ def check_extension(old_type: Any, new_type: Any) -> None:
     is_subclass = isinstance(old_type, type) and isinstance(new_type, type) and issubclass(new_type, old_type)
     if not (is_subclass and issubclass(old_type, msgspec.Struct) and new_type.__struct_config__.tag is None):
         raise TypeError(f"{new_type!r} must be a subclass of the Record {old_type!r}")
+    if getattr(new_type, "__post_init__", None) is not getattr(old_type, "__post_init__", None):
+        raise TypeError(f"{new_type.__name__} cannot have its own __post_init__, which existing rows might not pass")
     old_fields, encode = msgspec.structs.fields(old_type), msgspec.msgpack.encode
     if msgspec.structs.fields(new_type)[: len(old_fields)] != old_fields:
         raise TypeError(f"{new_type.__name__} must not redefine the fields of {old_type.__name__}")
@@ -127,6 +163,8 @@ def check_message_type(annotation: Any) -> None:
     """Raise `TypeError` if values of a type cannot be encoded, or not in the same way on all replicas."""
     parts = list(_walk(inspect.type_info(annotation), set()))
     for field in _list_optional_fields(parts):
+        if isinstance(field.default_factory, BuiltinFunctionType):  # Such as `time.time` or `datetime.now`.
+            raise TypeError(f"the default of {field.name} can differ between replicas; pass the value explicitly")
         try:
             msgspec.msgpack.encode(None if field.default is msgspec.NODEFAULT else field.default)
         except (TypeError, ValueError, OverflowError) as error:

@@ -5,18 +5,22 @@ import sys
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
+from random import Random
 from typing import Any
 
+import msgspec
 import pytest
 
+from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.registry import load_class
+from paxos_twisted.apps.struct_json import StructDecoder, to_json
 from paxos_twisted.statemachine.sessions import FAILED
 from paxos_twisted_lab import testing
 from paxos_twisted_lab.simulator.invariants import InvariantError
 from tests.statemachine.test_application import Replica
 
 SOURCE = """\
-import datetime, logging, random, sys, time, uuid
+import collections, datetime, functools, logging, msgspec, random, sys, time, uuid
 from paxos_twisted.api import *
 
 class Item(Record):
@@ -58,6 +62,7 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Load:
 
 
 TOPIC = 'self.sold = Topic("sold", int)'
+INDEX = "pass\n    def rebuild_indexes(self): self.free = "
 
 
 @pytest.mark.parametrize(
@@ -80,6 +85,12 @@ TOPIC = 'self.sold = Topic("sold", int)'
         ("str, Item)", "str, list[int])", "rows of table 'items' cannot contain list"),
         ('Topic("sold"', 'Topic("items"', "names of tables and topics must be unique"),
         (TOPIC, "self.cache = {}", "attribute cache is mutable.*keep state in a Table"),
+        (TOPIC, "self.ids = type('Ids', (), {})()", "attribute ids is mutable"),
+        (TOPIC, "self.queues = ([], [])", "attribute queues is mutable"),
+        ("@command(internal=True)", "@functools.cached_property", "attribute restock is mutable"),
+        ("@command(internal=True)", "@functools.cache", "attribute restock is mutable"),
+        (TOPIC, INDEX + "collections.defaultdict(int)", "reading the defaultdict free"),
+        ("count: int", "count: float = msgspec.field(default_factory=time.time)", "default of count"),
         (TOPIC, "self.dice = random.Random(1)", "attribute dice is mutable"),
         (TOPIC, "self.shelves = (Table('shelf', int, int),)", "attribute shelves is mutable"),
         ("    def __init__", "    shared = Table('shared', int, int)\n    def __init__", "shared is a class attribute"),
@@ -136,6 +147,82 @@ def test_large_result_is_rejected(load: Load) -> None:
     assert re.search("shop.py:12.*exceed the limit", replica.state.failures[0].text)
 
 
+@pytest.mark.parametrize(
+    ("annotation", "statement", "hook", "message"),
+    [
+        ("dict[str, list[str]]", "return {'tags': set(name)}", "", "order of a set"),
+        ("list[float]", "return [float('nan')]", "", "NaN"),
+        (
+            "Item",
+            "return Item(1)",
+            "def __post_init__(self): msgspec.structs.force_setattr(self, 'count', self.count + 1)",
+            "__post_init__",
+        ),
+    ],
+)
+def test_value_without_a_fixed_encoding_is_rejected(
+    load: Load, annotation: str, statement: str, hook: str, message: str
+) -> None:
+    shop = load(("-> int", f"-> {annotation}"), ("return 1", statement), ("count: int", f"count: int\n    {hook}"))
+    replica = Replica(shop)
+    assert replica.call(shop.buy, "tea") is FAILED
+    assert message in replica.state.failures[0].text
+
+
+@pytest.mark.parametrize(
+    ("decorator", "initial", "change"), [("@command", [1], ".pop()"), ("@command", 1, " -= 1"), ("@query", 1, " -= 1")]
+)
+def test_rejection_undoes_changes_of_an_index(load: Load, decorator: str, initial: Any, change: str) -> None:
+    statement = f"self.free{change}" + "; raise Rejected('no')" * (decorator == "@command")
+    shop = load((TOPIC, f"{INDEX}{initial}"), ("@command", decorator), ("self.items[name] = Item(1)", statement))
+    replica = Replica(shop)
+    replica.call(shop.buy, "tea")
+    assert replica.state.application.application.free == initial
+
+
+def test_new_row_type_cannot_refuse_existing_rows(load: Load) -> None:
+    extension = "class New(Item):\n    def __post_init__(self): ...\nclass Shop"
+    with pytest.raises(TypeError, match="__post_init__"):
+        load_class(load(("class Shop", extension), (TOPIC, "self.items.extend_rows(New)")))
+
+
+def test_faulty_repr_and_cost_function_are_contained(load: Load) -> None:
+    shop = load(
+        ("count: int", "count: int\n    def __repr__(self): return self.name"),
+        ("@command\n", "@command(cost=lambda call: call.type.pop().count)\n"),
+        ("name: str) -> int", "type: list[Item]) -> int"),
+    )
+    replica, items = Replica(shop), [sys.modules["shop"].Item(3)]
+    assert replica.state.application.cost(op := replica.make_op(shop.buy, items)) == 3
+    assert len(op.type) == 1
+    assert replica.call(shop.buy, items) is FAILED
+
+
+def test_checkers_accept_validated_arguments_and_infinity(load: Load) -> None:
+    shop = load(
+        ("count: int", "count: float\n    def __post_init__(self):\n        if not self.count: raise ValueError"),
+        ("name: str) -> int", "item: Item) -> int"),
+    )
+    generator, rand = load_class(shop).make_generator(), Random(0).random
+    assert all(generator.generate(rand, WorkloadProfile(), 0).item.count for _ in range(50))
+    item = sys.modules["shop"].Item(float("-inf"))
+    assert StructDecoder(type(item)).read(msgspec.json.encode(to_json(item))) == item
+
+
+@pytest.mark.parametrize(
+    "edits",
+    [
+        [("count: int", "count: float = time.time()")],
+        [(TOPIC, "self.opened = datetime.datetime.now()")],
+        [("class Item", "LUCK = random.randrange(9)\nclass Item"), ("return 1", "return LUCK")],
+    ],
+)
+def test_simulator_reports_clocks_and_randomness_at_startup(load: Load, edits: list[tuple[str, str]]) -> None:
+    shop = load(*edits)
+    with pytest.raises(InvariantError, match=r"shop\.py:\d+ uses"), testing.cluster(shop) as cluster:
+        cluster.call(shop.buy, "tea")
+
+
 def test_failing_cost_function_is_logged(load: Load) -> None:
     shop = load(("@command\n", "@command(cost=lambda call: call.size)\n"))
     replica = Replica(shop)
@@ -144,7 +231,16 @@ def test_failing_cost_function_is_logged(load: Load) -> None:
 
 
 @pytest.mark.parametrize(
-    "call", ["time.time()", "datetime.datetime.now()", "random.randrange(2)", "uuid.uuid4()", "datetime.date.today()"]
+    "call",
+    [
+        "time.time()",
+        "time.gmtime()",
+        "time.strftime('%H')",
+        "datetime.datetime.now()",
+        "random.randrange(2)",
+        "uuid.uuid4()",
+        "datetime.date.today()",
+    ],
 )
 def test_simulator_reports_clocks_and_randomness(load: Load, call: str) -> None:
     shop = load(("        return 1", f"        {call}\n        return 1"))
@@ -153,6 +249,11 @@ def test_simulator_reports_clocks_and_randomness(load: Load, call: str) -> None:
 
 
 def test_simulator_accepts_logging_and_a_seeded_generator(load: Load) -> None:
-    shop = load(("return 1", "logging.warning('sold')\n        return random.Random(name).randrange(9)"))
+    shop = load(
+        (
+            "return 1",
+            "logging.warning(time.strftime('%H', time.gmtime(0)))\n        return random.Random(name).randrange(9)",
+        )
+    )
     with testing.cluster(shop) as cluster:
         cluster.call(shop.buy, "tea")

@@ -141,7 +141,7 @@ def main() -> None:
     envvar="PAXOS_BASE_PORT",
     default=7100,
     show_default=True,
-    help="Base port for a new cluster. Node i uses this port + i if the ports are free.",
+    help="Base port for a new cluster. If they are free, node i uses this port + i, and + 100 + i for HTTP.",
 )
 @click.option(
     "--roles",

@@ -3,13 +3,19 @@
 Comparing replicas is not enough. They share one process and run within a millisecond, so they usually agree.
 """
 
+import ast
+import inspect
 import os
 import random
 import sys
 import time
+import uuid
 from collections.abc import Callable
+from functools import reduce
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, cast
+
+from paxos_twisted.common.caching import cache_by_class
 
 _CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "clock_gettime")
 _FUNCTIONS: Final = frozenset(
@@ -23,6 +29,7 @@ _FUNCTIONS: Final = frozenset(
     )
 )
 _METHODS: Final = frozenset(("datetime.now", "datetime.utcnow", "datetime.today", "date.today"))
+_DEFAULT_TIME_CALLS: Final = ((time.gmtime, 0), (time.asctime, 0), (time.strftime, 1))
 
 _LOGGING_MODULES: Final = ("logging", "twisted.logger")
 """Modules that read the clock without affecting the application."""
@@ -48,3 +55,41 @@ def watch_for_nondeterminism(function: Callable[[], Any]) -> tuple[Any, str]:
     finally:
         sys.setprofile(previous)
     return result, uses[0] if uses else ""
+
+
+@cache_by_class
+def scan_for_nondeterminism(definition: type) -> str:
+    """Describe the first use in an application's source that running a method cannot reveal, or return "".
+
+    These are the uses in defaults, constants and `__init__`, and calls that read the clock if an argument is missing.
+    """
+    module = sys.modules[definition.__module__]
+    try:
+        statements = {_get_name(node): node for node in ast.parse(inspect.getsource(module)).body}
+    except (OSError, TypeError):  # The source is not available.
+        return ""
+    pending: list[tuple[ast.AST, bool]] = [(ast.Name(definition.__name__), True)]
+    while pending:
+        node, is_startup = pending.pop()
+        if isinstance(node, ast.Name) and node.id in statements:
+            pending.append((statements.pop(node.id), True))
+        elif isinstance(node, ast.Call):
+            name = ast.unparse(node.func)
+            callee: Any = reduce(lambda owner, part: getattr(owner, part, None), name.split("."), cast(Any, module))
+            if (is_startup and _is_nondeterministic(callee)) or (callee, len(node.args)) in _DEFAULT_TIME_CALLS:
+                return f"{module.__file__}:{node.lineno} uses {name}()"
+        body = node.body if isinstance(node, ast.FunctionDef) and node.name != "__init__" else ()
+        pending += ((child, is_startup and child not in body) for child in ast.iter_child_nodes(node))
+    return ""
+
+
+def _get_name(statement: ast.stmt) -> str:
+    match statement:
+        case ast.Assign(targets=[target]) | ast.AnnAssign(target=target):
+            return ast.unparse(target)
+    return getattr(statement, "name", "")
+
+
+def _is_nondeterministic(callee: Any) -> bool:
+    is_random = getattr(callee, "__self__", None) is cast(Any, random.random).__self__ or callee is uuid.uuid4
+    return is_random or callee in tuple(_FUNCTIONS) or getattr(callee, "__qualname__", "") in _METHODS

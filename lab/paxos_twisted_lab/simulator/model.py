@@ -18,7 +18,7 @@ from paxos_twisted.protocol.command import Command, InternalCommand, KeyedComman
 from paxos_twisted.statemachine.replicated_state import is_rejection
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
-from paxos_twisted_lab.simulator.determinism import watch_for_nondeterminism
+from paxos_twisted_lab.simulator.determinism import scan_for_nondeterminism, watch_for_nondeterminism
 
 
 class ModelError(AssertionError):
@@ -195,7 +195,7 @@ class ReferenceModel:
             result = application.apply(op, client)
         else:
             result, use = watch_for_nondeterminism(partial(application.apply, op, client))
-            if use:
+            if use := use or scan_for_nondeterminism(application.definition or type(application)):
                 raise ModelError("determinism", f"{use}; use self.context.now_ms, or pass the value as an argument")
             if application.outcome(result) == "ok":
                 self.succeeded.add(application.op_name(op))
