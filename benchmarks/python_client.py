@@ -31,6 +31,8 @@ class Job(NamedTuple):
     keys: list[str]
     value_bytes: int
     seconds: float
+    uses_lock: bool = False
+    """Whether each writer takes and releases one shared lock instead of writing."""
 
     @property
     def tls_files(self) -> list[str]:
@@ -75,8 +77,17 @@ async def _run_tasks(job: Job, workload: Workload, put: Callable[[str, bytes], A
 async def _run_asyncio(job: Job, workload: Workload) -> None:
     from paxos_twisted_client import connect
 
-    async with connect(job.target) as kv:
-        await _run_tasks(job, workload, kv.put)
+    if job.uses_lock:
+        async with connect(job.target, "etcd") as store:
+            await _run_tasks(job, workload, lambda key, _: _pass_through(store.lock(key)))
+    else:
+        async with connect(job.target) as kv:
+            await _run_tasks(job, workload, kv.put)
+
+
+async def _pass_through(lock: Any) -> None:
+    async with lock:
+        pass
 
 
 def _run_threads(job: Job, workload: Workload) -> None:
@@ -117,7 +128,10 @@ async def _run_aetcd(job: Job, workload: Workload) -> None:
     # aetcd has no TLS option, so replace the function that opens its channel.
     aetcd.rpc.insecure_channel = lambda _, options: grpc.aio.secure_channel(job.target, credentials, options)
     async with aetcd.Client() as client:
-        await _run_tasks(job, workload, lambda key, value: client.put(key.encode(), value))
+        if job.uses_lock:
+            await _run_tasks(job, workload, lambda key, _: _pass_through(client.lock(key.encode())))
+        else:
+            await _run_tasks(job, workload, lambda key, value: client.put(key.encode(), value))
 
 
 def _run_kazoo(job: Job, workload: Workload) -> None:
@@ -131,12 +145,22 @@ def _run_kazoo(job: Job, workload: Workload) -> None:
         else:
             done.set_result(None)
 
+    def contend() -> None:
+        lock = client.Lock(job.keys[0])
+        for _ in workload.generate_writes():
+            with lock:
+                pass
+
     ca, key, certificate = job.tls_files
     client = KazooClient(job.target, use_ssl=True, ca=ca, keyfile=key, certfile=certificate)
     client.start()
-    writers = [Future[None]() for _ in range(job.writers)]
-    for writer in writers:
-        write_next(workload.generate_writes(), writer)
+    if job.uses_lock:
+        with ThreadPoolExecutor(job.writers) as threads:
+            writers = [threads.submit(contend) for _ in range(job.writers)]
+    else:
+        writers = [Future[None]() for _ in range(job.writers)]
+        for writer in writers:
+            write_next(workload.generate_writes(), writer)
     for writer in writers:
         writer.result()
     client.stop()

@@ -29,7 +29,7 @@ ROOT = Path(__file__).resolve().parents[1]
 PAGES = [ROOT / "README.md", *sorted({*(ROOT / "docs").rglob("*.md"), *ROOT.glob("*/README.md")})]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 SCRIPTS = PROJECT["scripts"]
-ETCD_PAGE: Final = ROOT / "docs" / "etcd.md"
+ETCD_PAGES: Final = ROOT / "docs" / "etcd.md", ROOT / "docs" / "coordination.md"
 JEPSEN_PAGE: Final = ROOT / "docs" / "linearizability.md"
 
 PAGE_NEEDING_CHECKOUT: Final = ROOT / "prometheus" / "README.md"
@@ -154,7 +154,7 @@ def python(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     ids=lambda page: str(page.relative_to(ROOT)),
 )
 def test_page_examples_run_successfully(page: Path, wheel: Path, python: Path, tmp_path: Path) -> None:
-    if page == ETCD_PAGE:
+    if page in ETCD_PAGES:
         if not (shutil.which("etcdctl") and shutil.which("curl")):
             pytest.skip("requires etcdctl and curl")
         python = install_wheel(wheel, tmp_path / "venv", [*PROJECT["optional-dependencies"]["etcd"], "etcd3gw"])

@@ -16,6 +16,7 @@ from benchmarks.systems.paxos_cluster import PaxosTwisted
 from benchmarks.systems.pysyncobj import PySyncObj
 from benchmarks.systems.system import WireSystem, format_key
 
+CONTENDERS: Final = 8
 LIBRARIES: Final = {"ours": ("asyncio", "threads"), "etcd": ("aetcd",), "zookeeper": ("kazoo",)}
 
 
@@ -39,14 +40,26 @@ def run_python(runner: Runner) -> None:
                 runner.record(peer.title, writers, partial(measure, peer, Load(writers, 1), plan.seconds))
 
 
-def _measure_library(system: WireSystem, library: str, writers: int, seconds: float) -> Metrics:
+def run_locks(runner: Runner) -> None:
+    """Measure how often contenders in one Python process can hand over a lock."""
+    peers = [system for system in runner.create_servers() if not isinstance(system, PaxosTwisted)]
+    with runner.start([PaxosTwisted(application="etcd")], warm_up=False) as ours, runner.start(peers) as others:
+        for system in [*ours, *others] * runner.plan.rounds:
+            library = LIBRARIES[system.name][0]
+            measurement = partial(_measure_library, system, library, CONTENDERS, runner.plan.seconds, uses_lock=True)
+            runner.record(f"{system.title}, {library}", CONTENDERS, measurement)
+
+
+def _measure_library(
+    system: WireSystem, library: str, writers: int, seconds: float, *, uses_lock: bool = False
+) -> Metrics:
     if isinstance(system, PaxosTwisted) and library in LIBRARIES[system.name]:
         python, target = system.python, str(system.cluster.config_path)
     else:
         python, target = [sys.executable, "-I"], "{}:{}".format(*system.addresses()[system.leader()])
-    keys = [format_key(index) for index in range(KEY_COUNT)]
+    keys = ["/lock"] if uses_lock else [format_key(index) for index in range(KEY_COUNT)]
     return run_job(
-        python, python_client.Job(library, target, str(system.cert_dir), writers, keys, VALUE_BYTES, seconds)
+        python, python_client.Job(library, target, str(system.cert_dir), writers, keys, VALUE_BYTES, seconds, uses_lock)
     )
 
 

@@ -44,6 +44,14 @@ SECTIONS: Final = {
         (*CLIENT_METRICS, "client_us"),
         bars="rate",
     ),
+    "locks": Section(
+        clients.run_locks,
+        "Lock handovers",
+        "The contenders share one process and client, and release the lock at once. aetcd's lock has no queue.",
+        "Contenders",
+        (*CLIENT_METRICS, "client_us"),
+        bars="rate",
+    ),
     "etcd-api": Section(
         etcd_api.run_etcd_api,
         "The etcd API",
