@@ -72,7 +72,8 @@ def _make_command(plans: Mapping[str, Plan], default_output: str, summary: str) 
 
 run_comparison = _make_command(
     dict.fromkeys(
-        ("capacity", "python", "etcd-api", "failover", "latency", "state", "sites", "slow-link", "slow-disk"), Plan()
+        ("capacity", "python", "locks", "etcd-api", "failover", "latency", "state", "sites", "slow-link", "slow-disk"),
+        Plan(),
     ),
     "build/bench",
     "Compare Paxos-Twisted with etcd, ZooKeeper and PySyncObj.",

@@ -131,7 +131,10 @@ def test_three_client_styles_and_a_fresh_start(tmp_path: Path) -> None:
 
 
 def test_examples_and_clients_pass_strict_mypy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    files = [shutil.copy(ROOT / "examples" / name, tmp_path) for name in ("counter.py", "jobs.py", "test_jobs.py")]
+    files = [
+        shutil.copy(ROOT / "examples" / name, tmp_path)
+        for name in ("counter.py", "jobs.py", "test_jobs.py", "scheduler.py")
+    ]
     (tmp_path / "clients.py").write_text(CLIENTS)
     monkeypatch.setenv("MYPYPATH", os.pathsep.join(str(ROOT / path) for path in (".", "client", "lab")))
     run_python(tmp_path, "-m", "mypy", "--strict", "--follow-imports=silent", "clients.py", *files)
