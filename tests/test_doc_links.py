@@ -42,19 +42,22 @@ def test_relative_links_resolve(page: Path) -> None:
             assert not anchor or anchor in page_anchors(target), f"{link_path}#{anchor}"
 
 
-def test_cited_rules_are_documented() -> None:
+def expand_ranges(text: str) -> set[int]:
+    ranges = re.findall(r"(\d+)(?:(?:-| to )(\d+))?", text)
+    return {number for first, last in ranges for number in range(int(first), int(last or first) + 1)}
+
+
+def find_cited_rules(*directories: str) -> set[int]:
+    files = [file for directory in directories for file in (ROOT / directory).rglob("*.py")]
+    return expand_ranges(" ".join(citation for file in files for citation in CITATION.findall(file.read_text())))
+
+
+def test_every_rule_is_both_documented_and_cited_by_the_product() -> None:
     page = (ROOT / "docs" / "protocol-rules.md").read_text()
-    cells = re.findall(r"^\| (\d+)(?:-(\d+))? \|", page, re.MULTILINE)
-    documented = {number for first, last in cells for number in range(int(first), int(last or first) + 1)}
-    files = [file for directory in SOURCE_DIRS for file in (ROOT / directory).rglob("*.py")]
-    cited = {
-        int(number)
-        for file in files
-        for citation in CITATION.findall(file.read_text())
-        for number in re.findall(r"\d+", citation)
-    }
-    assert len(cited) > 20
-    assert cited <= documented
+    documented = expand_ranges(" ".join(re.findall(r"^\| ([\d-]+) \|", page, re.MULTILINE)))
+    assert len(documented) > 80
+    assert find_cited_rules("paxos_twisted", "client") == documented
+    assert find_cited_rules(*SOURCE_DIRS) <= documented
 
 
 def test_documented_mutants_exist() -> None:

@@ -156,7 +156,7 @@ class Client(BaseClient[Runner]):
         """Call a command or query. A command takes effect once, even if it is retried after a failover.
 
         Args:
-            method: A method of the application's class, such as `Jobs.claim`.
+            method: A method of the application's class, such as ``Jobs.claim``.
             *args: Its arguments.
             **kwargs: Its keyword arguments.
 

@@ -101,7 +101,7 @@ class BaseReplica:
         self.rtt.clock_ms = now_s * 1000
 
     def advance_time(self, now_ms: int) -> None:
-        """Advance engine time and suspect peers that have timed out."""
+        """Advance engine time and suspect peers that have timed out [rule 56]."""
         if self._clock_ms is None:
             self._clock_ms = now_ms
             self.failure_detector.start(0)
@@ -352,7 +352,7 @@ class LogReplica(BaseReplica):
         return super().peer_status(node) | {"adu": self.catch_up.peer_adus.get(node, NO_SLOT)}
 
     def first_retained_slot(self, slot: Slot) -> Slot:
-        """Return the first slot to retain after a snapshot at `slot`, leaving a tail for lagging peers."""
+        """Return the first slot to retain after a snapshot at `slot`, leaving a tail for lagging peers [rule 29]."""
         first, size = slot + 1, 0
         while (
             first > self.first_log_slot

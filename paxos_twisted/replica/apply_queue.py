@@ -68,7 +68,7 @@ class ApplyQueue:
         self.remaining_budget = self._limits.apply_cost_per_turn
 
     def apply(self) -> Iterator[tuple[Slot, Commands, Sequence[Any]]]:
-        """Apply commands until the budget is spent and the queue is within its memory limit.
+        """Apply commands until the budget is spent and the queue is within its memory limit [rule 74].
 
         Commands after a reconfiguration are discarded, and their clients retry them. The caller must exhaust the
         iterator.

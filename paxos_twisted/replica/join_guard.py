@@ -110,7 +110,7 @@ class PeerJoinState:
 
 
 class JoinGuard:
-    """Filter between the engine and the network that exposes only accepted peers.
+    """Filter between the engine and the network that exposes only accepted peers [rule 37].
 
     Args:
         config: Identifies this node and its peers.

@@ -214,7 +214,10 @@ class ReadCoordinator:
         return bool(self._ready)
 
     def is_fresh(self, max_staleness_ms: int) -> bool:
-        """Return whether the state is known to include all writes acknowledged more than `max_staleness_ms` ago."""
+        """Return whether the state is known to include all writes acknowledged more than `max_staleness_ms` ago.
+
+        See rules 41, 42.
+        """
         return max_staleness_ms == ANY_STALENESS or (
             self._fresh_as_of_ms is not None and self._clock() - self._fresh_as_of_ms <= max_staleness_ms
         )

@@ -308,7 +308,7 @@ class SnapshotWriter:
 
 
 class SnapshotSender:
-    """Server of the latest durable snapshot to lagging peers."""
+    """Server of the latest durable snapshot to lagging peers [rule 31]."""
 
     def __init__(self, node: NodeId, store: SnapshotStore, disk: Disk, network: Network) -> None:
         self._node = node
@@ -371,7 +371,10 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Downloader and installer of a peer's snapshot. `is_reachable` returns whether a peer can receive messages."""
+    """Downloader and installer of a peer's snapshot. `is_reachable` returns whether a peer can receive messages.
+
+    See rule 30.
+    """
 
     def __init__(
         self,
@@ -480,7 +483,7 @@ class SnapshotReceiver:
             self._network.send((offer.sender,), SnapshotRequest(self._node, offer.slot, index))
 
     def _finish_download(self, offer: SnapshotOffer, loader: SnapshotLoader) -> None:
-        """Verify a complete download and commit it to disk."""
+        """Verify a complete download and commit it to disk [rule 31]."""
         if offer.slot <= self._engine.adu:
             return
         try:

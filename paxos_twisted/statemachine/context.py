@@ -51,7 +51,7 @@ class Context:
 
         Args:
             at_ms: The Unix time in milliseconds, such as `self.context.now_ms + 30_000`.
-            method: A method that is marked with `@command(internal=True)`, such as `Jobs.release`.
+            method: A method that is marked with `@command(internal=True)`, such as ``Jobs.release``.
             *args: Its arguments.
             **kwargs: Its keyword arguments.
 

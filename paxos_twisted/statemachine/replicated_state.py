@@ -202,7 +202,7 @@ class ReplicatedState:
             self._attach_application()
 
     def apply(self, slot: Slot, commands: Sequence[Command[Any] | InternalCommand | None]) -> list[Any]:
-        """Apply the commands of consecutive slots.
+        """Apply the commands of consecutive slots [rule 16].
 
         Args:
             slot: The first slot, which must be `applied + 1`.
@@ -530,7 +530,7 @@ class ReplicatedState:
         return not self.is_ordered and bool(self.quotas.find_stale_users())
 
     def tables(self) -> dict[int, ShardedTable[Any, Any]]:
-        """Return the session, application and system tables, keyed by their IDs in snapshots."""
+        """Return the session, application and system tables, keyed by their IDs in snapshots [rules 23, 28]."""
         return {
             0: self.sessions.table,
             **dict(enumerate(self.application.tables(), 1)),

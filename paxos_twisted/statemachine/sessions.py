@@ -200,7 +200,7 @@ class SessionManager:
         return crc32(command.idempotency_key.encode(), checksum) if isinstance(command, KeyedCommand) else checksum
 
     def find(self, command: Command[Any]) -> Any:
-        """Return the cached result or a `Rejection` for `command`, or None if it should be applied."""
+        """Return the cached result or a `Rejection` for `command`, or None if it should be applied [rules 24, 25]."""
         client, seq = command.client, command.seq
         index = client % self.limits.shards
         if command.ack > seq:

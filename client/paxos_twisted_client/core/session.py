@@ -270,7 +270,7 @@ class Session:
         return min(sent_ns, default=None)
 
     def on_lost(self, connection: NodeConnection) -> None:
-        """Mark the requests in flight on `connection` as in doubt and requeue them."""
+        """Mark the requests in flight on `connection` as in doubt and requeue them [rule 26]."""
         in_flight = [request for request in self._outstanding.values() if request.connection is connection]
         for request in in_flight:
             request.connection = None

@@ -53,7 +53,7 @@ class BankResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Bank(StateMachine):
-    """The state machine for accounts and their balances.
+    """The state machine for accounts and their balances [rule 17].
 
     Invariants: no balance is negative, and a transfer preserves the sum of all balances.
     """

@@ -28,7 +28,7 @@ times the configured timeout, plus a few round trips.
 
 
 class FailureDetector:
-    """Heartbeat-based detector that suspects and restores peers.
+    """Heartbeat-based detector that suspects and restores peers [rule 18].
 
     Args:
         node: This node's ID, which is never suspected.
@@ -59,7 +59,7 @@ class FailureDetector:
         self.delay_ms = self._initial_delay_ms
 
     def on_reply(self, node: NodeId, now_ms: int) -> Restored | None:
-        """Record a heartbeat reply, and return an event if it clears a suspicion."""
+        """Record a heartbeat reply, and return an event if it clears a suspicion [rule 45]."""
         self._last_reply_ms[node] = now_ms
         if node not in self.suspected:
             return None

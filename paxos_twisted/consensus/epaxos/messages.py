@@ -79,7 +79,7 @@ class AcceptReply(msgspec.Struct, array_like=True, tag=43, frozen=True, gc=False
 
 
 class Commit(msgspec.Struct, array_like=True, tag=44, frozen=True, gc=False):
-    """The committed value of an instance, which is valid regardless of ballot."""
+    """The committed value of an instance, which is valid regardless of ballot [rule 70]."""
 
     sender: NodeId
     replica: ReplicaIndex

@@ -13,12 +13,15 @@ Both quorums include the command leader. `e` is the number of failures that the 
 
 
 def slow_quorum(n: int) -> int:
-    """Return the size of a slow-path quorum, which is a majority."""
+    """Return the size of a slow-path quorum, which is a majority [rule 58]."""
     return n // 2 + 1
 
 
 def fast_quorum(n: int) -> int:
-    """Return the number of unchanged pre-accepts that the fast path needs. From N = 7, it exceeds a majority."""
+    """Return the number of unchanged pre-accepts that the fast path needs. From N = 7, it exceeds a majority.
+
+    See rules 58, 78.
+    """
     f = n // 2
     return max(f + (f + 1) // 2, 1)
 

@@ -25,7 +25,7 @@ class Acceptor:
         """New votes, which the caller must persist and clear before it sends the Learn."""
 
     def handle_prepare(self, prepare: Prepare) -> Promise | None:
-        """Promise a round higher than any seen, and report the votes from `prepare.slot` onward.
+        """Promise a round higher than any seen, and report the votes from `prepare.slot` onward [rules 3, 7].
 
         Returns:
             The promise, or None if the round is not higher than `rnd` or a vote in that range is corrupt.
@@ -39,7 +39,7 @@ class Acceptor:
         return Promise(prepare.sender, self.node, self.rnd, votes, self.first)
 
     def handle_accept(self, accept: Accept) -> Learn | None:
-        """Vote unless a higher round has been promised. The vote also raises the promised round.
+        """Vote unless a higher round has been promised. The vote also raises the promised round [rule 4].
 
         Returns:
             The vote, or None if the round is lower than `rnd` or all of the slots are compacted.

@@ -228,7 +228,7 @@ class MonarchicalElection(ElectionPolicy):
 
 
 class StickyElection(ElectionPolicy):
-    """The default policy, which keeps a leader for as long as it works.
+    """The default policy, which keeps a leader for as long as it works [rules 43, 48].
 
     * Pre-vote: a node needs the support of a majority before it increments its round, so rejoining, partitioned or
       flapping nodes cannot depose a leader. [Raft dissertation, 9.6]

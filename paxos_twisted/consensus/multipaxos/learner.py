@@ -34,7 +34,7 @@ class Tally:
 
 
 class Learner:
-    """Vote counter that determines which values are decided.
+    """Vote counter that determines which values are decided [rule 12].
 
     Args:
         node: This node's ID.
@@ -61,7 +61,7 @@ class Learner:
         return self._merge(accept.slot, accept.count, accept.rnd, accept.values, None)
 
     def handle_learn(self, learn: Learn) -> list[Decision] | None:
-        """Count one node's votes.
+        """Count one node's votes [rules 6, 11].
 
         Only distinct voters in the same round count. A higher round resets the tally, and a lower one is ignored.
 

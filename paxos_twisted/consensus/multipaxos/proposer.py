@@ -65,7 +65,7 @@ class Proposer:
     # Phase 1
 
     def increase_crnd(self, above: Round = NO_ROUND) -> None:
-        """Advance to this node's lowest round that exceeds both `crnd` and `above`."""
+        """Advance to this node's lowest round that exceeds both `crnd` and `above` [rule 1]."""
         steps = max((max(above, self.crnd) - self.node) // self.stride + 1, 1)
         self.crnd = self.node + steps * self.stride
         self.reset_phase1()
@@ -90,7 +90,7 @@ class Proposer:
         self._bound_accepts.clear()
 
     def handle_promise(self, promise: Promise) -> list[Accept] | None:
-        """Count a promise and, on reaching a quorum, return the Accepts that phase 1 requires.
+        """Count a promise and, on reaching a quorum, return the Accepts that phase 1 requires [rules 6, 8, 56].
 
         Returns:
             Accepts for every slot from `adu + 1` to the highest slot with a vote, in order. Each slot has the value of
@@ -110,7 +110,7 @@ class Proposer:
         return accepts
 
     def _start_phase2(self, accepts: list[Accept]) -> None:
-        """Queue the Accepts that phase 1 requires ahead of all client commands."""
+        """Queue the Accepts that phase 1 requires ahead of all client commands [rule 10]."""
         self.phase1_done = True
         self._bound_accepts = deque(accepts)
         self.bound_to = accepts[-1].slot + accepts[-1].count - 1 if accepts else self.adu
@@ -119,6 +119,7 @@ class Proposer:
         self._in_flight_bytes = 0
 
     def _bind_values(self) -> list[Accept]:
+        """Repropose the reported votes, and fill the gaps with no-ops [rule 9]."""
         highest_votes: RunMap[Vote] = RunMap()
         for promise in self.promises.values():
             for vote in promise.votes:
@@ -189,7 +190,7 @@ class Proposer:
             self._in_flight_bytes -= len(accept.values)
 
     def take_accepts(self) -> list[Accept]:
-        """Return the Accepts to send now, in slot order: values bound by phase 1, then client commands.
+        """Return the Accepts to send now, in slot order: values bound by phase 1, then client commands [rule 15].
 
         Bound slots are merged and sent at once, even beyond the window, because no later slot can be applied before
         them [rule 19].
@@ -238,7 +239,7 @@ class Proposer:
         return min(free_slots, *distances) if distances else free_slots
 
     def depose(self) -> tuple[list[Batch], list[Batch]]:
-        """Stop proposing, and return the client batches as `(unsent, in_flight)`."""
+        """Stop proposing, and return the client batches as `(unsent, in_flight)` [rule 21]."""
         if self.skipped_slots and self._next_slot > min(self.skipped_slots):
             self.skipped_slots = frozenset()
         unsent = self._queue.drain()

@@ -203,7 +203,7 @@ class MultiPaxos(LogReplica):
                 assert_never(message)
 
     def on_propose(self, batch: Batch) -> None:
-        """Queue a batch if this node is a leader or candidate with capacity, and reject it otherwise.
+        """Queue a batch if this node is a leader or candidate with capacity, and reject it otherwise [rule 14].
 
         Raises:
             ValueError: The batch is malformed. The engine is unchanged.
@@ -255,7 +255,7 @@ class MultiPaxos(LogReplica):
     # Phase 1 [Paxos Made Simple, 2.2]
 
     def _start_phase1(self) -> None:
-        """Increase the round and send a Prepare once the local promise is durable."""
+        """Increase the round and send a Prepare once the local promise is durable [rule 2]."""
         acceptor, settings = self.acceptor, self.settings
         if self.disk is DiskState.FULL or acceptor.corrupt_slots:  # Corrupt votes must be repaired first.
             return
@@ -273,7 +273,7 @@ class MultiPaxos(LogReplica):
         self._phase1_timeout_ms = timeout_ms + self._rng.randrange(timeout_ms // 4 + 1)
 
     def _on_prepare(self, prepare: Prepare) -> None:
-        """Reply to a Prepare with a durable promise or a rejection.
+        """Reply to a Prepare with a durable promise or a rejection [rule 3].
 
         An acceptor may always decline to promise. This one does so while another leader is live, and when the candidate
         is so far behind that catching up is cheaper than a large promise.
@@ -476,7 +476,7 @@ class MultiPaxos(LogReplica):
     # Learning [Paxos Made Simple, 2.3]
 
     def _on_own_vote(self, learn: Learn) -> None:
-        """Count a local vote that has become durable."""
+        """Count a local vote that has become durable [rules 6, 55]."""
         self._on_learn(learn)
         if self.quorum_size == 2 and self.role == Role.LEADER and learn.rnd == self.proposer.crnd:
             votes, stop = self._own_votes, learn.slot + learn.count
@@ -553,7 +553,7 @@ class MultiPaxos(LogReplica):
             self.outbox.send(tuple(uninformed), Decided(self.node, self.proposer.crnd, self.adu))
 
     def _handle_decisions(self, decisions: Iterable[Decision]) -> None:
-        """Deliver decisions in slot order, buffering those that follow a gap."""
+        """Deliver decisions in slot order, buffering those that follow a gap [rule 13]."""
         adu_before = self.adu
         for decision in decisions:
             if decision.slot == self.adu + 1:
@@ -627,14 +627,14 @@ class MultiPaxos(LogReplica):
     # Stepping down
 
     def _on_reject(self, reject: Reject) -> None:
-        """Abandon a preempted round, and remember the higher one for the next attempt."""
+        """Abandon a preempted round, and remember the higher one for the next attempt [rule 5]."""
         self.catch_up.record_peer_progress(reject.sender, reject.adu)
         if reject.rnd > self.proposer.crnd:
             self._round_hint = max(self._round_hint, reject.rnd)
             self._yield_to_round(reject.rnd)
 
     def _yield_to_round(self, rnd: Round) -> None:
-        """Stop leading or running phase 1 if `rnd` is higher than this node's round."""
+        """Stop leading or running phase 1 if `rnd` is higher than this node's round [rule 20]."""
         if rnd <= self.proposer.crnd:
             return
         if self.role == Role.LEADER:
@@ -724,7 +724,10 @@ class MultiPaxos(LogReplica):
                 self._campaign_if_due()
 
     def _tick_leader(self) -> None:
-        """Run check-quorum and the slow-disk check, retransmit, and announce `adu` if no Accept has carried it."""
+        """Run check-quorum and the slow-disk check, retransmit, and announce `adu` if no Accept has carried it.
+
+        See rule 44.
+        """
         if not self.is_quorum_active() and self.election.should_step_down(Impairment.NO_QUORUM):
             self._step_down(StepDownCause.QUORUM)
         elif self._is_disk_slower_than_peers() and self.election.should_step_down(Impairment.DISK_SLOWER_THAN_PEERS):
@@ -948,7 +951,10 @@ class MultiPaxos(LogReplica):
         return self.count_fast_disks(set(self.peers) - self._abstaining_peers) >= self.quorum_size
 
     def on_snapshot(self, slot: Slot) -> None:
-        """Compact the votes and decisions that the durable snapshot at `slot` covers, except for a short tail."""
+        """Compact the votes and decisions that the durable snapshot at `slot` covers, except for a short tail.
+
+        See rule 28.
+        """
         self._process_deferred_accepts()
         first = self.first_retained_slot(slot)
         self.runs.drop_below(first)
@@ -956,7 +962,7 @@ class MultiPaxos(LogReplica):
         self._truncate(first)
 
     def on_installed(self, slot: Slot) -> None:
-        """Resume from a peer's durable snapshot at `slot`."""
+        """Resume from a peer's durable snapshot at `slot` [rule 30]."""
         self._process_deferred_accepts()
         if slot > self.adu:
             if self.role != Role.FOLLOWER:
