@@ -204,8 +204,8 @@ generate: $(DEV) $(VENV)/.protoc ## regenerate the protobuf stubs, reference pag
 golden: $(DEV) ## regenerate tests/golden: help text, program output and the cache of mutant seeds
 	@$(BIN)/python -m tests.golden
 
-soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUNDS=1000)
-	@$(BIN)/paxoscluster soak --rounds $(ROUNDS)
+soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUNDS=1000 ENGINE=epaxos)
+	@$(BIN)/paxoscluster soak --rounds $(ROUNDS) --engine $(ENGINE)
 
 endurance: $(DEV) ## check that memory, descriptors, disk use and latency level off under etcd clients and faults (an hour)
 	@$(BIN)/python -m benchmarks endurance

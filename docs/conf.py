@@ -1,8 +1,12 @@
 """Sphinx configuration. Build the site with `make docs`."""
 
+import builtins
 import re
+import sys
+from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from docutils import nodes
 from sphinx.application import Sphinx
@@ -13,27 +17,40 @@ from paxos_twisted_lab.simulator.mutants import MUTANTS
 
 DOCS_DIR = Path(__file__).resolve().parent
 ROOT = DOCS_DIR.parent
-SOURCE_URL = "https://github.com/paxos-twisted/paxos-twisted/blob/main"
-INCLUDED_PAGES = {DOCS_DIR / "README.md": "index.md", ROOT / "prometheus" / "README.md": "monitoring.md"}
+SOURCE_URL = "https://source.invalid"
+"""A placeholder that takes links to the repository's files past the Markdown parser."""
+INCLUDED_PAGES = {
+    DOCS_DIR / "README.md": "index.md",
+    ROOT / "CHANGELOG.md": "changelog.md",
+    ROOT / "docker" / "README.md": "containers.md",
+    ROOT / "prometheus" / "README.md": "monitoring.md",
+}
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 COLON_MASK = "\N{FULLWIDTH COLON}"
+
+linked_sources: set[Path] = set()
 
 project = "Paxos-Twisted"
 release = __version__
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_click"]
 exclude_patterns = ["README.md"]
-default_role = "literal"
+default_role = "py:obj"
+nitpicky = True
+add_module_names = False
+python_use_unqualified_type_names = True
+maximum_signature_line_length = 100
+toc_object_entries_show_parents = "hide"
 highlight_language = "text"
 smartquotes = False  # Otherwise, --option in help text is rendered with an en dash.
 myst_heading_anchors = 4
-autodoc_default_options = {"members": True, "member-order": "bysource", "show-inheritance": True}
+autodoc_default_options = {"members": True, "undoc-members": True, "member-order": "bysource", "show-inheritance": True}
 html_theme = "furo"
 html_title = f"{project} {release}"
 html_show_copyright = False
 
 
 def rewrite_links(text: str, directory: Path) -> str:
-    """Resolve Markdown links relative to `directory`, pointing those that leave the site at the repository."""
+    """Resolve Markdown links relative to `directory`, pointing those that leave the site at copies of their targets."""
 
     def resolve(match: re.Match[str]) -> str:
         target = (directory / match[0]).resolve()
@@ -76,6 +93,65 @@ def link_mutants(app: Sphinx, doctree: Any, docname: str) -> None:
                 literal.replace_self(nodes.reference("", "", literal.deepcopy(), refuri=f"gallery.html#{name}"))
 
 
+def link_sources(app: Sphinx, doctree: Any, docname: str) -> None:
+    """Point the links to the repository's files at the pages of `render_sources`."""
+    for link in doctree.findall(nodes.reference):
+        if link.get("refuri", "").startswith(SOURCE_URL):
+            path = link["refuri"].removeprefix(f"{SOURCE_URL}/").partition("#")[0]
+            linked_sources.add(Path(path))
+            link["refuri"] = app.builder.get_relative_uri(docname, f"source/{path}")
+
+
+def render_sources(app: Sphinx) -> Iterator[tuple[str, dict[str, str], str]]:
+    """Yield a page for each linked file or directory, so that the site does not depend on a hosted repository."""
+    highlight = cast(Any, app.builder).highlighter.highlight_block
+    for path in sorted(linked_sources):
+        body, target = f"<h1>{path}</h1>", ROOT / path
+        for file in sorted(filter(Path.is_file, target.glob("[!.]*"))) if target.is_dir() else [target]:
+            body += f"<h2>{file.name}</h2>" if target.is_dir() else ""
+            body += highlight(file.read_text(errors="replace"), "python" if file.suffix == ".py" else "text")
+        yield f"source/{path}", {"title": str(path), "body": body}, "page.html"
+
+
+def resolve_short_name(app: Sphinx, env: Any, node: Any, content: Any) -> Any:
+    """Link a class that is named without its module, if only one has that name."""
+    if node["refdomain"] == "py" and node["reftarget"][:1].isupper():
+        objects = env.domains["py"].objects.items()
+        names = [name for name, entry in objects if name.endswith(f".{node['reftarget']}") and not entry.aliased]
+        if len(names) == 1:
+            return env.domains["py"].resolve_xref(env, node["refdoc"], app.builder, "obj", names[0], node, content)
+    return None
+
+
+@cache
+def list_definitions() -> dict[str, list[Any]]:
+    """Return the global names of the built-ins and the project's modules, each with all of its values."""
+    definitions: dict[str, list[Any]] = {}
+    for module in [builtins, *(module for name, module in sys.modules.items() if name.startswith("paxos_twisted"))]:
+        for name, value in vars(module).items():
+            definitions.setdefault(name, []).append(value)
+    return definitions
+
+
+def needs_no_link(app: Sphinx, domain: Any, node: Any) -> bool | None:
+    """Return True for an unresolved reference that is not an error.
+
+    Backticks also mark parameters and commands, but a class or member in them must exist. A class of the project that
+    appears in a signature must have an entry.
+    """
+    if node["refdomain"] != "py":
+        return None
+    if not (match := re.fullmatch(r"(?:paxos_twisted[a-z_.]*\.)?([A-Z][a-z]\w*)(?:\.(\w+))?", node["reftarget"])):
+        return True
+    module = sys.modules.get(node["reftarget"].rpartition(".")[0])
+    values = [vars(module)[match[1]]] if hasattr(module, match[1]) else list_definitions().get(match[1], [])
+    if node["reftype"] == "obj":
+        members = {name for value in values for name in (*dir(value), *getattr(value, "__annotations__", ()))}
+        return (match[2] in members if match[2] else bool(values)) or None
+    is_own = any(isinstance(value, type) and value.__module__.startswith("paxos_twisted") for value in values)
+    return (bool(values) and not is_own) or node["reftarget"] == "Deferred" or None
+
+
 def escape_help(app: Sphinx, context: Any, lines: list[str]) -> None:
     """Escape asterisks in command-line help, which is plain text. Text in backticks is already literal."""
     lines[:] = [re.sub(r"(`+[^`]+`+)|\*", lambda match: match[1] or r"\*", line) for line in lines]
@@ -88,7 +164,7 @@ def mask_colons(app: Sphinx, kind: str, name: str, obj: Any, options: Any, lines
 
 
 def unmask_colons(app: Sphinx, kind: str, name: str, obj: Any, options: Any, lines: list[str]) -> None:
-    lines[:] = [line.replace(COLON_MASK, ":") for line in lines]
+    lines[:] = [line.replace(COLON_MASK, ":") for line in lines if not line.startswith("Alias for field number")]
 
 
 def setup(app: Sphinx) -> None:
@@ -97,5 +173,9 @@ def setup(app: Sphinx) -> None:
     app.connect("source-read", on_source_read)
     app.connect("include-read", on_include_read)
     app.connect("doctree-resolved", link_mutants)
+    app.connect("doctree-resolved", link_sources)
+    app.connect("html-collect-pages", render_sources)
+    app.connect("missing-reference", resolve_short_name)
+    app.connect("warn-missing-reference", needs_no_link)
     for section in ("description", "options", "epilog"):
         app.connect(f"sphinx-click-process-{section}", escape_help)

@@ -19,7 +19,7 @@
     - tests/playbooks/virtual_lab/test_deployment.py::test_deploy_succeeds_and_is_idempotent
     - tests/playbooks/virtual_lab/test_errors.py::test_preflight_reports_all_host_problems
   documents:
-    - docs/operations.md#deploy-with-ansible
+    - docs/ansible.md#deploy-with-ansible
 - id: US-02
   kind: M
   says: "`ansible-playbook failover_test.yml`: kills the leader under load, waits, verifies, writes a report, exits non-zero on any violated property"

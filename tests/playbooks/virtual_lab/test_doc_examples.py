@@ -16,7 +16,7 @@ from tests.test_doc_examples import ROOT, SCRIPT_PREAMBLE, parse_blocks
 
 pytestmark = pytest.mark.stage("lab-examples")
 
-PAGES = (ROOT / "docs" / "operations.md", ROOT / "docs" / "fault-injection.md")
+PAGES = [ROOT / "docs" / name for name in ("ansible.md", "operations.md", "fault-injection.md")]
 
 
 def test_deployment_examples_run_successfully(run: Run, tmp_path: Path) -> None:
