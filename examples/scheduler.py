@@ -2,17 +2,16 @@
 
 import socket
 import time
-from contextlib import suppress
 
-from paxos_twisted_client import LockLostError, OutcomeUnknownError, UnavailableError, connect
+from paxos_twisted_client import PaxosError, connect
 
 with connect(application="etcd") as store:
-    election = store.election("scheduler")
     while True:
-        with (
-            suppress(LockLostError, OutcomeUnknownError, UnavailableError),
-            election.campaign(socket.gethostname()) as leader,
-        ):
-            while not leader.lost.wait(1):
-                store.put("last-run", time.ctime(), guard=leader)
-                print(f"running the jobs with token {leader.token}", flush=True)
+        try:
+            with store.election("scheduler").campaign(socket.gethostname()) as leader:
+                while not leader.lost.wait(1):
+                    store.put("last-run", time.ctime(), guard=leader)
+                    print(f"running the jobs with token {leader.token}", flush=True)
+        except PaxosError as error:
+            print(f"campaigning again: {error}", flush=True)
+            time.sleep(1)

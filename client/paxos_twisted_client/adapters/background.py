@@ -1,6 +1,7 @@
 """The thread in which a blocking client keeps its leases and locks while the program is busy."""
 
 import logging
+import os
 import queue
 import socket
 import threading
@@ -11,6 +12,7 @@ from functools import partial
 from random import Random
 from time import monotonic_ns
 from typing import Final
+from weakref import WeakSet
 
 from paxos_twisted_client.adapters.poll_loop import PollLoop
 from paxos_twisted_client.adapters.sockets import SocketTransport
@@ -34,18 +36,23 @@ class BackgroundThread:
         io = PoolIO(loop.call_later, partial(SocketTransport, loop), monotonic_ns, Random(), _log_error)
         self._executor = RequestExecutor(create_pool(io))
         self._jobs: deque[Callable[[], object]] = deque()
-        self._is_closed = False
+        self._is_closed = self._is_inherited = False
+        _threads.add(self)
         receiver, self._waker = socket.socketpair()
         self._waker.setblocking(False)
         loop.add_reader(receiver, partial(receiver.recv, 4096))
         threading.Thread(target=self._serve, name="paxos-leases", daemon=True).start()
 
+    def post(self, job: BackgroundJob, on_done: Callable[[], object]) -> None:
+        """Start `job` in the thread without waiting, unless the thread has been closed."""
+        if not self._is_closed:
+            self._jobs.append(partial(job, self._executor, on_done))
+            self._wake()
+
     def run(self, job: BackgroundJob) -> None:
         """Start `job` in the thread and wait for its callback, or raise `ClientClosedError`."""
         inbox: queue.SimpleQueue[None] = queue.SimpleQueue()
-        if not self._is_closed:
-            self._jobs.append(partial(job, self._executor, partial(inbox.put, None)))
-            self._wake()
+        self.post(job, partial(inbox.put, None))
         while not self._is_closed:
             with suppress(queue.Empty):
                 return inbox.get(timeout=POLL_INTERVAL_S)
@@ -55,6 +62,12 @@ class BackgroundThread:
         """Make the thread fail its jobs and exit, without waiting for it."""
         self._is_closed = True
         self._wake()
+
+    def on_forked(self) -> None:
+        """Stop without any I/O. With gevent, the thread is a greenlet, which continues in a child process."""
+        self._is_closed = self._is_inherited = True
+        self._jobs.clear()
+        self._loop.cancel_all()
 
     def close_sockets(self) -> None:
         """Close this process's copies of the sockets. The thread must not be using them."""
@@ -73,9 +86,22 @@ class BackgroundThread:
                     self._jobs.popleft()()
         finally:
             self._is_closed = True
-            self._executor.close()
-            self._loop.run_ready()  # Notify the holders.
+            if not self._is_inherited:
+                self._executor.close()
+                self._loop.run_ready()  # Notify the holders.
             self.close_sockets()
+
+
+_threads: WeakSet[BackgroundThread] = WeakSet()
+
+
+def _stop_inherited_threads() -> None:
+    for thread in _threads:
+        thread.on_forked()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_stop_inherited_threads)
 
 
 def _log_error(error: Exception) -> None:

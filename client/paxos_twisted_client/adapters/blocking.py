@@ -287,6 +287,11 @@ class BlockingRunner:
                 thread.close()
         self._threads[pid].run(job)
 
+    def post(self, pid: int, job: BackgroundJob) -> None:
+        """Start `job` in the background thread of process `pid`, if that runs here. A finalizer may call this."""
+        if thread := self._threads.get(pid):
+            thread.post(job, lambda: None)
+
     def open_scope(self) -> CancelScope:
         """Return a scope that does nothing, because a thread cannot be canceled."""
         return CancelScope()

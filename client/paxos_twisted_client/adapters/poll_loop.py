@@ -22,7 +22,7 @@ class ScheduledCall:
         self.args = args
 
     def cancel(self) -> None:
-        self.function = None
+        self.function, self.args = None, ()
 
 
 class PollLoop:
@@ -33,6 +33,7 @@ class PollLoop:
         self._sockets: dict[int, socket] = {}
         self._readers: dict[socket, Callable[[], object]] = {}
         self._writers: dict[socket, Callable[[], object]] = {}
+        self._prune_at = 0
         self._ready: list[ScheduledCall] = []
         self._timers: list[tuple[float, int, ScheduledCall]] = []  # A heap of (due time, tiebreaker, call).
 
@@ -40,6 +41,9 @@ class PollLoop:
         call = ScheduledCall(function, args)
         if delay_s:
             heappush(self._timers, (monotonic() + delay_s, id(call), call))
+            if len(self._timers) > self._prune_at:  # Canceled timers, such as those of leases, may be hours away.
+                self._timers[:] = sorted(timer for timer in self._timers if timer[2].function is not None)
+                self._prune_at = 2 * len(self._timers) + 64
         else:
             self._ready.append(call)
         return call
@@ -83,6 +87,11 @@ class PollLoop:
             if call.function is not None:
                 call.function(*call.args)
         return has_events
+
+    def cancel_all(self) -> None:
+        """Discard all timers and callbacks, also for a `run_once` that is waiting."""
+        for callbacks in self._readers, self._writers, self._ready, self._timers:
+            callbacks.clear()
 
     def close(self) -> None:
         """Close all sockets without running callbacks or sending data. A parent process can keep using them."""

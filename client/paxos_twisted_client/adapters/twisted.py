@@ -8,7 +8,7 @@ from random import Random
 from time import monotonic_ns
 from typing import Any, Final, ParamSpec, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
@@ -165,8 +165,8 @@ def send_request(session: Session, op: Any, idempotency_key: str | None = None) 
     return done
 
 
-_current_task: ContextVar[tuple[Any, Callable[[], None]]] = ContextVar("current_task")
-"""The innermost `cancelable` coroutine, and the function that cancels it."""
+_current_task: ContextVar[tuple[Any, Callable[[], None], set[CancelScope]]] = ContextVar("current_task")
+"""The innermost `cancelable` coroutine, the function that cancels it, and its open scopes that have done so."""
 
 
 def cancelable(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Deferred[T]]:
@@ -187,7 +187,7 @@ def cancelable(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Def
             task.cancel()
 
         coroutine, context = function(*args, **kwargs), copy_context()
-        context.run(_current_task.set, (coroutine, cancel))
+        context.run(_current_task.set, (coroutine, cancel, set[CancelScope]()))
         task: Deferred[T] = context.run(lambda: Deferred.fromCoroutine(coroutine))
         return task
 
@@ -198,7 +198,7 @@ class _DeferredScope(CancelScope):
     """A block in a `cancelable` coroutine."""
 
     def __init__(self) -> None:
-        coroutine, self._cancel = _current_task.get((None, lambda: None))
+        coroutine, self._cancel, self._canceled_scopes = _current_task.get((None, lambda: None, set[CancelScope]()))
         if coroutine is None or not coroutine.cr_running:  # Other coroutines can inherit the context.
             raise RuntimeError(
                 "this block could not be canceled if its lease were lost; decorate the coroutine function with "
@@ -207,10 +207,13 @@ class _DeferredScope(CancelScope):
 
     def cancel(self) -> None:
         self.is_canceled = True
+        self._canceled_scopes.add(self)
         self._cancel()
 
     def exit(self, error: BaseException | None) -> bool:
-        return self.is_canceled and isinstance(error, CancelledError)
+        self._canceled_scopes.discard(self)
+        # Twisted often wraps a cancellation in another exception, such as `FirstError`.
+        return self.is_canceled and not self._canceled_scopes and isinstance(error, Exception)
 
 
 class TwistedRunner:

@@ -98,6 +98,8 @@ class RequestExecutor:
 
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
+        self.lost_leases: set[int] = set()
+        """The leases that have been lost, but whose blocks are still running."""
         self._session = pool.open_session()
         self._running = 0
         # Waiting calls need no timer, because the running ones have earlier deadlines. Calls with their own

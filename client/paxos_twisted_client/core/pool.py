@@ -233,7 +233,7 @@ class Pool:
 
     def _add_subscription(self, subscription: Subscription) -> Subscription:
         self.subscriptions[subscription.id] = subscription
-        self._send_pending()
+        subscription.resubscribe()
         self.discover_leader()
         return subscription
 
@@ -480,7 +480,8 @@ class Pool:
         if reply.seq == 0:
             # If requests are in flight, wait for their replies before leaving the node.
             is_idle = _get_oldest_pending_ns(self.sessions, connection) is None
-            if isinstance(reply, Redirect | NoLeader) and is_idle and self.max_staleness_ms is None:
+            is_starved = isinstance(reply, NoLeader) and RangeWatch in map(type, self.subscriptions.values())
+            if isinstance(reply, Redirect | NoLeader) and is_idle and (self.max_staleness_ms is None or is_starved):
                 self._on_not_leader(connection, reply)
             return
         session = self.sessions.get(reply.client)

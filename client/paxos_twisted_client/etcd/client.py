@@ -331,7 +331,7 @@ class EtcdClient(BaseClient[Runner]):
         Returns:
             The election, in which this client can campaign or observe.
         """
-        return Election(self.runner, name, self._execute)
+        return Election(self.runner, name, self._execute, self._incarnations)
 
     async def _transact(
         self,

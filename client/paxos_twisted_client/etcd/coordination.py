@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import threading
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Generic, TypeVar
@@ -60,6 +61,12 @@ class Lease:
         return LeaseLostError(f"lease {self.id:x} is no longer held: {cause}")
 
 
+class LeasedKey(str):
+    """The key of a lock. A put keeps its lease, because a key without one would block the queue forever."""
+
+    lease_id = 0
+
+
 class Lock(Lease):
     """A lock or a leadership that has been acquired. It is also a lease, to which other keys can be attached."""
 
@@ -72,8 +79,10 @@ class Lock(Lease):
 
     @property
     def key(self) -> str:
-        """The key that represents this holder."""
-        return decode_key(self._keeper.key)
+        """The key that represents this holder. A leader can `put` it to announce another value."""
+        key = LeasedKey(decode_key(self._keeper.key))
+        key.lease_id = self.id
+        return key
 
     def _make_error(self, cause: Exception) -> LeaseLostError:
         return LockLostError(f"{self._keeper.name!r} is no longer held: {cause}")
@@ -100,6 +109,7 @@ class Acquisition(Generic[Runner, LeaseT]):
         self._scope = CancelScope()
         self._lost = threading.Event()
         self._pid = 0
+        self._on_released: Callable[[], object] = lambda: None
 
     def __enter__(self: Acquisition[BlockingRunner, LeaseT]) -> LeaseT:
         if not isinstance(self._runner, BlockingRunner):
@@ -128,6 +138,9 @@ class Acquisition(Generic[Runner, LeaseT]):
             raise RuntimeError("this context manager is in use; it is not reentrant, and each contender needs its own")
         self._pid, self._keeper = os.getpid(), (keeper := self._create_keeper())
         self._lease = lease = self._lease_type(keeper)
+        if isinstance(self._runner, BlockingRunner):  # An exception from a signal handler can prevent `__exit__`.
+            finalizer = weakref.finalize(self, self._runner.post, self._pid, keeper.release)
+            finalizer.atexit, self._on_released = False, finalizer.detach
         try:
             await self._runner.run_in_background(keeper.acquire)
             if not keeper.is_acquired:
@@ -147,13 +160,14 @@ class Acquisition(Generic[Runner, LeaseT]):
         return lease
 
     async def _release(self) -> None:
-        keeper, is_owner = self._keeper, os.getpid() == self._pid
+        keeper, on_released, is_owner = self._keeper, self._on_released, os.getpid() == self._pid
         keeper.on_lost = lambda: None
         self._lost.set()
         self._in_use.release()
         if is_owner:
             with suppress(ClientClosedError):  # The lease expires.
                 await self._runner.run_in_background(keeper.release)
+        on_released()
 
 
 def check_ttl(ttl: int) -> None:

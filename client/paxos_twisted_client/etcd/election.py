@@ -6,6 +6,7 @@ from typing import Any, Generic
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.core.executor import WatchCall
+from paxos_twisted_client.core.incarnation import IncarnationTracker
 from paxos_twisted_client.etcd.coordination import Acquisition, Lock, prepare_lock
 from paxos_twisted_client.etcd.requests import execute_until_done, make_range, wait_for_changes
 from paxos_twisted_client.exceptions import CompactedError
@@ -15,9 +16,16 @@ from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 class Election(Generic[Runner]):
     """An election among any number of clients. Create one with `EtcdClient.election`."""
 
-    def __init__(self, runner: Runner, name: str, execute: Callable[[ops.EtcdOp], Awaitable[Any]]) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        name: str,
+        execute: Callable[[ops.EtcdOp], Awaitable[Any]],
+        incarnations: IncarnationTracker,
+    ) -> None:
         self.runner: Runner = runner
         self._name = name
+        self._incarnations = incarnations
         self._execute = execute
         self._queue = make_range(name + "/")
         self._read_leader = ops.Range(*self._queue, 1, 0, ops.SortOrder.ASCEND, ops.SortTarget.CREATE)
@@ -51,12 +59,18 @@ class Election(Generic[Runner]):
 
         Yields:
             The result of `leader`, now and after each change.
+
+        Raises:
+            ClusterRecoveredError: The cluster was restored or recreated.
         """
         result, previous = await self._execute(self._read_leader), None
+        incarnation = self._incarnations.latest
         while True:
             if (kvs := result.kvs) != previous:
                 yield kvs[0].value if kvs else None
             key, range_end = (kvs[0].key, b"") if kvs else self._queue
             with suppress(CompactedError):
-                await wait_for_changes(self.runner.perform, WatchCall(key, range_end, (result.revision + 1, 0), ""))
+                await wait_for_changes(
+                    self.runner.perform, WatchCall(key, range_end, (result.revision + 1, 0), incarnation)
+                )
             result, previous = (await execute_until_done(self.runner.perform, self._read_leader)).result, kvs

@@ -9,7 +9,6 @@ invalidates a put that is still in transit.
 """
 
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from typing import Any, Final
 
 from paxos_twisted.apps.etcd import operations as ops
@@ -20,11 +19,11 @@ from paxos_twisted_client.core.tasks import Task, perform
 from paxos_twisted_client.etcd.requests import RETRY_DELAY_S, execute_until_done, make_range, sleep, wait_for_changes
 from paxos_twisted_client.exceptions import (
     ClusterRecoveredError,
-    CompactedError,
     KeyExistsError,
     LeaseLostError,
     LockTimeoutError,
     PaxosError,
+    RejectedError,
     make_rejection,
 )
 
@@ -42,6 +41,12 @@ ENTRY_RENEWALS_MAX: Final = 3
 
 RELEASE_WAIT_S: Final = 2.0
 """Time after which a release continues in the background."""
+
+RELEASE_CHECKS: Final = 40
+"""Number of times that a release checks whether to stop waiting early."""
+
+FALLBACK_POLL_S: Final = 1.0
+"""Interval at which the queue is read if it cannot be watched."""
 
 MONITOR_DELAY_S: Final = 0.1
 """Time after which a holder starts to watch its own key, which saves the work for brief holds."""
@@ -95,6 +100,7 @@ class LeaseKeeper:
         self._notify = notify
         self._timer = Task(executor, self._stop_waiting(), lambda _: self._resume_caller())
         self._timer.resume()
+        executor.lost_leases.discard(self.lease_id)
         self._abandon_lease(self._resume_caller)
 
     # Tasks
@@ -152,7 +158,10 @@ class LeaseKeeper:
         raise self._make_timeout_error(f"was not acquired within {timeout_s:g} s" + (cause and f" ({cause})"))
 
     async def _stop_waiting(self) -> None:
-        await sleep(perform, RELEASE_WAIT_S)
+        for _ in range(RELEASE_CHECKS):
+            if self._executor.lost_leases:  # An enclosing block may have to stop before its lease expires.
+                break
+            await sleep(perform, RELEASE_WAIT_S / RELEASE_CHECKS)
         self._resume_caller()
 
     # Internals
@@ -184,6 +193,7 @@ class LeaseKeeper:
         self._cancel_tasks()  # The lease is not revoked yet, because the block is still running.
         self._resume_caller()
         if self.is_acquired:  # The block may be on the stack, for example if it closes the client.
+            self._executor.lost_leases.add(self.lease_id)
             self._executor.pool.call_later(0, self._report_loss)
 
     def _report_loss(self) -> None:
@@ -266,8 +276,13 @@ class LockKeeper(LeaseKeeper):
         return kvs[0].key if kvs else None
 
     async def _wait_for_change(self, key: bytes) -> None:
-        with suppress(CompactedError):
+        try:
             await wait_for_changes(perform, WatchCall(key, b"", (self._revision + 1, 0), self._incarnation))
+        except RejectedError as error:
+            if error.reason == "limit":  # Other clients have taken all of the node's watchers.
+                await sleep(perform, FALLBACK_POLL_S)
+            elif error.reason != "compacted":
+                raise
 
     def _read_newest(self, max_revision: int = 0) -> ops.Range:
         order, target = ops.SortOrder.DESCEND, ops.SortTarget.CREATE

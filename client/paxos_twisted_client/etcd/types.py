@@ -3,7 +3,7 @@
 from typing import Final, Literal, NamedTuple
 
 from paxos_twisted.apps.etcd import operations as ops
-from paxos_twisted_client.etcd.coordination import Lease
+from paxos_twisted_client.etcd.coordination import Lease, LeasedKey
 from paxos_twisted_client.etcd.requests import decode_key, encode_key
 from paxos_twisted_client.kv import to_bytes
 
@@ -91,7 +91,8 @@ def convert_step(step: Get | Put | Delete) -> ops.Range | ops.Put | ops.DeleteRa
         case Get():
             return ops.Range(encode_key(step.key))
         case Put():
-            return ops.Put(encode_key(step.key), to_bytes(step.value), step.lease.id if step.lease else 0)
+            lease_id = step.key.lease_id if isinstance(step.key, LeasedKey) else step.lease.id if step.lease else 0
+            return ops.Put(encode_key(step.key), to_bytes(step.value), lease_id)
         case Delete():
             return ops.DeleteRange(encode_key(step.key))
     raise TypeError(f"a step must be a Get, Put or Delete, got {step!r}")

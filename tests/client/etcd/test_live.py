@@ -152,6 +152,27 @@ except LockLostError:
         assert process.communicate(timeout=120)[0].splitlines() == ["False True", "own lock", "True False"]
 
 
+def test_forked_greenlet_does_not_renew(cluster: LocalCluster, store: Store) -> None:
+    program = """
+from gevent import monkey; monkey.patch_all()
+import os, select
+from paxos_twisted_client import connect
+with connect(application="etcd") as store, store.lock("greenlet", ttl=4):
+    if not os.fork():
+        select.select([0], [], [])
+    os._exit(0)
+"""
+    with start_python(cluster, "-c", program) as process:
+        assert process.wait() == 0
+        wait_for_queue(cluster, store, "greenlet", 0)
+
+
+def test_lock_is_released_if_a_signal_prevents_the_exit(cluster: LocalCluster, store: Store) -> None:
+    lock = store.lock("interrupted", ttl=600).__enter__()
+    wait_for_queue(cluster, store, "interrupted", 0)
+    assert not lock.is_held
+
+
 def test_guarded_write_of_a_paused_holder_fails(cluster: LocalCluster, store: Store) -> None:
     program = """
 from paxos_twisted_client import LockLostError, connect
@@ -196,6 +217,7 @@ def test_restore_ends_locks_and_watches_and_is_still_reported(
     cluster: LocalCluster, store: Store, tmp_path: Path
 ) -> None:
     _, events = store.list_and_watch("restored/")
+    next(leaders := store.election("restored").observe())
     with pytest.raises(LockLostError, match="restored or recreated"), store.lock("restore", ttl=600) as lock:
         back_up(cluster.config_path, tmp_path / "backup")
         cluster.kill_all()
@@ -203,8 +225,9 @@ def test_restore_ends_locks_and_watches_and_is_still_reported(
         paxosctl(cluster.config_path, "restore", tmp_path / "backup", "all")
         cluster.start()
         assert lock.lost.wait(120)
-    with pytest.raises(ClusterRecoveredError):
-        next(events)
+    for iterator in events, leaders:
+        with pytest.raises(ClusterRecoveredError):
+            next(iterator)
     with pytest.raises(ClusterRecoveredError):
         store.get("a")
     with store.lock("restore", ttl=60, timeout=60) as successor:

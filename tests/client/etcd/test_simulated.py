@@ -121,11 +121,13 @@ async def test_compaction_ends_only_the_watches_that_are_behind(sim: Simulation,
 
 @simulated
 async def test_watch_leaves_a_partitioned_node(sim: Simulation, store: Store) -> None:
-    events = sim.start(take(sim.connect().watch("a")))
-    await sim.sleep(0.1)
-    sim.cluster.isolate(sim.cluster.leader())
-    await store.put("a", "")
-    assert await events
+    for staleness_ms, node in (1000, 1), (None, sim.cluster.leader()):
+        events = sim.start(take(sim.connect(max_staleness_ms=staleness_ms).watch("a")))
+        await sim.sleep(0.1)
+        sim.cluster.isolate(node)
+        await store.put("a", "")
+        assert await events
+        sim.cluster.rejoin(node)
 
 
 @simulated
@@ -262,6 +264,39 @@ async def test_misuse_is_refused(sim: Simulation, store: Store) -> None:
         pass
     with pytest.raises(ValueError, match="ttl"):
         store.lock("l", ttl=1)
+
+
+@simulated
+async def test_releases_do_not_delay_a_holder_that_must_stop(sim: Simulation, store: Store) -> None:
+    with pytest.raises(LockLostError):
+        async with store.lock("l", ttl=2) as lock, store.lease(60):
+            sim.disconnect(store, 60)
+            await sim.sleep(60)
+    assert sim.state.get(lock.key.encode())
+
+
+@simulated
+async def test_outer_cancellation_is_not_absorbed(sim: Simulation, store: Store) -> None:
+    with pytest.raises(LockLostError, match="'outer'"):
+        async with store.lock("outer", ttl=2), store.lock("inner", ttl=2):
+            sim.disconnect(store, 60)
+            try:
+                await sim.sleep(60)
+            finally:
+                await gatherResults([sim.sleep(0.2)], consumeErrors=True)
+
+
+@simulated
+async def test_put_keeps_the_lease_of_a_lock_key(sim: Simulation, store: Store) -> None:
+    async with store.election("e").campaign("ann") as leader:
+        await store.put(leader.key, "ann:80")
+    assert await store.get(leader.key) is None
+
+
+@patch.object(hub, "WATCH_MEMORY_BYTES_MAX", 0)
+@simulated
+async def test_locks_work_without_room_for_watchers(sim: Simulation, store: Store) -> None:
+    await gatherResults([sim.start(hold(sim, store, 0.3)) for _ in range(2)])
 
 
 @slow
