@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from docutils import nodes
 from sphinx.application import Sphinx
+from sphinx.pycode import ModuleAnalyzer
 
 from paxos_twisted import __version__
 from paxos_twisted.server.options import Options
@@ -168,6 +169,9 @@ def unmask_colons(app: Sphinx, kind: str, name: str, obj: Any, options: Any, lin
 
 
 def setup(app: Sphinx) -> None:
+    factory = ModuleAnalyzer.for_module("paxos_twisted_client.factory")
+    factory.analyze()
+    factory.overloads.clear()  # Those of `connect` would fill two screens.
     app.connect("autodoc-process-docstring", mask_colons, priority=400)  # Napoleon has priority 500.
     app.connect("autodoc-process-docstring", unmask_colons, priority=600)
     app.connect("source-read", on_source_read)

@@ -18,6 +18,7 @@ from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol import client, handshake
 from paxos_twisted.protocol.client import (
     FINAL_REJECTIONS,
+    Changes,
     EnableForwarding,
     Events,
     MembershipUpdate,
@@ -34,6 +35,7 @@ from paxos_twisted.protocol.client import (
     RequestRejected,
     Subscribe,
     Unsubscribe,
+    Watch,
     extract_run,
 )
 from paxos_twisted.protocol.command import NOOP, Command, KeyedCommand
@@ -120,6 +122,10 @@ GOLDEN = [
         id="KeyedCommand",
     ),
     pytest.param(EnableForwarding(), EnableForwarding, "91 14", id="EnableForwarding"),
+    pytest.param(Watch(1, b"a", b"", (5, 0)), Watch, "95 15 01 c4 01 61 c4 00 92 05 00", id="Watch"),
+    pytest.param(
+        Changes(1, (6, 0), ((b"a", None, 5),)), Changes, "96 16 01 92 06 00 91 93 c4 01 61 c0 05 a0 a0", id="Changes"
+    ),
     pytest.param(
         Events("hall", 17, 3, (ChatMessage(bytes(16), 5, "a", "b"),), 2),
         Events[ChatMessage],
