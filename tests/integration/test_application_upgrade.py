@@ -71,7 +71,7 @@ def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
         assert "node 2 has version 1" in run("paxosctl", "upgrade", "finalize", env=env).stderr
         (old_source := tmp_path / "old" / source.name).parent.mkdir()
         old_source.write_text(VERSION_1)
-        command = [Path(sys.executable).with_name("paxosclient"), old_source, "--timeout=60s", "add", "bob", "0"]
+        command = [Path(sys.executable).with_name("paxosclient"), old_source, "--timeout=60s", "add", "ann", "0"]
         subprocess.run(command, env=os.environ | env, check=True)
         for node in second, third:
             with pytest.raises(RejectedError, match="no such operation"):

@@ -215,9 +215,6 @@ def test_increments_apply_exactly_once_across_failover(cluster: LocalCluster) ->
             )
             await asyncio.gather(*(kv.increment("count", idempotency_key=str(n)) for n in range(50)))
             await kv.put("word", "a", idempotency_key="put")
-            for name, key, amount in ("1", "other", 1), ("1", "count", 2), ("put", "count", 1):
-                with pytest.raises(IdempotencyKeyReusedError):
-                    await kv.increment(key, amount, idempotency_key=name)
 
     with connect(cluster.config_path, timeout=60) as kv, ThreadPoolExecutor(4) as threads:
         with pytest.raises(TypeError, match=r"an integer, got 1\.5"):
@@ -230,6 +227,10 @@ def test_increments_apply_exactly_once_across_failover(cluster: LocalCluster) ->
         cluster.kill(leader)
         for future in async_future, *futures:
             future.result()
+        # During the failover, the rejection of a retry would be an unknown outcome.
+        for name, key, amount in ("1", "other", 1), ("1", "count", 2), ("put", "count", 1):
+            with pytest.raises(IdempotencyKeyReusedError):
+                kv.increment(key, amount, idempotency_key=name)
         assert kv.get("count") == b"120"
         with pytest.raises(KeyExistsError):
             kv.create("count", "0")
