@@ -41,6 +41,12 @@ from paxos_twisted.statemachine.users import extract_user_id
 FORWARD_TIMEOUT_MS: Final = 2000
 """Time, apart from the link's delay, after which a follower abandons a forwarded command that it has not applied."""
 
+QUEUE_ROUND_TRIPS_MAX: Final = 32
+"""Number of round trips for which progress of the log restarts that timer.
+
+A command waits a round trip for each window ahead of it, and a retry would only lengthen that queue.
+"""
+
 QUEUED_BUDGETS_MAX: Final = 4
 """Maximum cost that the leader queues per follower, in admission budgets.
 
@@ -88,7 +94,7 @@ class Forwarder:
         self._clients = io.clients
         self._make_nonce = io.make_nonce
         self._counts = counts
-        self._now_ms = self._last_run_id = 0
+        self._now_ms = self._applied_ms = self._last_run_id = 0
         self._leader, self._round = NO_NODE, NO_ROUND  # The destination of all pending runs.
         self._runs: dict[int, _PendingRun] = {}  # By ID, oldest first.
         self._requests: dict[RequestId, _PendingRun] = {}
@@ -128,7 +134,7 @@ class Forwarder:
 
     def on_applied(self, commands: Sequence[Command[Any] | None]) -> None:
         """Stop tracking the commands whose results the driver is delivering."""
-        requests = self._requests
+        requests, self._applied_ms = self._requests, self._now_ms
         for command in commands:
             if command is not None and (request := (command.client, command.seq)) in requests:
                 self._finish(request, "applied")
@@ -165,7 +171,10 @@ class Forwarder:
             self._abandon(run, cause)
 
     def _is_overdue(self, run: _PendingRun) -> bool:
-        return self._engine.links.is_overdue((self._leader,), self._now_ms - run.started_ms, FORWARD_TIMEOUT_MS)
+        links = self._engine.links
+        queue_ms = QUEUE_ROUND_TRIPS_MAX * links.round_trip_ms((self._leader,))
+        since_ms = max(run.started_ms, min(self._applied_ms, run.started_ms + queue_ms))
+        return links.is_overdue((self._leader,), self._now_ms - since_ms, FORWARD_TIMEOUT_MS)
 
     def _describe_problem(self) -> str:
         if not self._join_guard.is_participating:

@@ -256,3 +256,16 @@ def test_leader_with_a_full_disk_serves_reads_after_sharing_a_vote() -> None:
         cluster.disk(leader).is_full = True
     (reader,) = cluster.add_clients(1, WorkloadProfile(requests=1, reads=True, proxy_to=(leader,)))
     cluster.run_until(lambda: reader.served_count == 1, 3000, "the leader serves a read")
+
+
+def test_forwarded_commands_that_queue_at_a_distant_leader_are_not_sent_again() -> None:
+    settings = msgspec.structs.replace(ClusterSpec().engine_settings, alpha=1)
+    cluster = SimCluster(1, ClusterSpec(settings=settings, wan=Wan((DISTANT,) * 3)))
+    cluster.start()
+    cluster.run(8000)
+    via, slots = (cluster.followers()[0],), len(cluster.model.results)
+    profile = WorkloadProfile(requests=8, outstanding=8, timeout_ms=10_000, restart_share=0, reads=False, proxy_to=via)
+    (client,) = cluster.add_clients(1, profile)
+    cluster.run_until(lambda: client.is_done, 30_000, "the commands complete")
+    cluster.run(2000)
+    assert len(cluster.model.results) - slots == 8
