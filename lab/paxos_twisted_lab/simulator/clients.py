@@ -39,7 +39,7 @@ class SimClient:
         self.name = name
         """The authenticated user's name, or "" for the operator."""
         self.profile = profile
-        self.reply_count = 0
+        self.sent_count = self.reply_count = 0
         self.served_count = 0
         """The number of requests that succeeded or that the state machine rejected, for example because of a quota."""
         self.redirects = 0
@@ -144,6 +144,7 @@ class SimClient:
         # Stale reads are not linearizable, so the history omits them.
         is_stale = bool(self._max_staleness_ms) and self._is_read(op)
         self.pending += 1
+        self.sent_count += 1
         request = self._session.submit(op, partial(self._on_completed, is_stale=is_stale), idempotency_key=key)
         if not is_stale:
             self._env.history.invoke(request.client, request.client, request.seq, op, request.started_ns)

@@ -369,7 +369,10 @@ class SimCluster:
         if (wan := self.spec.wan) is None:
             return 0
         slots = len(self.model.results) + sum(client.pending for client in self.clients)
-        return (RECOVERY_ROUND_TRIPS + slots // 4) * wan.round_trip_ms + wan.transfer_ms(slots * SLOT_BYTES)
+        # Abandoned requests can still arrive, and each window of them takes a round trip.
+        unanswered = sum(client.sent_count - client.served_count for client in self.clients)
+        windows = unanswered // self.adapter.window_size(self.settings)
+        return (RECOVERY_ROUND_TRIPS + slots // 4 + windows) * wan.round_trip_ms + wan.transfer_ms(slots * SLOT_BYTES)
 
     def finish(self, timeout_ms: int | None = None, *, is_probed: bool = True) -> int:
         """Heal all faults, run the final checks, and return the milliseconds that the cluster took to quiesce.
