@@ -17,6 +17,7 @@ SOURCE_DIRS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafa
 
 ALLOWED_USES = {
     ("lab/paxos_twisted_lab/simulator/determinism.py", "time.ctime"): "detects calls by applications",
+    ("lab/paxos_twisted_lab/simulator/determinism.py", "time.gmtime"): "detects calls by applications",
     ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
     ("paxos_twisted/common/clock.py", "twisted.internet.reactor"): "installs the monotonic clock",
     ("paxos_twisted/server/monitor.py", "time.time_ns"): "event timestamps",

@@ -8,8 +8,8 @@ from random import Random
 from time import monotonic_ns
 from typing import Any, Final, ParamSpec, TypeVar
 
-from twisted.internet.defer import Deferred
-from twisted.internet.error import ConnectionDone
+from twisted.internet.defer import CancelledError, Deferred, FirstError
+from twisted.internet.error import ConnectingCancelledError, ConnectionDone
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.logger import Logger
@@ -212,8 +212,10 @@ class _DeferredScope(CancelScope):
 
     def exit(self, error: BaseException | None) -> bool:
         self._canceled_scopes.discard(self)
-        # Twisted often wraps a cancellation in another exception, such as `FirstError`.
-        return self.is_canceled and not self._canceled_scopes and isinstance(error, Exception)
+        while isinstance(error, FirstError):  # `gatherResults` wraps the cancellation.
+            error = error.subFailure.value
+        is_cancellation = isinstance(error, CancelledError | ConnectingCancelledError)
+        return is_cancellation and self.is_canceled and not self._canceled_scopes
 
 
 class TwistedRunner:

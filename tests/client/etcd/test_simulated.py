@@ -217,11 +217,11 @@ async def test_late_reply_does_not_extend_the_lease(sim: Simulation, store: Stor
 async def test_lost_lock_is_not_released_while_its_block_cleans_up(sim: Simulation, store: Store) -> None:
     with pytest.raises(LockLostError):
         async with store.lock("l", ttl=5) as lock:
-            sim.disconnect(store, 4)
+            await store.transaction(success=[Put("attached", "", lock), Delete(lock.key)])
             with pytest.raises(CancelledError):
                 await sim.sleep(5)
             await sim.sleep(0.8)
-            assert sim.state.get(lock.key.encode())
+            assert sim.state.get(b"attached")
 
 
 @slow
