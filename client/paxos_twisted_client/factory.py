@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypedDict, TypeVar, Unpack, cast, overload
 
@@ -148,7 +149,7 @@ class TwistedConnection(Generic[TwistedClientT]):
     async def __aenter__(self) -> TwistedClientT:
         from paxos_twisted_client.adapters import twisted  # noqa: PLC0415 - slow to import
 
-        self._runners.append(twisted.TwistedRunner(self._create_pool(twisted.make_reactor_io(self._reactor))))
+        self._runners.append(twisted.TwistedRunner(partial(self._create_pool, twisted.make_reactor_io(self._reactor))))
         return cast(TwistedClientT, self._create_client(self._runners[-1]))
 
     async def __aexit__(self, *exc_info: object) -> None:

@@ -19,7 +19,7 @@ from tests.client.harness import ClientHarness
 
 
 def make_bank(harness: ClientHarness) -> BankClient[TwistedRunner]:
-    return BankClient(TwistedRunner(harness.pool), harness.pool.codec, harness.pool.incarnations)
+    return BankClient(TwistedRunner(lambda: harness.pool), harness.pool.codec, harness.pool.incarnations)
 
 
 def capture_outcome(deferred: Any) -> list[Any]:

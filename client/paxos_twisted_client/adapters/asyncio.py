@@ -1,6 +1,7 @@
 """The asyncio adapter, which runs the core on the caller's event loop."""
 
 import asyncio
+import logging
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
@@ -17,6 +18,8 @@ from paxos_twisted_client.exceptions import make_rejection
 
 T = TypeVar("T")
 
+_log = logging.getLogger(__name__)
+
 
 class _TaskScope(CancelScope):
     """A block in the current task. Like `asyncio.timeout`, it does not absorb other cancellations."""
@@ -25,13 +28,22 @@ class _TaskScope(CancelScope):
         task = asyncio.current_task()
         assert task is not None
         self._task, self._earlier_count = task, task.cancelling()
+        task.add_done_callback(self._on_task_done)
 
     def cancel(self) -> None:
         self.is_canceled = self._task.cancel()
 
     def exit(self, error: BaseException | None) -> bool:
+        self._task.remove_done_callback(self._on_task_done)
         is_only_cause = self.is_canceled and self._task.uncancel() <= self._earlier_count
         return is_only_cause and isinstance(error, asyncio.CancelledError)
+
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
+        _log.warning(
+            "%s has ended while holding a lock or lease, so its user will not be canceled after a loss; enter the "
+            "block in the task that runs it, and use its timeout argument instead of asyncio.wait_for",
+            task.get_name(),
+        )
 
 
 class AsyncioRunner:
@@ -42,6 +54,7 @@ class AsyncioRunner:
         self._pid = os.getpid()
         io = PoolIO(loop.call_later, partial(SocketTransport, loop), monotonic_ns, Random(), self._report_error)
         self._executor = RequestExecutor(create_pool(io))
+        self._background = RequestExecutor(create_pool(io))  # Renewals must not wait behind the program's data.
 
     def run(self, method: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         """Return `method` unchanged."""
@@ -64,7 +77,7 @@ class AsyncioRunner:
     async def run_in_background(self, job: BackgroundJob) -> None:
         """Start `job` and wait for its callback. Canceling the task does not affect the job."""
         done, wake = self._create_waiter()
-        job(self._executor, wake)
+        job(self._background, wake)
         await done
 
     def open_scope(self) -> CancelScope:
@@ -75,6 +88,7 @@ class AsyncioRunner:
         """Fail all pending calls and close the connections, unless they belong to a parent process."""
         if os.getpid() == self._pid and not self._loop.is_closed():
             self._executor.close()
+            self._background.close()
 
     def _create_waiter(self) -> tuple[asyncio.Future[None], Callable[[], None]]:
         if os.getpid() != self._pid or asyncio.get_running_loop() is not self._loop:

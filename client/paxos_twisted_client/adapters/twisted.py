@@ -8,7 +8,7 @@ from random import Random
 from time import monotonic_ns
 from typing import Any, Final, ParamSpec, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, FirstError
+from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults
 from twisted.internet.error import ConnectingCancelledError, ConnectionDone
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
@@ -221,8 +221,9 @@ class _DeferredScope(CancelScope):
 class TwistedRunner:
     """A runner that returns cancelable Deferreds. Use it only in the reactor's thread."""
 
-    def __init__(self, pool: Pool) -> None:
-        self._executor = RequestExecutor(pool)
+    def __init__(self, create_pool: Callable[[], Pool]) -> None:
+        self._executor = RequestExecutor(create_pool())
+        self._background = RequestExecutor(create_pool())  # Renewals must not wait behind the program's data.
         self._pid = os.getpid()
 
     def run(self, method: Coroutine[Any, Any, T]) -> Deferred[T]:
@@ -245,7 +246,7 @@ class TwistedRunner:
         """Start `job` and wait for its callback. Canceling the caller does not affect the job."""
         self._check_process()
         done: Deferred[None] = Deferred()
-        job(self._executor, lambda: self._executor.pool.call_later(0, done.callback, None))
+        job(self._background, lambda: self._background.pool.call_later(0, done.callback, None))
         await done
 
     def open_scope(self) -> CancelScope:
@@ -259,4 +260,4 @@ class TwistedRunner:
     async def close(self) -> None:
         """Fail all pending calls and close the connections, unless they belong to a parent process."""
         if os.getpid() == self._pid:
-            await close_pool(self._executor)
+            await gatherResults([close_pool(self._executor), close_pool(self._background)])

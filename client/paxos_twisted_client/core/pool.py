@@ -478,10 +478,10 @@ class Pool:
                 self._leave_deposed_leader(reply)
                 return
         if reply.seq == 0:
-            # If requests are in flight, wait for their replies before leaving the node.
+            # Requests in flight get their own redirects, except for stale reads, which any node answers.
             is_idle = _get_oldest_pending_ns(self.sessions, connection) is None
             is_starved = isinstance(reply, NoLeader) and RangeWatch in map(type, self.subscriptions.values())
-            if isinstance(reply, Redirect | NoLeader) and is_idle and (self.max_staleness_ms is None or is_starved):
+            if isinstance(reply, Redirect | NoLeader) and (is_idle if self.max_staleness_ms is None else is_starved):
                 self._on_not_leader(connection, reply)
             return
         session = self.sessions.get(reply.client)

@@ -55,7 +55,7 @@ class Task:
             self._work.close()
             return
         pool, call.on_done = self._executor.pool, self.resume
-        if isinstance(call, OperationCall):  # With its own timeout, it does not queue behind the program's calls.
+        if isinstance(call, OperationCall):  # With its own timeout, a renewal does not wait for a free slot.
             call.is_background, call.timeout_s = True, pool.timeouts.request_s
         self._executor.start(call, pool.now_ns())
 

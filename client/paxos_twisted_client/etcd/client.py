@@ -13,11 +13,13 @@ from paxos_twisted_client.etcd.coordination import Acquisition, Lease, Lock, che
 from paxos_twisted_client.etcd.election import Election
 from paxos_twisted_client.etcd.keeper import LeaseKeeper
 from paxos_twisted_client.etcd.requests import (
+    RETRY_DELAY_S,
     KeyRange,
     convert_failure,
     decode_key,
     encode_key,
     make_range,
+    sleep,
     wait_for_changes,
 )
 from paxos_twisted_client.etcd.types import (
@@ -32,7 +34,13 @@ from paxos_twisted_client.etcd.types import (
     convert_step,
     make_entry,
 )
-from paxos_twisted_client.exceptions import ClusterRecoveredError, LockLostError, PaxosError, make_rejection
+from paxos_twisted_client.exceptions import (
+    ClusterRecoveredError,
+    LockLostError,
+    PaxosError,
+    RejectedError,
+    make_rejection,
+)
 from paxos_twisted_client.kv import to_bytes
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
 
@@ -45,15 +53,18 @@ if TYPE_CHECKING:
 
 FIRST_PAGE_KEYS: Final = 32
 PAGE_BYTES: Final = 256 * 1024
-"""The size that later pages aim for, counting `PAGE_BYTES_PER_KEY` more per key. Renewals may wait behind a page."""
+"""The size that later pages aim for, counting `PAGE_BYTES_PER_KEY` more per key."""
 PAGE_BYTES_PER_KEY: Final = 256
+PAGE_ATTEMPTS_MAX: Final = 100
+"""Number of times that a page is requested from a node that lags behind the listing, which `max_staleness` allows."""
 
 
 class EtcdClient(BaseClient[Runner]):
     """A client for the etcd application. Keys are strings and values are bytes; string values are encoded as UTF-8.
 
     Any write can raise `OutcomeUnknownError`. It raises `LockLostError` if its `guard` is no longer held, and
-    `LeaseLostError` if its `lease` has ended. In both cases, it was not applied.
+    `LeaseLostError` if its `lease` has ended. In both cases, this call had no effect. An earlier call with the same
+    idempotency key may still have been applied.
     """
 
     @runner_method
@@ -364,13 +375,25 @@ class EtcdClient(BaseClient[Runner]):
         """Yield at least one page, each with the revision of the first."""
         (key, range_end), limit, revision = keys, FIRST_PAGE_KEYS, 0
         while True:
-            page: ops.RangeResult = await self._execute(ops.Range(key, range_end, limit, revision))
+            page = await self._read_page(ops.Range(key, range_end, limit, revision))
             revision = revision or page.revision
             yield revision, {decode_key(kv.key): kv.value for kv in page.kvs}
             if not page.more:
                 return
             size = sum(PAGE_BYTES_PER_KEY + len(kv.key) + len(kv.value) for kv in page.kvs)
             key, limit = page.kvs[-1].key + b"\0", 1 + PAGE_BYTES * len(page.kvs) // size
+
+    async def _read_page(self, op: ops.Range) -> ops.RangeResult:
+        for _ in range(PAGE_ATTEMPTS_MAX):
+            try:
+                page: ops.RangeResult = await self._execute(op)
+            except RejectedError as error:
+                if error.reason != "future-revision":
+                    raise
+                await sleep(self.runner.perform, RETRY_DELAY_S)
+            else:
+                return page
+        raise make_rejection("timeout", f"the node has not reached revision {op.revision}")
 
     async def _list_and_watch(self, keys: KeyRange) -> tuple[dict[str, bytes], Any]:
         pages = [page async for page in self._iter_pages(keys)]

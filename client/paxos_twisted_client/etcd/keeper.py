@@ -98,7 +98,8 @@ class LeaseKeeper:
         self.error = self.error or LeaseLostError("its block has ended")
         self._resume_caller()
         self._notify = notify
-        self._timer = Task(executor, self._stop_waiting(), lambda _: self._resume_caller())
+        was_lost = self.lease_id in executor.lost_leases
+        self._timer = Task(executor, self._stop_waiting(was_lost=was_lost), lambda _: self._resume_caller())
         self._timer.resume()
         executor.lost_leases.discard(self.lease_id)
         self._abandon_lease(self._resume_caller)
@@ -157,11 +158,11 @@ class LeaseKeeper:
         cause = self._executor.pool.last_error
         raise self._make_timeout_error(f"was not acquired within {timeout_s:g} s" + (cause and f" ({cause})"))
 
-    async def _stop_waiting(self) -> None:
-        for _ in range(RELEASE_CHECKS):
-            if self._executor.lost_leases:  # An enclosing block may have to stop before its lease expires.
-                break
+    async def _stop_waiting(self, *, was_lost: bool) -> None:
+        for _ in range(RELEASE_CHECKS):  # Wait at least once, because the caller may close the client next.
             await sleep(perform, RELEASE_WAIT_S / RELEASE_CHECKS)
+            if was_lost or self._executor.lost_leases:  # An enclosing block may have to stop before its lease expires.
+                break
         self._resume_caller()
 
     # Internals

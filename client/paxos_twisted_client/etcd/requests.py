@@ -16,7 +16,12 @@ RETRY_DELAY_S: Final = 0.1
 """Delay before a failed call is repeated. The pool backs off within each call."""
 
 _TRANSIENT_REASONS: Final = ("timeout", "expired", "overloaded", "disk-full")
-_REASONS: Final = {errors.COMPACTED: "compacted", errors.PERMISSION_DENIED: "forbidden", errors.LEASE_EXISTS: "exists"}
+_REASONS: Final = {
+    errors.COMPACTED: "compacted",
+    errors.PERMISSION_DENIED: "forbidden",
+    errors.LEASE_EXISTS: "exists",
+    errors.FUTURE_REVISION: "future-revision",
+}
 
 _log = logging.getLogger(__name__)
 

@@ -7,6 +7,7 @@ import logging
 import sys
 from collections import Counter
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -17,7 +18,8 @@ from twisted.python.failure import Failure
 from paxos_twisted.common.address import parse_address
 from paxos_twisted_client import EtcdClient, LockLostError, LockTimeoutError, OutcomeUnknownError, UnavailableError
 from paxos_twisted_client.adapters.twisted import TwistedRunner, cancelable, make_reactor_io
-from paxos_twisted_client.core.pool import Pool
+from paxos_twisted_client.core.codec import Codec
+from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.etcd import Event, Lock
 from paxos_twisted_lab.simulator import sockets
 from paxos_twisted_lab.simulator.clients import dial
@@ -57,8 +59,9 @@ class Simulation:
         )
         addresses = [parse_address(address) for address in env.spec.addresses.values()]
         io = io._replace(report_error=self.errors.append)
-        pool = Pool(addresses, cluster=env.spec.name, application="etcd", io=io, **options)
-        self.clients.append(EtcdClient(TwistedRunner(pool), pool.codec, pool.incarnations))
+        view = ClusterView()
+        create_pool = partial(Pool, addresses, cluster=env.spec.name, application="etcd", io=io, view=view, **options)
+        self.clients.append(EtcdClient(TwistedRunner(create_pool), Codec("etcd"), view.incarnations))
         return self.clients[-1]
 
     def disconnect(self, client: Store, seconds: float) -> None:

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -101,6 +101,20 @@ def test_asyncio_block_is_canceled_without_affecting_other_cancellations(cluster
                         pass
 
     asyncio.run(main())
+
+
+@core
+def test_lock_that_outlives_its_task_is_reported(cluster: LocalCluster, caplog: pytest.LogCaptureFixture) -> None:
+    async def hold(stack: AsyncExitStack, store: Any, name: str) -> None:
+        await stack.enter_async_context(store.lock(name, ttl=60))
+
+    async def main() -> None:
+        async with connect(cluster.config_path, "etcd", timeout=60) as store, AsyncExitStack() as stack:
+            await hold(stack, store, "same-task")
+            await asyncio.gather(hold(stack, store, "other-task"))
+
+    asyncio.run(main())
+    assert caplog.text.count("will not be canceled") == 1
 
 
 @core

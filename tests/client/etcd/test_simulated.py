@@ -10,6 +10,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
 from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.server.clients.watches import hub, native
 from paxos_twisted_client import (
     CompactedError,
@@ -128,6 +129,31 @@ async def test_watch_leaves_a_partitioned_node(sim: Simulation, store: Store) ->
         await store.put("a", "")
         assert await events
         sim.cluster.rejoin(node)
+
+
+@simulated
+async def test_watch_leaves_a_partitioned_node_that_answers_stale_reads(sim: Simulation, store: Store) -> None:
+    reader = sim.connect(max_staleness_ms=ANY_STALENESS)
+    events = sim.start(take(reader.watch("a")))
+    await sim.sleep(0.1)
+    sim.cluster.isolate(1)
+    await store.put("a", "")
+    deadline_ms = sim.cluster.scheduler.now_ms + 5000
+    while not events.called:
+        assert sim.cluster.scheduler.now_ms < deadline_ms
+        await reader.get("b")
+
+
+@simulated
+async def test_listing_waits_for_a_lagging_node(sim: Simulation, store: Store) -> None:
+    await store.transaction(success=[Put(f"k/{index:03}", "") for index in range(100)])
+    sim.cluster.isolate(2)
+    await store.put("later", "")
+    await sim.sleep(0.1)
+    await anext(listing := sim.connect(max_staleness_ms=ANY_STALENESS).items("k/"))
+    sim.cluster.unreachable |= {(1, 1), (1, 3)}
+    sim.cluster.scheduler.after(3000, lambda: sim.cluster.rejoin(2))
+    await take(listing, 99)
 
 
 @simulated
@@ -273,6 +299,29 @@ async def test_releases_do_not_delay_a_holder_that_must_stop(sim: Simulation, st
             sim.disconnect(store, 60)
             await sim.sleep(60)
     assert sim.state.get(lock.key.encode())
+
+
+@simulated
+async def test_loss_of_a_lock_does_not_leave_another_behind(sim: Simulation, store: Store) -> None:
+    with pytest.raises(LockLostError):
+        async with store.lock("outer", ttl=600) as outer, store.lock("inner", ttl=600):
+            await store.delete(outer.key)
+            await sim.sleep(60)
+    assert not sim.state.scan(b"inner/", b"inner0")[0]
+
+
+@slow
+@simulated
+async def test_renewals_do_not_wait_for_the_holders_writes(sim: Simulation, store: Store) -> None:
+    write = sockets.SimSocket.write
+
+    def write_slowly(socket: sockets.SimSocket, data: bytes) -> None:
+        with patch.object(sockets, "LATENCY_MS", (1 + len(data) // 50,) * 2):
+            write(socket, data)
+
+    async with store.lock("l", ttl=2) as lock:
+        with patch.object(sockets.SimSocket, "write", write_slowly):
+            await store.put("a", bytes(100_000), guard=lock)
 
 
 @simulated
