@@ -142,8 +142,8 @@ def needs_no_link(app: Sphinx, domain: Any, node: Any) -> bool | None:
     """
     if node["refdomain"] != "py":
         return None
-    if not (match := re.fullmatch(r"(?:paxos_twisted[a-z_.]*\.)?([A-Z][a-z]\w*)(?:\.(\w+))?", node["reftarget"])):
-        return True
+    if not (match := re.fullmatch(r"(?:paxos_twisted[a-z_.]*\.)?([A-Z]+[a-z]\w*)(?:\.(\w+))?", node["reftarget"])):
+        return node["reftype"] in ("obj", "class", "exc") or None
     module = sys.modules.get(node["reftarget"].rpartition(".")[0])
     values = [vars(module)[match[1]]] if hasattr(module, match[1]) else list_definitions().get(match[1], [])
     if node["reftype"] == "obj":
@@ -169,9 +169,10 @@ def unmask_colons(app: Sphinx, kind: str, name: str, obj: Any, options: Any, lin
 
 
 def setup(app: Sphinx) -> None:
-    factory = ModuleAnalyzer.for_module("paxos_twisted_client.factory")
-    factory.analyze()
-    factory.overloads.clear()  # Those of `connect` would fill two screens.
+    for name in "factory", "client":  # The overloads of `connect` and `call` would fill two screens.
+        analyzer = ModuleAnalyzer.for_module(f"paxos_twisted_client.{name}")
+        analyzer.analyze()
+        analyzer.overloads.clear()
     app.connect("autodoc-process-docstring", mask_colons, priority=400)  # Napoleon has priority 500.
     app.connect("autodoc-process-docstring", unmask_colons, priority=600)
     app.connect("source-read", on_source_read)

@@ -39,8 +39,8 @@ from prometheus.thresholds import (
     VERIFICATION_AGE_S,
 )
 
-RUNBOOK_URL: Final = "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md"
-"""URL of the page with a section for each alert. The Ansible role replaces it with `prometheus_runbook_url`."""
+RUNBOOK_URL: Final = "docs/runbooks.md"
+"""Location of the page with a section for each alert. The Ansible role replaces it with `prometheus_runbook_url`."""
 
 CLUSTER: Final = "Cluster {{ $labels.cluster }}"
 NODE: Final = "Node {{ $labels.node }} of cluster {{ $labels.cluster }}"

@@ -49,7 +49,8 @@ def expand_ranges(text: str) -> set[int]:
 
 def find_cited_rules(*directories: str) -> set[int]:
     files = [file for directory in directories for file in (ROOT / directory).rglob("*.py")]
-    return expand_ranges(" ".join(citation for file in files for citation in CITATION.findall(file.read_text())))
+    citations = " ".join(citation for file in files for citation in CITATION.findall(file.read_text()))
+    return set(map(int, re.findall(r"\d+", re.sub(r"\d+(-| to )\d+", "", citations))))  # A range locates no rule.
 
 
 def test_every_rule_is_both_documented_and_cited_by_the_product() -> None:

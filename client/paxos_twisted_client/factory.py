@@ -236,8 +236,8 @@ def connect(
         config: The path to the cluster configuration. The default is `PAXOS_CONFIG`, `cluster.yml` in the working
             directory, or the configuration created by `paxoscluster up`.
         application: "kv", "etcd", "bank", "chat", "auction", or the class, file or name of a custom application.
-        **options: `endpoints`, `cluster`, `identity`, `plaintext`, `forward`, `timeout` or `max_staleness`. The API
-            reference describes them under `ConnectOptions`.
+        **options: `endpoints`, `cluster`, `identity`, `plaintext`, `forward`, `timeout` or `max_staleness`. See
+            `ConnectOptions`.
 
     Returns:
         A context manager that opens the client in a `with` or `async with` statement.

@@ -322,7 +322,7 @@ class CheckerModel(ABC, Generic[Op, Result]):
             value: The key's value in the model.
 
         Returns:
-            Text for reports. The default is "KEY: VALUE".
+            Text for reports. The default is the key and the value, separated by a colon.
         """
         return f"{key}: {value}"
 

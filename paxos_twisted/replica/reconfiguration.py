@@ -480,7 +480,7 @@ class Reconfigurator:
     def _leave_epoch(
         self, epoch: EpochInfo, closed_logs: tuple[ClosedLog, ...], application_version: ApplicationVersion | None
     ) -> Generator[Output, Any, NodeMetadata]:
-        """End the current epoch, and return the node's metadata for the next one."""
+        """End the current epoch, and return the node's metadata for the next one [rule 35]."""
         node, join_guard = self._config.node, self._driver.join_guard
         self._handover = _Handover(join_guard.metadata, epoch.leader, closed_logs)
         self._is_writing_chunks = False

@@ -98,7 +98,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
                 "`paxosctl member apply`"
             )
             return HandshakeRejected("epoch" if excluded_node == self.node else "forced-recovery", detail)
-        if hello.epoch != self.epoch:
+        if hello.epoch != self.epoch:  # [rule 36]
             epochs = f"node {self.node} is in epoch {self.epoch}, node {hello.sender} is in epoch {hello.epoch}"
             return HandshakeRejected("epoch", f"membership epoch mismatch: {epochs}; the lagging node will catch up")
         if hello.version != self.format_version:

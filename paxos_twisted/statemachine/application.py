@@ -122,7 +122,7 @@ class MetricsProvider:
         """Return the current values. This runs on every scrape and must be fast for any state size.
 
         Returns:
-            One entry for each of `metrics`, in order: a number, or a mapping from label value to number.
+            One entry for each of `metrics`, in order. Each is a number, or a mapping from label value to number.
         """
         return ()
 

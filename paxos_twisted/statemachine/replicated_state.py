@@ -202,7 +202,7 @@ class ReplicatedState:
             self._attach_application()
 
     def apply(self, slot: Slot, commands: Sequence[Command[Any] | InternalCommand | None]) -> list[Any]:
-        """Apply the commands of consecutive slots [rule 16].
+        """Apply the commands of consecutive slots, up to a reconfiguration [rules 16, 32].
 
         Args:
             slot: The first slot, which must be `applied + 1`.

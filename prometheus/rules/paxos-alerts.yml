@@ -13,7 +13,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has no leader"
           description: "Client commands cannot be committed without a leader. A normal failover takes less than a second."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosnoleader"
+          runbook_url: "docs/runbooks.md#paxosnoleader"
       - alert: PaxosQuorumLost
         expr: |-
           cluster:paxos_up:sum <= cluster:paxos_members:count / 2
@@ -23,7 +23,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has lost its quorum: {{ $value }} node(s) are up"
           description: "Fewer than a majority of the nodes are connected and reachable from Prometheus. Unless only the scrapes are failing, the cluster is unavailable. Acknowledged writes are not lost."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosquorumlost"
+          runbook_url: "docs/runbooks.md#paxosquorumlost"
       - alert: PaxosNodeDown
         expr: |-
           node:paxos_up:min == 0
@@ -33,7 +33,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is down or partitioned"
           description: "The node cannot be scraped, or no peer is connected to it. The cluster stays available while it has a quorum, but tolerates fewer additional failures."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosnodedown"
+          runbook_url: "docs/runbooks.md#paxosnodedown"
       - alert: PaxosLeaderFlapping
         expr: |-
           cluster:paxos_leader_changes:increase10m_max > cluster:paxos_members:count + 1
@@ -43,7 +43,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has changed its leader {{ $value }} times in ten minutes"
           description: "The leader has changed more often than a rolling restart would explain. Each change briefly stalls clients."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosleaderflapping"
+          runbook_url: "docs/runbooks.md#paxosleaderflapping"
       - alert: PaxosCommitStalled
         expr: |-
           min_over_time(cluster:paxos_proposals_pending:sum[10s]) > 0 unless on (cluster) changes(cluster:paxos_decided_slot:max[10s]) > 0
@@ -53,7 +53,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} is stalled with {{ $value }} pending command(s)"
           description: "Client commands are pending, but no slot has been decided for ten seconds."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoscommitstalled"
+          runbook_url: "docs/runbooks.md#paxoscommitstalled"
       - alert: PaxosClientLatencyHigh
         expr: |-
           cluster:paxos_client_request_duration_seconds:p99_1m > 0.1
@@ -63,7 +63,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} has a p99 request latency of {{ $value | humanizeDuration }}"
           description: "More than 1% of requests take longer than 0.1 s, excluding network time to the client."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosclientlatencyhigh"
+          runbook_url: "docs/runbooks.md#paxosclientlatencyhigh"
       - alert: PaxosFsyncSlow
         expr: |-
           node:paxos_wal_fsync_duration_seconds:p99_1m > 0.1
@@ -73,7 +73,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a p99 fsync latency of {{ $value | humanizeDuration }}"
           description: "More than 1% of group commits take longer than 0.1 s. This delays commands if the node is the leader or is needed for a quorum."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosfsyncslow"
+          runbook_url: "docs/runbooks.md#paxosfsyncslow"
       - alert: PaxosReactorBlocked
         expr: |-
           node:paxos_reactor_lag_seconds:p99_1m > 0.1
@@ -83,7 +83,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a p99 reactor lag of {{ $value | humanizeDuration }}"
           description: "The event loop lags by more than 0.1 s. All work on the node is delayed, and late heartbeats may cause peers to suspect it."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosreactorblocked"
+          runbook_url: "docs/runbooks.md#paxosreactorblocked"
       - alert: PaxosHostSaturated
         expr: |-
           (
@@ -102,7 +102,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} runs on a saturated host"
           description: "Processes on the host wait for a CPU, for memory or for I/O. Requests and failovers are slower, and the node may be suspected although it has not failed. This alert requires node-exporter."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoshostsaturated"
+          runbook_url: "docs/runbooks.md#paxoshostsaturated"
       - alert: PaxosPeerLinkSaturated
         expr: |-
           max by (cluster, node, peer) (avg_over_time(paxos_peer_queued_bytes[20s])) > 262144
@@ -112,7 +112,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a saturated link to node {{ $labels.peer }}"
           description: "The link cannot carry the writes or a catch-up. Votes wait behind the queue, so commits are slow if they need this peer."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxospeerlinksaturated"
+          runbook_url: "docs/runbooks.md#paxospeerlinksaturated"
       - alert: PaxosReplicaLagging
         expr: |-
           node:paxos_applied_slot:lag > 50000
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is {{ $value }} slots behind"
           description: "The node is up but remains more than 50000 slots behind the most advanced node. It cannot take over quickly and may soon need a snapshot transfer."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosreplicalagging"
+          runbook_url: "docs/runbooks.md#paxosreplicalagging"
       - alert: PaxosStateDiverged
         expr: |-
           max by (cluster, node) (paxos_state_hash_mismatches_total) > 0
@@ -132,7 +132,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has diverged from a peer"
           description: "Two nodes had different states after the same slot. Consistency is violated, and replies may depend on which node serves them. The alert fires until the node restarts."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosstatediverged"
+          runbook_url: "docs/runbooks.md#paxosstatediverged"
       - alert: PaxosDiskNearlyFull
         expr: |-
           max by (cluster, node) (paxos_disk_free_bytes) < 1073741824
@@ -142,7 +142,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has {{ $value | humanize1024 }}B left for its log"
           description: "A node stops voting when its disk is full. If a majority of the disks fill up, writes are rejected."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosdisknearlyfull"
+          runbook_url: "docs/runbooks.md#paxosdisknearlyfull"
       - alert: PaxosStateNearlyFull
         expr: |-
           max by (cluster) (paxos_state_size_bytes / paxos_state_quota_bytes) > 0.8
@@ -152,7 +152,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} uses {{ $value | humanizePercentage }} of its state quota"
           description: "Once the state exceeds its quota, writes that would grow it are rejected."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosstatenearlyfull"
+          runbook_url: "docs/runbooks.md#paxosstatenearlyfull"
       - alert: PaxosEtcdCallsFailing
         expr: |-
           sum by (cluster, node) (rate(grpc_server_handled_total{job="paxosnode", grpc_type="unary", grpc_method!="Lock", grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal"}[30s]))
@@ -165,7 +165,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} fails {{ $value | humanizePercentage }} of its etcd calls"
           description: "Calls time out, exceed a limit or find no leader. Invalid and unauthorized calls are not counted."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosetcdcallsfailing"
+          runbook_url: "docs/runbooks.md#paxosetcdcallsfailing"
       - alert: PaxosCertificateExpiring
         expr: |-
           max by (cluster, node) (paxos_certificate_expiry_timestamp_seconds > 0) - time() < 2592000
@@ -175,7 +175,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has a certificate that expires in {{ $value | humanizeDuration }}"
           description: "Peers and clients reject a node certificate 30 days after it expires. User certificates usually expire at about the same time and have no grace period."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxoscertificateexpiring"
+          runbook_url: "docs/runbooks.md#paxoscertificateexpiring"
       - alert: PaxosBackupOld
         expr: |-
           time() - max by (cluster) (last_over_time(paxos_backup_timestamp_seconds[30d])) > 172800
@@ -185,7 +185,7 @@ groups:
         annotations:
           summary: "The latest backup of cluster {{ $labels.cluster }} is {{ $value | humanizeDuration }} old"
           description: "The scheduled backup is failing, or its host is down. This alert requires node-exporter on that host."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosbackupold"
+          runbook_url: "docs/runbooks.md#paxosbackupold"
       - alert: PaxosBackupUnverified
         expr: |-
           time() - max by (cluster) (last_over_time(paxos_backup_verified_timestamp_seconds[30d])) > 691200
@@ -195,7 +195,7 @@ groups:
         annotations:
           summary: "No backup of cluster {{ $labels.cluster }} has been verified for {{ $value | humanizeDuration }}"
           description: "The weekly test restore of the latest backup is failing or has not run. This alert requires node-exporter on the backup host."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosbackupunverified"
+          runbook_url: "docs/runbooks.md#paxosbackupunverified"
       - alert: PaxosClockSkew
         expr: |-
           abs(
@@ -209,7 +209,7 @@ groups:
         annotations:
           summary: "The clock of node {{ $labels.node }} of cluster {{ $labels.cluster }} is off by {{ $value | humanizeDuration }}"
           description: "The host's clock differs from the cluster median. Consistency is unaffected, but timestamps in logs, reports and annotations are not comparable. This alert requires node-exporter."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosclockskew"
+          runbook_url: "docs/runbooks.md#paxosclockskew"
       - alert: PaxosMetricsMissing
         expr: |-
           max by (cluster, node) (label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) up{job="paxosnode"}
@@ -223,4 +223,4 @@ groups:
         annotations:
           summary: "{{ if $labels.node }}Node {{ $labels.node }} of cluster {{ $labels.cluster }} is not monitored{{ else }}No node is monitored{{ end }}"
           description: "A cluster member is not a Prometheus target, or a target exports no node metrics. Other alerts do not cover that node."
-          runbook_url: "https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md#paxosmetricsmissing"
+          runbook_url: "docs/runbooks.md#paxosmetricsmissing"

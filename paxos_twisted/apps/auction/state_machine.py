@@ -189,7 +189,7 @@ class AuctionHouse(Application, MetricsProvider):
 
     @command(keys="name", internal=True)
     def expire(self, name: AuctionName) -> None:
-        """Close an auction at its deadline."""
+        """Close an auction at its deadline [rule 83]."""
         self._advance(name)
 
     @command(permissions="auctioneer", cost=20, grows=False)

@@ -32,7 +32,7 @@ from paxos_twisted.consensus.epaxos.observer import InstanceObserver
 from paxos_twisted.protocol.command import NOOP
 
 Decided = Commit
-"""The reply to any request about an instance that is already committed [rule 64]."""
+"""The reply to any request about an instance that is already committed [rule 65]."""
 
 
 class Acceptor:

@@ -125,7 +125,7 @@ class Proposal:
             return ProposalStep.WAIT
         proposed = (self.instance.deps, self.instance.seq)
         matching = sum(attributes == proposed for attributes in self._pre_accepts.values())
-        if self.instance.bal == 0 and matching + 1 >= self._fast_quorum:
+        if self.instance.bal == 0 and matching + 1 >= self._fast_quorum:  # [rule 63]
             return ProposalStep.COMMIT_FAST
         if len(self._pre_accepts) + 1 < self._slow_quorum:
             return ProposalStep.WAIT

@@ -151,7 +151,7 @@ class PrimaryState:
         return set(self.view.backups) | self.joining
 
     def commit_point(self) -> Slot:
-        """Return the last slot that is durable locally and on all required peers."""
+        """Return the last slot that is durable locally and on all required peers [rule 80]."""
         return min(self.acked, *(self.followers[node].acked for node in self.required), self.end)
 
     def replication_lag(self, node: NodeId) -> int:

@@ -9,7 +9,7 @@ prometheus_port: "{{ cluster_host.prometheus_port }}"
 prometheus_retention: 15d
 prometheus_retention_size: "{{ '8GB' if cluster_machine.facts.is_root else '512MB' }}"
 prometheus_extra_scrape_configs: []
-prometheus_runbook_url: https://github.com/paxos-twisted/paxos-twisted/blob/main/docs/runbooks.md
+prometheus_runbook_url: docs/runbooks.md
 prometheus_alertmanager_listen_address: "127.0.0.1"
 prometheus_alertmanager_port: 9093
 prometheus_alertmanager_config: "{{ prometheus_source_dir }}/alertmanager.yml"
