@@ -1,6 +1,6 @@
 """Storage and wire compatibility with recorded releases.
 
-Until a release with a supported format has been recorded, the tests record this version, which keeps the tools working.
+The tests also record one engine of this version, which keeps the tools working between releases.
 """
 
 import shutil
@@ -14,7 +14,6 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.cli import main
 from paxos_twisted.cli.force_new_cluster import read_surviving_state
 from paxos_twisted.config.config import Config, load
-from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.server.assemble import peer_message_type
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.golden import extract, transcripts
@@ -38,7 +37,7 @@ ARCHIVES = {f"{path.parent.name}-{path.stem}": path for path in sorted(RELEASES.
 pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
 
-@pytest.fixture(scope="module", params=list(ARCHIVES or ENGINES))
+@pytest.fixture(scope="module", params=[*ARCHIVES, "multipaxos"])
 def archive(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return ARCHIVES.get(request.param) or write_archive(request.param, tmp_path_factory.mktemp("recorded"))
 
