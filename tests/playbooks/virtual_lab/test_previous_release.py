@@ -75,6 +75,7 @@ def migrate(run: Run, release: Path, directory: Path, application: str) -> Path:
     """Follow the documented steps, and return the client configuration from before the migration."""
     backup, certificates = str(directory / "final.backup"), directory / "saved-certs"
     settings = "-e", f"cluster_application={application}"
+    assert "Migrate from 0.4.0" in run(*playbook("check_hosts", *settings), code=2)
     run(f"{release}/.venv/bin/paxosctl", "backup", backup, PAXOS_CONFIG=str(CONFIG))
     run("paxosctl", "config", "generate", "--application", application, "--out", f"{directory}/trial.yml")
     run("paxosctl", "--config", f"{directory}/trial.yml", "restore", backup, "all")
@@ -105,7 +106,6 @@ def test_etcd_application_is_migrated(run: Run, old_release: Path, tmp_path: Pat
     lease = etcdctl("lease", "grant", "3600").split()[1]
     etcdctl("put", "leased", "yes", f"--lease={lease}")
     old_revision = json.loads(etcdctl("put", "greeting", "hello", "--write-out=json"))["header"]["revision"]
-    run(*playbook("check_hosts", *settings))
     with connect(migrate(run, old_release, tmp_path, "etcd"), "etcd", timeout=60) as store:
         assert dict(store.items("")) == {"greeting": b"hello", "leased": b"yes"}
         with store.lock("migrated", ttl=60) as lock:
