@@ -8,7 +8,7 @@ from random import Random
 from time import monotonic_ns
 from typing import Any, Final, ParamSpec, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, FirstError, gatherResults
+from twisted.internet.defer import CancelledError, Deferred, FirstError
 from twisted.internet.error import ConnectingCancelledError, ConnectionDone
 from twisted.internet.interfaces import IDelayedCall, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Factory, Protocol, connectionDone
@@ -260,4 +260,5 @@ class TwistedRunner:
     async def close(self) -> None:
         """Fail all pending calls and close the connections, unless they belong to a parent process."""
         if os.getpid() == self._pid:
-            await gatherResults([close_pool(self._executor), close_pool(self._background)])
+            for closed in close_pool(self._executor), close_pool(self._background):
+                await closed
