@@ -99,7 +99,7 @@ class RequestExecutor:
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
         self.lost_leases: set[int] = set()
-        """The leases that have been lost, but whose blocks are still running."""
+        """The leases that are no longer renewed, and whose blocks must end before they expire."""
         self._session = pool.open_session()
         self._running = 0
         # Waiting calls need no timer, because the running ones have earlier deadlines. Calls with their own

@@ -98,8 +98,7 @@ class LeaseKeeper:
         self.error = self.error or LeaseLostError("its block has ended")
         self._resume_caller()
         self._notify = notify
-        was_lost = self.lease_id in executor.lost_leases
-        self._timer = Task(executor, self._stop_waiting(was_lost=was_lost), lambda _: self._resume_caller())
+        self._timer = Task(executor, self._stop_waiting(), lambda _: self._resume_caller())
         self._timer.resume()
         executor.lost_leases.discard(self.lease_id)
         self._abandon_lease(self._resume_caller)
@@ -158,11 +157,11 @@ class LeaseKeeper:
         cause = self._executor.pool.last_error
         raise self._make_timeout_error(f"was not acquired within {timeout_s:g} s" + (cause and f" ({cause})"))
 
-    async def _stop_waiting(self, *, was_lost: bool) -> None:
-        for _ in range(RELEASE_CHECKS):  # Wait at least once, because the caller may close the client next.
-            await sleep(perform, RELEASE_WAIT_S / RELEASE_CHECKS)
-            if was_lost or self._executor.lost_leases:  # An enclosing block may have to stop before its lease expires.
+    async def _stop_waiting(self) -> None:
+        for _ in range(RELEASE_CHECKS):
+            if self._executor.lost_leases:  # An enclosing block may have to stop before its lease expires.
                 break
+            await sleep(perform, RELEASE_WAIT_S / RELEASE_CHECKS)
         self._resume_caller()
 
     # Internals
@@ -194,7 +193,9 @@ class LeaseKeeper:
         self._cancel_tasks()  # The lease is not revoked yet, because the block is still running.
         self._resume_caller()
         if self.is_acquired:  # The block may be on the stack, for example if it closes the client.
-            self._executor.lost_leases.add(self.lease_id)
+            was_removed = isinstance(error, LeaseLostError) and self._get_time_to_age(LOSS_AGE) > 0
+            if not was_removed:  # After a third party's removal, there is no expiry to stay ahead of.
+                self._executor.lost_leases.add(self.lease_id)
             self._executor.pool.call_later(0, self._report_loss)
 
     def _report_loss(self) -> None:

@@ -3,6 +3,7 @@
 import inspect
 import textwrap
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from typing import Any
 from unittest.mock import patch
 
@@ -295,12 +296,15 @@ async def test_misuse_is_refused(sim: Simulation, store: Store) -> None:
 @simulated
 async def test_releases_do_not_delay_a_holder_that_must_stop(sim: Simulation, store: Store) -> None:
     with pytest.raises(LockLostError):
-        async with store.lock("l", ttl=2) as lock, store.lease(60):
+        async with store.lock("l", ttl=2) as lock, AsyncExitStack() as stack:
+            for _ in range(20):
+                await stack.enter_async_context(store.lease(60))
             sim.disconnect(store, 60)
             await sim.sleep(60)
     assert sim.state.get(lock.key.encode())
 
 
+@patch.object(sockets, "LATENCY_MS", (150, 150))
 @simulated
 async def test_loss_of_a_lock_does_not_leave_another_behind(sim: Simulation, store: Store) -> None:
     with pytest.raises(LockLostError):
