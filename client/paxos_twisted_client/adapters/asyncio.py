@@ -39,11 +39,11 @@ class _TaskScope(CancelScope):
         return is_only_cause and isinstance(error, asyncio.CancelledError)
 
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
-        _log.warning(
-            "%s has ended while holding a lock or lease, so its user will not be canceled after a loss; enter the "
-            "block in the task that runs it, and use its timeout argument instead of asyncio.wait_for",
-            task.get_name(),
+        self.misuse = (
+            f"{task.get_name()} entered a lock or lease and has ended, so the block could not be canceled after a "
+            "loss; enter it in the task that runs it, and use its timeout argument instead of asyncio.wait_for"
         )
+        _log.error(self.misuse)
 
 
 class AsyncioRunner:

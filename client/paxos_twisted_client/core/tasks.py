@@ -14,6 +14,8 @@ class CancelScope:
     """A block of the program that can be canceled. This base class is for blocking code, and does nothing."""
 
     is_canceled = False
+    misuse = ""
+    """The reason that the block can no longer be canceled, if any."""
 
     def cancel(self) -> None:
         """Cancel whatever the block is awaiting."""

@@ -27,6 +27,7 @@ class Lease:
         self._keeper = keeper
         self._pid = os.getpid()
         self._lost = threading.Event()
+        self._scope = CancelScope()
 
     @property
     def id(self) -> int:
@@ -36,7 +37,7 @@ class Lease:
     @property
     def is_held(self) -> bool:
         """Whether it can still be relied on, according to the local clock. A loss is permanent."""
-        return self._find_loss() is None
+        return not self._scope.misuse and self._find_loss() is None
 
     @property
     def lost(self) -> threading.Event:
@@ -50,7 +51,10 @@ class Lease:
 
         Raises:
             LeaseLostError: It is false. For a lock, this is a `LockLostError`.
+            RuntimeError: The asyncio task that entered the block has ended before it.
         """
+        if self._scope.misuse:
+            raise RuntimeError(self._scope.misuse)
         if (cause := self._find_loss()) is not None:
             raise self._make_error(cause) from cause
 
@@ -106,7 +110,6 @@ class Acquisition(Generic[Runner, LeaseT]):
         self._lease_type = lease_type
         self._create_keeper = create_keeper
         self._in_use = threading.Lock()
-        self._scope = CancelScope()
         self._lost = threading.Event()
         self._pid = 0
         self._on_released: Callable[[], object] = lambda: None
@@ -128,7 +131,7 @@ class Acquisition(Generic[Runner, LeaseT]):
 
     async def __aexit__(self, kind: object, error: BaseException | None, _: object) -> None:
         try:
-            if self._scope.exit(error) or error is None:
+            if self._lease._scope.exit(error) or error is None:
                 self._lease.check()
         finally:
             await self._release()
@@ -146,7 +149,7 @@ class Acquisition(Generic[Runner, LeaseT]):
             if not keeper.is_acquired:
                 assert keeper.error is not None
                 raise keeper.error
-            self._scope, self._lost = scope, lost = self._runner.open_scope(), lease.lost
+            lease._scope, self._lost = scope, lost = self._runner.open_scope(), lease.lost
 
             def on_lost() -> None:
                 lost.set()

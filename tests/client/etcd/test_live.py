@@ -104,17 +104,24 @@ def test_asyncio_block_is_canceled_without_affecting_other_cancellations(cluster
 
 
 @core
-def test_lock_that_outlives_its_task_is_reported(cluster: LocalCluster, caplog: pytest.LogCaptureFixture) -> None:
-    async def hold(stack: AsyncExitStack, store: Any, name: str) -> None:
-        await stack.enter_async_context(store.lock(name, ttl=60))
-
+def test_lock_entered_through_a_helper_task_is_refused(cluster: LocalCluster, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with connect(cluster.config_path, "etcd", timeout=60) as store, AsyncExitStack() as stack:
-            await hold(stack, store, "same-task")
-            await asyncio.gather(hold(stack, store, "other-task"))
+            direct = await stack.enter_async_context(store.lock("same-task", ttl=60))
+            acquisition = store.lock("other-task", ttl=60)
+            (orphan,) = await asyncio.gather(acquisition.__aenter__())
+            assert direct.is_held
+            assert not orphan.is_held
+            with pytest.raises(RuntimeError, match="has ended"):
+                await store.put("orphan-write", "", guard=orphan)
+            assert await store.get(orphan.key) is not None  # The block is still running, so it must exclude others.
+            with pytest.raises(RuntimeError, match="has ended"):
+                await acquisition.__aexit__(None, None, None)
+            async with acquisition as lock:
+                assert lock.is_held
 
     asyncio.run(main())
-    assert caplog.text.count("will not be canceled") == 1
+    assert caplog.text.count("has ended") == 1
 
 
 @core
