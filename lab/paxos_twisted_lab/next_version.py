@@ -2,7 +2,7 @@
 
 Call `emulate_future_version` before importing the rest of the package. Each emulated release adds a cluster format
 version (see `paxos_twisted.common.format_version`) that changes both the state machine and the storage format: the bank
-counts deposits in `TALLY_ACCOUNT`, and log rows are compressed.
+counts each account's deposits in a second account, and log rows are compressed.
 """
 
 # ruff: noqa: PLC0415 - modules read the version when they are imported
@@ -12,10 +12,11 @@ from typing import Any, Final
 
 import paxos_twisted
 
-TALLY_ACCOUNT: Final = 999_999_999
-"""An account that no workload uses.
+TALLY_OFFSET: Final = 10**12
+"""The distance from an account to the one that counts its deposits, which no workload uses.
 
 Client results are unaffected, but a node that switches formats at a different slot ends up with a different state.
+A single tally would be a row that deposits share although their footprints do not, which EPaxos does not allow.
 """
 
 
@@ -40,7 +41,7 @@ def emulate_future_version(versions_ahead: int = 1) -> None:
 
     def apply_and_count(self: Bank, op: BankOp, client: int) -> BankResult:
         if self.format > current_format and op.kind == DEPOSIT:
-            apply(self, BankOp(DEPOSIT, TALLY_ACCOUNT, self.format - current_format), client)
+            apply(self, BankOp(DEPOSIT, TALLY_OFFSET + op.account, self.format - current_format), client)
         return apply(self, op, client)
 
     def encode_compressed(self: ChecksumCodec, *arguments: Any) -> bytes:

@@ -9,7 +9,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.storage.directory import DATABASE_FILE, get_file_id
 from paxos_twisted_lab.local.cluster import LocalCluster
-from paxos_twisted_lab.next_version import TALLY_ACCOUNT
+from paxos_twisted_lab.next_version import TALLY_OFFSET
 from tests.cluster_tools import check_output, run
 from tests.relaxed_timeouts import wait_for_convergence
 
@@ -30,7 +30,7 @@ def test_new_format_activates_only_after_all_nodes_upgrade(tmp_path: Path, monke
 
         def deposit(balance: int, tally: int = 0) -> None:
             assert check_output("bankclient", "deposit", 17, 100, env=env) == f"account 17: balance {balance}\n"
-            assert check_output("bankclient", "balance", TALLY_ACCOUNT, env=env).endswith(f": balance {tally}\n")
+            assert check_output("bankclient", "balance", TALLY_OFFSET + 17, env=env).endswith(f": balance {tally}\n")
 
         cluster.start()
         cluster.wait_ready()
