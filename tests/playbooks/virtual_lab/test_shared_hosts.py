@@ -113,8 +113,9 @@ class Group:
                     assert bank.deposit(8008, 1) == balance
 
         def benchmark_until_stopped() -> None:
-            while not stop.is_set():
-                self.run("bankclient", "--bench", "-n", "400", "--rate", "20", PAXOS_CONFIG=str(self.config))
+            # With the lab profile's window of one command, a fixed `--rate` would overload a cluster on a busy host.
+            while not stop.wait(5):
+                self.run("bankclient", "--bench", "-n", "200", PAXOS_CONFIG=str(self.config))
 
         with ThreadPoolExecutor() as threads:
             loads = [threads.submit(job) for job in (deposit_until_stopped, benchmark_until_stopped)]
