@@ -287,7 +287,7 @@ def _disable_transition_records(patch: Any) -> None:
     "An epoch begins without instances.",
     scenario="power-loss-during-change-epaxos",
     engine="epaxos",
-    caught_by={"execution-order", "instance-agreement", "promise-integrity"},
+    caught_by={"execution-order", "instance-agreement", "promise-integrity", "validity"},
 )
 @mutant(
     "old-votes-retained",

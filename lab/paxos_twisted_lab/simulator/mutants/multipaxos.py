@@ -72,7 +72,11 @@ def _prepare_before_durable(patch: Any) -> None:
     _send_early(patch, Prepare)
 
 
-@mutant("own-vote-before-durable", "A node's own vote counts only when it is durable.", caught_by={"agreement"})
+@mutant(
+    "own-vote-before-durable",
+    "A node's own vote counts only when it is durable.",
+    caught_by={"agreement", "promise-integrity"},  # The leader also sends the votes that it has counted.
+)
 def _own_vote_before_durable(patch: Any) -> None:
     """Count the leader's own vote before it is durable."""
     patch(Outbox, "when_durable", lambda self, callback, vote: callback(vote))
