@@ -233,6 +233,10 @@ class Experiment:
             # A crash would discard the node's event log and recording.
             self.observations.add_events(await self.backend.fetch_events())
             await self.backend.save_recordings()
+            has_stalled = self.load.is_at_limit
+        if has_stalled:  # Run the clients for a while, so that the fault does not hit an idle cluster.
+            with self.load.reserve_requests():
+                await self.wait_until(lambda: self.load.is_at_limit or self.load.is_paused, RECOVERY_TIMEOUT_S)
         targets = self._choose_targets(spec.target, leader)
         options = dict(spec.options)
         if spec.target == faults.MAJORITY:

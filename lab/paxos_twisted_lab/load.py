@@ -144,6 +144,11 @@ class Load:
         return all(client.issued == self.requests and not client.in_flight for client in self.clients)
 
     @property
+    def is_at_limit(self) -> bool:
+        """Whether a client has sent all the requests that it may send. See `reserve_requests`."""
+        return any(client.issued == client.limit for client in self.clients)
+
+    @property
     def active_clients(self) -> int:
         """The number of local and remote clients that have sent requests other than verification reads."""
         return sum(client.issued > 0 for client in self.clients) + len(self.remote_timelines)
@@ -166,9 +171,9 @@ class Load:
 
     @contextmanager
     def reserve_requests(self) -> Iterator[None]:
-        """Keep half of each client's remaining requests until the block ends, so that a finite load outlasts it."""
+        """Let each client use only a quarter of its remaining requests, so that a finite load outlasts the block."""
         for client in self.clients:
-            client.limit = self.requests and (client.issued + self.requests) // 2
+            client.limit = self.requests and client.issued + (self.requests - client.issued) // 4
         try:
             yield
         finally:

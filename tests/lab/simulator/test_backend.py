@@ -68,6 +68,19 @@ def test_fault_hits_finite_load_despite_slow_controller(
     assert 250 <= completed_at_fault[0] < 400
 
 
+def test_finite_load_is_running_before_fault_despite_slow_controller(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run_slowly(experiment: Experiment) -> None:
+        monkeypatch.setattr(experiment.backend, "save_recordings", partial(experiment.sleep, 5))
+        await demo(experiment)
+        fault_ns = experiment.scenario.faults[0].injected.start_ns
+        for timeline in experiment.load.timelines:
+            assert sum(fault_ns - 1e9 < time_ns < fault_ns for time_ns, _ in timeline.replies) >= 20
+
+    run_simulated(tmp_path, run_slowly)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("engine", "application"),
