@@ -15,7 +15,7 @@ class Usage(NamedTuple):
     cpu_s: float
     """User and system time of all threads, with a resolution of 10 ms."""
     written_bytes: int
-    """Bytes sent to the storage layer, in whole pages and excluding file system overhead, or 0 if unavailable."""
+    """Bytes of the page cache that were dirtied, or 0 if unavailable. A large folio counts in full."""
     peak_rss_bytes: int
     """The largest resident size that any one of the processes has reached."""
 
