@@ -58,13 +58,21 @@ def test_printed_configuration_works_on_the_controller(run: Run, deployed_lab: s
 
 
 @pytest.mark.usefixtures("deployed_lab")
-def test_benchmark_without_options_fills_the_dashboard(run: Run) -> None:
+@pytest.mark.parametrize(
+    ("options", "metric_pattern"),
+    [
+        pytest.param("", "bankclient_(?!failover|waiting)", id="without options"),
+        # The current wait needs a scrape during the run, and a fast host completes 500 requests between two scrapes.
+        pytest.param("--duration 3s", "bankclient_waiting", id="current wait"),
+    ],
+)
+def test_benchmark_fills_the_dashboard(run: Run, options: str, metric_pattern: str) -> None:
     started = time.time() + 5  # Exclude samples from the previous test's load.
     for _ in range(10):  # Scrapes can time out on a busy host.
-        run("./paxoslab", "ssh", "monitor", "bankclient --bench")
-        if time.time() > started and not empty_panels("bankclient_(?!failover)", started):
+        run("./paxoslab", "ssh", "monitor", f"bankclient --bench {options}")
+        if time.time() > started and not empty_panels(metric_pattern, started):
             return
-    assert not empty_panels("bankclient_(?!failover)", started)
+    assert not empty_panels(metric_pattern, started)
 
 
 @pytest.mark.usefixtures("deployed_lab")
