@@ -72,14 +72,17 @@ def _prepare_before_durable(patch: Any) -> None:
     _send_early(patch, Prepare)
 
 
-@mutant(
-    "own-vote-before-durable",
-    "A node's own vote counts only when it is durable.",
-    caught_by={"agreement", "promise-integrity"},  # The leader also sends the votes that it has counted.
-)
+@mutant("own-vote-before-durable", "A node's own vote counts only when it is durable.", caught_by={"agreement"})
 def _own_vote_before_durable(patch: Any) -> None:
-    """Count the leader's own vote before it is durable."""
-    patch(Outbox, "when_durable", lambda self, callback, vote: callback(vote))
+    """Count a node's own vote before it is durable."""
+    when_durable = Outbox.when_durable
+
+    def mutated(self: Outbox, callback: Any, message: Any) -> None:
+        when_durable(self, callback, message)  # Sending the vote early is the next mutant.
+        if type(message) is Learn:
+            callback.__self__._on_learn(message)
+
+    patch(Outbox, "when_durable", mutated)
 
 
 @mutant(
