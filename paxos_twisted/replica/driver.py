@@ -15,7 +15,7 @@ import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NO_SLOT, NodeId, Role, StateStatus
-from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output
+from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, LinkState, Output
 from paxos_twisted.consensus.events import (
     StateDiverged,
     StepDownCause,
@@ -187,6 +187,8 @@ class Driver:
         if type(message) is JoinHandshake:
             self.join_guard.on_handshake(message)
         elif not (self.join_guard.is_participating and src in self.join_guard.confirmed_peers):
+            # Until the handshake, either node may have lost its disk. Its vote could then contradict one that it has
+            # forgotten, and a message to this node may be a reply to a process with another data directory [rule 53].
             return
         elif handler is None:
             self.engine.on_clock(self._clock())
@@ -253,7 +255,25 @@ class Driver:
 
     def on_tick(self, now_ms: int) -> None:
         """Advance timers to the monotonic time `now_ms`. The host calls this every `TICK_MS`."""
-        self.now_ms = self.tail.learners.now_ms = now_ms
+        self.now_ms = now_ms
+        self._tick_components()
+        if not self.join_guard.is_participating:
+            return
+        self._tick_engine()
+        self._detect_outage()
+        self.proposal_queue.propose_due(now_ms)
+        self._tick_snapshots()
+        self._throttle_for_transfers()
+        self.proposal_queue.propose_barrier_if_due(now_ms)
+        self._propose_checkpoint_if_due()
+        self.reads.on_tick()
+        self._report_progress()
+        self.host.flush_soon()
+
+    def _tick_components(self) -> None:
+        """Advance the timers that also run while this node waits to join."""
+        now_ms = self.now_ms
+        self.tail.learners.now_ms = now_ms
         self.proposal_queue.on_tick(now_ms)
         self._flow_control.on_tick(now_ms)
         self.forwarder.on_tick(now_ms)
@@ -261,43 +281,55 @@ class Driver:
         self.join_guard.on_tick(now_ms)
         self._status_reader.on_tick(now_ms)
         self._recorder.on_tick(now_ms)
-        if not self.join_guard.is_participating:
-            return
+
+    def _tick_engine(self) -> None:
+        """Tell the engine about the disk and the traffic from its peers, and then run its timers."""
+        assert self.join_guard.is_participating, "a node that may have lost promises must not campaign or vote"
         self._report_disk_state()
         self.engine.on_clock(self._clock())
         for peer in self._peers:
             self.engine.on_received(peer, self._bytes_received(peer))
-        self.engine.on_tick(now_ms)
-        if self.is_ordered and self.state.application.has_deadlines:
-            self._detect_outage()
-        self.proposal_queue.propose_due(now_ms)
-        if self.snapshots.receiver.is_ready_to_install:
-            self._install_snapshot()
-        quorum_has_space = self._progress.quorum_has_space
-        self.snapshots.on_tick(
-            now_ms,
-            may_store=self.access.permits(Outlet.STORED_SNAPSHOT),
-            is_disk_full=self.writes.disk_state is DiskState.FULL,
-            is_low_on_space=not (self._progress.has_free_space and quorum_has_space),
-        )
-        should_throttle = self.snapshots.should_throttle_for_peer or self.tail.learners.should_throttle
-        if should_throttle or (not quorum_has_space and self.snapshots.writer.must_block_writes):
-            self._on_throttle(throttle := Throttle(self.node))
-            self.join_guard.send(self._peers, throttle)
-        self.proposal_queue.propose_barrier_if_due(now_ms)
-        if self.access.permits(Outlet.DIGEST) and self.divergence.on_tick(now_ms) and self.accepts_commands:
-            self._propose_change(HashCheckpoint(self._make_nonce()))
-        self.reads.on_tick()
-        spare_bytes = self._disk.free_bytes - self.snapshots.writer.reserve_bytes
-        self._progress.on_tick(now_ms, spare_bytes, self.writes.durable_record_no)
-        self.host.flush_soon()
+        self.engine.on_tick(self.now_ms)
 
     def _detect_outage(self) -> None:
+        """Tell an application with deadlines if its clients may have been unable to renew them."""
+        if not (self.is_ordered and self.state.application.has_deadlines):
+            return
         if self.engine.round != self._last_tick_round or not self.reads.is_fresh(self._outage_ms):
             self._last_tick_round = self.engine.round
             self.call_guarded("propose", self.state.application.on_outage)
         # This takes effect at the next tick, so that a stall cannot excuse itself.
         self._outage_ms = min(OUTAGE_STALENESS_MS + 2 * self.reads.round_trip_ms, OUTAGE_SLOW_LINK_MS)
+
+    def _tick_snapshots(self) -> None:
+        """Install a downloaded snapshot, and continue to write, send or fetch snapshots."""
+        if self.snapshots.receiver.is_ready_to_install:
+            self._install_snapshot()
+        self.snapshots.on_tick(
+            self.now_ms,
+            may_store=self.access.permits(Outlet.STORED_SNAPSHOT),
+            is_disk_full=self.writes.disk_state is DiskState.FULL,
+            is_low_on_space=not (self._progress.has_free_space and self._progress.quorum_has_space),
+        )
+
+    def _throttle_for_transfers(self) -> None:
+        """Slow down the clients of all nodes if they outpace a node that is catching up, or a compaction."""
+        is_outpacing_peer = self.snapshots.should_throttle_for_peer or self.tail.learners.should_throttle
+        if is_outpacing_peer or (not self._progress.quorum_has_space and self.snapshots.writer.must_block_writes):
+            throttle = Throttle(self.node)
+            self._on_throttle(throttle)
+            self.join_guard.send(self._peers, throttle)
+
+    def _propose_checkpoint_if_due(self) -> None:
+        """Continue hashing the state, and ask all nodes to hash theirs at the same slot when that is due."""
+        if self.access.permits(Outlet.DIGEST) and self.divergence.on_tick(self.now_ms) and self.accepts_commands:
+            self._propose_change(HashCheckpoint(self._make_nonce()))
+
+    def _report_progress(self) -> None:
+        """Send the peers this node's periodic report, if it is due."""
+        spare_bytes = self._disk.free_bytes - self.snapshots.writer.reserve_bytes
+        # Only durable records are reported. A peer takes a shorter log after a restart as proof of a lost disk.
+        self._progress.on_tick(self.now_ms, spare_bytes, self.writes.durable_record_no)
 
     def on_link(self, node: NodeId, state: LinkState) -> None:
         """Handle a state change of the connection to `node`."""
@@ -377,7 +409,9 @@ class Driver:
 
     def describe(self) -> dict[str, Any]:
         """Return the engine and state machine fields of the /status response."""
-        engine, state, snapshot = self.engine, self.state, self.snapshots.latest
+        engine = self.engine
+        state = self.state
+        snapshot = self.snapshots.latest
         return {
             "engine": engine.name,
             "application": state.application.name,
@@ -434,7 +468,7 @@ class Driver:
         self._propose_change(change)
 
     def _propose_change(self, change: InternalCommand) -> None:
-        self.proposal_queue.propose()
+        self.proposal_queue.propose()  # The commands that arrived earlier get the earlier slots.
         self.engine.on_propose(Batch(msgspec.msgpack.encode(change), 1))
         self.host.flush_soon()
 
@@ -481,7 +515,7 @@ class Driver:
         if self.divergence.detect_mismatch(report):
             slot = self.state.applied if report.slot == NO_SLOT else report.slot
             self.host.on_event(StateDiverged(report.sender, slot, self.divergence.find_differing_tables(report)))
-            if self.divergence.is_outvoted:
+            if self.divergence.is_outvoted:  # This node would otherwise serve its wrong state, and copy it to peers.
                 self._progress.send_report(self.writes.durable_record_no)  # Only the peers remain to raise the alert.
                 self.join_guard.leave(
                     f"{DIVERGED_REASON} at slot {slot} (see PaxosStateDiverged in docs/runbooks.md)", is_diverged=True
@@ -507,22 +541,47 @@ class Driver:
     # End-of-turn processing
 
     def flush(self) -> None:
-        """Process the effects of this turn's inputs, applying commands up to the per-turn budget."""
+        """Process the effects of this turn's inputs: propose, persist, send, apply and read."""
         self._release_held_commands()
-        if not self.join_guard.is_participating or self.join_guard.awaits_first_peer:
-            self.writes.submit((), 0)
+        if not self._is_engine_running:
+            self.writes.submit((), 0)  # The join protocol has records of its own.
             return
+        self._begin_turn()
+        self._propose_and_forward()
+        self._expedite_decisions()
+        self._drain_engine()
+        self._note_recovery()
+        self._expedite_late_decisions()
+        self._serve_readers()
+        self._release_held_commands()
+        self._schedule_remaining_work()
+
+    @property
+    def _is_engine_running(self) -> bool:
+        return self.join_guard.is_participating and not self.join_guard.awaits_first_peer
+
+    def _begin_turn(self) -> None:
+        """Start to verify the replay of the log if this is the first turn, and renew the budget for applying."""
         self._verifier.start()
         self.apply_queue.begin_turn()
-        expediter = self.expediter
-        self.engine.prefer_receivers(expediter.peers, may_share_votes=self._progress.peers_have_space)
+
+    def _propose_and_forward(self) -> None:
+        """Pass this turn's commands to the engine, or to the leader, as one batch."""
+        assert self._is_engine_running
+        self.engine.prefer_receivers(self.expediter.peers, may_share_votes=self._progress.peers_have_space)
         self.proposal_queue.flush()
         if self.forwarder.pending_cost:
             self.forwarder.flush()
+
+    def _expedite_decisions(self) -> None:
+        """Ask the leader for prompt decisions if subscribers wait here, and send them to the followers that asked."""
         if self._subscriptions is not None and self._subscriptions.has_subscribers:
-            expediter.request()
-        if expediter.peers:
-            expediter.announce()
+            self.expediter.request()
+        if self.expediter.peers:
+            self.expediter.announce()
+
+    def _drain_engine(self) -> None:
+        """Persist, send and apply the engine's output, beginning with the part that peers are waiting for."""
         if self._is_stopping:
             self.engine.persist_adu()  # The next start can verify only the commands that it replays without peers.
         output = self.engine.take_output(urgent_only=True)
@@ -531,17 +590,25 @@ class Driver:
         # delay noticing that the write is durable.
         if output.is_partial and not output.sends_after:
             self._process_output(self.engine.take_output())
+
+    def _note_recovery(self) -> None:
+        """Record the slot up to which this node must apply before its state is as recent as before the restart.
+
+        A node that has lost records does not know that slot until it has caught up. A backup that was taken earlier
+        could lack acknowledged writes, and the operator might then delete the data directory.
+        """
         if self.access.recovered_slot is None and not (self.access.has_lost_records and self.not_ready_reason):
             self.access.recovered_slot = self.engine.adu
-        if expediter.peers and expediter.announce():  # Taking the output can decide more slots.
-            self.host.flush_soon()
-        self._serve_readers()
-        self._release_held_commands()
-        if self.apply_queue.command_count or self.reads.has_ready_reads:
+
+    def _expedite_late_decisions(self) -> None:
+        """Announce the slots that were decided while the output was taken. That takes another flush."""
+        if self.expediter.peers and self.expediter.announce():
             self.host.flush_soon()
 
     def _serve_readers(self) -> None:
-        # After a reconfiguration, the next epoch may have acknowledged writes [rule 40].
+        """Execute the reads that are ready, and send new events to subscribers."""
+        # Once a reconfiguration is applied, the next epoch can acknowledge writes that never reach this log. The old
+        # members would still confirm their leader, and the read would miss those writes [rule 40].
         if self.access.permits(Outlet.READ) and self.state.reconfiguration is None:
             self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
         elif self.access.status is StateStatus.LOST:  # Unlike a replay, this may last indefinitely.
@@ -552,33 +619,21 @@ class Driver:
         if self._subscriptions is not None and self.access.permits(Outlet.WATCH):
             self.call_guarded("subscription", self._subscriptions.push)
 
+    def _schedule_remaining_work(self) -> None:
+        """Continue in the next turn if the budget has run out, so that heartbeats and votes get through in between."""
+        if self.apply_queue.command_count or self.reads.has_ready_reads:
+            self.host.flush_soon()
+
+    # The engine's output
+
     def _process_output(self, output: Output) -> None:
-        writes = self.writes
-        writes.submit(output.records, output.write_no)
-        send = self.join_guard.send
-        for receivers, message in output.sends:
-            send(receivers, message)
-        if output.sends_after:
-            writes.hold(output.sends_after)
-            writes.release(self.join_guard)
-        apply_queue, metrics = self.apply_queue, self._metrics
-        for run in output.decided:
-            self.snapshots.writer.log_bytes += len(run.body)
-            self.tail.add(self.now_ms, run)
-            decoded = self.proposal_queue.pop_decoded(run.body)
-            if decoded is None:
-                apply_queue.add(run, None)
-                continue
-            apply_queue.add(run, decoded[0])
-            self._last_commit_s = self._clock() - decoded[1]
-            if metrics is not None:
-                metrics.on_commit(self._last_commit_s)
+        """Carry out one output of the engine."""
+        self.writes.submit(output.records, output.write_no)
+        self._send_messages(output)
         if output.decided:
-            self._recorder.on_decided()
-            if self._is_stopping:
-                self.host.flush_soon()
-        if apply_queue.command_count or output.is_partial:  # Start I/O first, because the remaining work may be slow.
-            self.host.flush_io(is_write_awaited=bool(output.sends_after))
+            self._queue_decided(output.decided)
+        if self.apply_queue.command_count or output.is_partial:
+            self.host.flush_io(is_write_awaited=bool(output.sends_after))  # Start I/O first. Applying may be slow.
             self._apply()
         for returned in output.returned:
             self._request_handler.on_returned(returned, self.status)
@@ -590,6 +645,36 @@ class Driver:
         if output.is_snapshot_stale:
             self.snapshots.request_snapshot()
 
+    def _send_messages(self, output: Output) -> None:
+        """Send the messages that depend on no write, and hold the others until their writes are durable.
+
+        A vote that left earlier could be counted by a peer, and then be lost in a crash of this node [rule 49].
+        """
+        for receivers, message in output.sends:
+            self.join_guard.send(receivers, message)
+        if output.sends_after:
+            assert output.sends_after[-1][0] <= output.write_no, "a message waits for a write that was not submitted"
+            self.writes.hold(output.sends_after)
+            self.writes.release(self.join_guard)
+
+    def _queue_decided(self, runs: list[DecidedRun]) -> None:
+        """Queue decided runs for applying. Those that this node proposed need not be decoded again."""
+        for run in runs:
+            self.snapshots.writer.log_bytes += len(run.body)
+            self.tail.add(self.now_ms, run)
+            proposal = self.proposal_queue.pop_decoded(run.body)
+            if proposal is None:
+                self.apply_queue.add(run, None)
+                continue
+            commands, proposed_s = proposal
+            self.apply_queue.add(run, commands)
+            self._last_commit_s = self._clock() - proposed_s
+            if self._metrics is not None:
+                self._metrics.on_commit(self._last_commit_s)
+        self._recorder.on_decided()
+        if self._is_stopping:
+            self.host.flush_soon()  # The next flush records the new `adu`.
+
     def _apply(self) -> None:
         """Apply decided commands and deliver their results. A failing observer does not prevent the replies."""
         reconfiguration = None
@@ -598,13 +683,15 @@ class Driver:
                 self._report_failures()
                 for hook in self.applied_hooks:
                     self.call_guarded("log", hook, slot, commands)
-                if not self.access.permits(Outlet.REPLY):  # A client's retry gets its result from a later slot.
+                # The results of a replay are unverified, and may differ from those that clients received before the
+                # restart. A client's retry gets its result from a later slot.
+                if not self.access.permits(Outlet.REPLY):
                     continue
                 if self.forwarder.pending_cost:
                     self.forwarder.on_applied(commands)
                 self._clients.send_results(commands, results)
                 reconfiguration = self.state.reconfiguration
-        except UnsupportedCommandError as error:
+        except UnsupportedCommandError as error:  # Skipping it would make this state differ from the other nodes'.
             self.host.stop(str(error))
             raise
         if reconfiguration is not None:
