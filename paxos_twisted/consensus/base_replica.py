@@ -106,7 +106,8 @@ class BaseReplica:
             self._clock_ms = now_ms
             self.failure_detector.start(0)
         self.now_ms += min(max(now_ms - self._clock_ms, 0), TICK_ELAPSED_MS_MAX, self.settings.delay_ms // 3)
-        self._clock_ms, self.links.now_ms = now_ms, self.now_ms
+        self._clock_ms = now_ms
+        self.links.now_ms = self.now_ms
         for suspicion in self.failure_detector.check(self.now_ms):
             self.on_suspected(suspicion)
 
@@ -226,8 +227,9 @@ class BaseReplica:
         return True
 
     def take_output(self, *, urgent_only: bool = False) -> Output:
-        """Return and clear the pending output."""
-        del urgent_only
+        """Return and clear the pending output. With `urgent_only`, leave the deferred work for the next call."""
+        if not urgent_only:
+            self.outbox.run_deferred()
         self.outbox.run_durable_callbacks()
         return self.outbox.take(self.now_ms)
 
@@ -315,7 +317,10 @@ class LogReplica(BaseReplica):
             self.outbox.output.snapshot_requesters.append(request.sender)
             return
         bodies: list[bytes] = []
-        size = count = 0
+        size = 0
+        count = 0
+        # The reply ends at `adu`. A later slot has at most a vote, which a higher round can replace with another value
+        # after the requester has applied it [rule 27].
         while slot + count <= self.adu and size < self.limits.catch_up_bytes:
             run = self.runs.find(slot + count)
             assert run is not None
@@ -336,7 +341,7 @@ class LogReplica(BaseReplica):
             self.persist_adu()
 
     def persist_adu(self) -> None:
-        """Persist `adu` if it has advanced."""
+        """Persist `adu` if it has advanced, unless the disk is full and the record would only wait in memory."""
         if self.adu > self.recorded_adu and self.disk is DiskState.GOOD:
             self.recorded_adu = self.adu
             self.outbox.persist(AduRecord(self.adu))
@@ -353,7 +358,8 @@ class LogReplica(BaseReplica):
 
     def first_retained_slot(self, slot: Slot) -> Slot:
         """Return the first slot to retain after a snapshot at `slot`, leaving a tail for lagging peers [rule 29]."""
-        first, size = slot + 1, 0
+        first = slot + 1
+        size = 0
         while (
             first > self.first_log_slot
             and slot - first < self.limits.log_retention_slots

@@ -29,7 +29,8 @@ class BatchQueue:
     def take(self, free_slots: int) -> Batch | None:
         """Dequeue a run of at most `free_slots` commands, or return None if the queue is empty."""
         bodies: list[bytes] = []
-        size = slots = 0
+        size = 0
+        slots = 0
         while self._queue and slots < free_slots:
             batch = self._queue[0]
             if bodies and size + len(batch.body) > self.run_bytes:

@@ -89,8 +89,10 @@ class LinkMonitor:
     def on_heartbeat(self, peer: NodeId, stamp: int) -> None:
         """Record the arrival of a peer's heartbeat."""
         link = self._links[peer]
-        link.peer_stamp, link.peer_heartbeat_ms = stamp, self.now_ms
-        link.bytes_since_heartbeat, link.is_count_stale = 0, True
+        link.peer_stamp = stamp
+        link.peer_heartbeat_ms = self.now_ms
+        link.bytes_since_heartbeat = 0
+        link.is_count_stale = True
         if link.peer_stamp_at_reply == NO_STAMP:
             link.peer_stamp_at_reply = stamp
 
@@ -101,7 +103,8 @@ class LinkMonitor:
             The stamp of the heartbeat to answer again, if bulk data is delaying the next one. Otherwise None.
         """
         link = self._links[peer]
-        new_bytes, link.received_bytes = total_bytes - link.received_bytes, total_bytes
+        new_bytes = total_bytes - link.received_bytes
+        link.received_bytes = total_bytes
         if link.is_count_stale or not 0 < new_bytes < total_bytes:  # A first count may cover any period.
             link.is_count_stale = False
             return None

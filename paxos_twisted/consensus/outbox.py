@@ -1,4 +1,8 @@
-"""Buffer for engine output that delays messages until the writes they depend on are durable."""
+"""Buffer for engine output that delays messages until the writes they depend on are durable.
+
+A message reveals what its sender has promised or voted for. If it left before the write, the sender could crash, forget
+the vote and vote differently after its restart, while a peer still counts the first vote toward a quorum.
+"""
 
 from collections import deque
 from collections.abc import Callable, Container
@@ -25,6 +29,8 @@ class Outbox:
         """The number of the last durable write."""
         self.last_write_ms = 0
         """Engine time of the last write."""
+        self.deferred: deque[tuple[Callable[[Any], None], Any]] = deque()
+        """The `after_sending` callbacks that have not run yet, with their arguments."""
         self._pending_writes: deque[tuple[int, int]] = deque()  # Pairs of (write_no, start time).
         self._durable_callbacks: deque[tuple[int, Callable[[Any], None], Any]] = deque()
 
@@ -61,6 +67,19 @@ class Outbox:
         """Schedule `callback(argument)` for when all records so far are durable, typically to count a local vote."""
         self._durable_callbacks.append((self.required_write_no, callback, argument))
 
+    def after_sending(self, callback: Callable[[ArgT], None], argument: ArgT) -> None:
+        """Schedule `callback(argument)` for when the output so far has been taken, so that peers need not wait for it.
+
+        This is how a node sends a message to itself.
+        """
+        self.deferred.append((callback, argument))
+
+    def run_deferred(self) -> None:
+        """Run the `after_sending` callbacks in order, including any that they schedule."""
+        while self.deferred:
+            callback, argument = self.deferred.popleft()
+            callback(argument)
+
     def run_durable_callbacks(self) -> None:
         """Run the `when_durable` callbacks whose writes have completed."""
         while self._durable_callbacks and self._durable_callbacks[0][0] <= self.durable_write_no:
@@ -80,13 +99,15 @@ class Outbox:
 
     @property
     def has_output(self) -> bool:
-        """Whether there is output to take, or a `when_durable` callback to run."""
-        callbacks = self._durable_callbacks
-        return not self.output.is_empty() or (bool(callbacks) and callbacks[0][0] <= self.durable_write_no)
+        """Whether there is output to take, or a callback to run."""
+        if self.deferred or not self.output.is_empty():
+            return True
+        return bool(self._durable_callbacks) and self._durable_callbacks[0][0] <= self.durable_write_no
 
     def take(self, now_ms: int) -> Output:
         """Return and clear the pending output."""
         output = self.output
+        output.is_partial = bool(self.deferred)
         if output.records:
             self.last_write_ms = now_ms
             self._pending_writes.append((output.write_no, now_ms))

@@ -44,19 +44,23 @@ class ReadinessTracker:
             now_ms: The engine time.
         """
         if len(peer_progress) < min_peers:
-            self._caught_up_as_of_ms, self._watermark = None, ()
+            self._caught_up_as_of_ms = None
+            self._watermark = ()
             self.not_ready_reason = (
                 f"only {len(peer_progress)} of the required {min_peers} peers have reported their progress"
             )
             return
         highest = tuple(map(max, local, *peer_progress)) if peer_progress else local
         if local == highest:
-            self._caught_up_as_of_ms, self._watermark = now_ms, ()
+            self._caught_up_as_of_ms = now_ms
+            self._watermark = ()
         elif not self._watermark:
-            self._watermark, self._watermark_ms = highest, now_ms
+            self._watermark = highest
+            self._watermark_ms = now_ms
         elif all(slot >= target for slot, target in zip(local, self._watermark, strict=True)):
             self._caught_up_as_of_ms = self._watermark_ms
-            self._watermark, self._watermark_ms = highest, now_ms
+            self._watermark = highest
+            self._watermark_ms = now_ms
         if self._caught_up_as_of_ms is not None and now_ms - self._caught_up_as_of_ms <= READY_LAG_MS:
             self.not_ready_reason = ""
         else:

@@ -103,7 +103,9 @@ class RttEstimator:
 
     def _update_ranking(self) -> None:
         """Fill each position with the first remaining peer that is not clearly slower than another one."""
-        ranges, remaining, ranking = self._ranges, self.measured_peers(), list(self.ranking)
+        ranges = self._ranges
+        remaining = self.measured_peers()
+        ranking = list(self.ranking)
         for position, incumbent in enumerate(self.ranking):
             if incumbent in ranges:  # Unmeasured peers keep their positions.
                 limit_ms = self._compute_limit_ms(remaining)

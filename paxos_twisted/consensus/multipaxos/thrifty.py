@@ -108,7 +108,8 @@ class ThriftySender:
         A flush is due after `FLUSH_TICKS_MAX` ticks, when a slot has been undecided since the previous tick, or when
         nothing was proposed since the previous tick.
         """
-        previous, self._last_proposed_at_tick = self._last_proposed_at_tick, self._last_proposed
+        previous = self._last_proposed_at_tick
+        self._last_proposed_at_tick = self._last_proposed
         self._ticks_since_flush += 1
         return self._ticks_since_flush >= FLUSH_TICKS_MAX or adu < previous or previous == self._last_proposed
 
@@ -124,7 +125,8 @@ class ThriftySender:
             *merge_accepts(self._buffered[len(decided) :], self._run_bytes),
         ]
         self._buffered.clear()
-        self._buffered_bytes = self._ticks_since_flush = 0
+        self._buffered_bytes = 0
+        self._ticks_since_flush = 0
         self.receivers = self.peers
         self.probe_slot = NO_SLOT
         self._probe_voters.clear()
@@ -135,13 +137,17 @@ def merge_accepts(accepts: Iterable[Accept], run_bytes: int) -> Iterator[Accept]
     """Merge adjacent Accepts of one round into runs of at most `run_bytes`. Oversized ones are left intact."""
     bodies: list[bytes] = []
     first: Accept | None = None
-    size = count = 0
+    size = 0
+    count = 0
     for accept in accepts:
         if first is not None and (size + len(accept.values) > run_bytes or accept.slot != first.slot + count):
             yield Accept(first.sender, first.slot, first.rnd, b"".join(bodies), count)
             first = None
         if first is None:
-            first, bodies, size, count = accept, [], 0, 0
+            first = accept
+            bodies = []
+            size = 0
+            count = 0
         bodies.append(accept.values)
         size += len(accept.values)
         count += accept.count

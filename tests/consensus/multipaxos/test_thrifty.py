@@ -169,7 +169,7 @@ def test_full_buffer_triggers_flush(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("settings", [Settings(thrifty=False), Settings(policy="monarchical")])
 def test_all_peers_receive_accepts_when_thrifty_is_disabled(settings: Settings) -> None:
     engine = MultiPaxos(LEADER, [NodeId(1), NodeId(2), LEADER], settings, random.Random(1))
-    sender = engine.thrifty_sender
+    sender = engine.replicator.thrifty_sender
     for slot in range(3):
         assert not sender.propose(Accept(LEADER, slot, 9, b"\x01"))
         sender.on_vote(NodeId(1), slot)

@@ -15,6 +15,7 @@ from paxos_twisted.consensus.multipaxos.learner import Learner, Tally
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, Prepare, Promise, Vote
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
+from paxos_twisted.consensus.multipaxos.replicator import Replicator
 from paxos_twisted.consensus.multipaxos.restore import restore
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.readiness import ReadinessTracker
@@ -93,14 +94,14 @@ def _own_vote_before_durable(patch: Any) -> None:
 )
 def _leader_vote_shared_before_durable(patch: Any) -> None:
     """Send the leader's vote together with the Accept."""
-    propose = MultiPaxos._propose
+    replicate = Replicator.replicate
 
-    def mutated(self: MultiPaxos, accept: Accept) -> None:
-        propose(self, accept)
-        self._own_votes = range(accept.slot, accept.slot + accept.count)
+    def mutated(self: Replicator, accepts: list[Accept]) -> None:
+        replicate(self, accepts)
+        self.own_votes = range(accepts[0].slot, accepts[-1].slot + accepts[-1].count)
         self._share_votes()
 
-    patch(MultiPaxos, "_propose", mutated)
+    patch(Replicator, "replicate", mutated)
 
 
 @mutant(
@@ -111,13 +112,13 @@ def _leader_vote_shared_before_durable(patch: Any) -> None:
 )
 def _leader_shares_skipped_vote(patch: Any) -> None:
     """Assume that a vote implies votes for all earlier slots."""
-    share_votes = MultiPaxos._share_votes
+    share_votes = Replicator._share_votes
 
-    def mutated(self: MultiPaxos) -> None:
-        self._own_votes = range(self._own_votes.stop)
+    def mutated(self: Replicator) -> None:
+        self.own_votes = range(self.own_votes.stop)
         share_votes(self)
 
-    patch(MultiPaxos, "_share_votes", mutated)
+    patch(Replicator, "_share_votes", mutated)
 
 
 @mutant(
@@ -132,7 +133,7 @@ def _follower_vote_before_durable(patch: Any) -> None:
 
     def mutated(self: MultiPaxos, accept: Accept) -> None:
         on_accept(self, accept)
-        if accept.sender != self.node and self.acceptor.has_voted_since(accept.slot, accept.count, accept.rnd):
+        if self.acceptor.has_voted_since(accept.slot, accept.count, accept.rnd):
             self._on_learn(Learn(self.node, accept.slot, accept.rnd, None, accept.count))
 
     patch(MultiPaxos, "_on_accept", mutated)

@@ -70,11 +70,12 @@ def multipaxos_changing_quorums(harness: Harness) -> None:
     cluster.add_clients(2, replace(SOME_CONFLICTS, think_ms=20, reads=False))
     leader = cluster.wait_for_leader()
     engine = get_multipaxos_engine(cluster, leader)
+    sender = engine.replicator.thrifty_sender
 
     def move_quorum(peers: Collection[NodeId]) -> None:
         _delay_other_peers(cluster, leader, peers)
         cluster.run_until(
-            lambda: set(engine.thrifty_sender.receivers) == set(engine.rtt.measured_peers()[:2]) == set(peers),
+            lambda: set(sender.receivers) == set(engine.rtt.measured_peers()[:2]) == set(peers),
             ADAPTATION_MS_MAX,
             f"Accepts go to {peers}",
         )
