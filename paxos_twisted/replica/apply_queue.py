@@ -79,14 +79,18 @@ class ApplyQueue:
         Raises:
             UnsupportedCommandError: This version cannot decode a decided command.
         """
-        state, limits, metrics = self._state, self._limits, self._metrics
+        state = self._state
+        limits = self._limits
+        metrics = self._metrics
         # After a restart, the queue holds the whole log since the snapshot.
         bytes_max = limits.log_retention_bytes * limits.compute_log_scale(state.snapshot_bytes)
         while self.command_count and state.reconfiguration is None:
-            budget, is_over_limit = self.remaining_budget, self.size_bytes > bytes_max
+            budget = self.remaining_budget
+            is_over_limit = self.size_bytes > bytes_max
             if budget <= 0 and not is_over_limit:
                 return
-            start, run = self._clock(), self._runs[0][0]
+            start = self._clock()
+            run = self._runs[0][0]
             slot, commands, cost = self._dequeue(
                 max(budget, 1), may_exceed_budget=is_over_limit or budget == limits.apply_cost_per_turn
             )
@@ -155,7 +159,8 @@ class ApplyQueue:
         self._runs.clear()
         self._callbacks.clear()
         self._remainder = None
-        self.command_count = self.size_bytes = 0
+        self.command_count = 0
+        self.size_bytes = 0
 
     def _fit_prefix(self, commands: Commands, max_cost: int, may_exceed_budget: bool) -> tuple[int, int]:
         """Return the length and cost of the longest prefix that may be applied now."""

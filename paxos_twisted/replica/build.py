@@ -50,7 +50,11 @@ def build_replica(
         io: The disk, network, clocks and runtime.
         observers: Optional receivers of measurements and applied commands.
     """
-    node, limits, engine, clock, time = config.node, config.limits, recovered.engine, io.clock, io.time
+    node = config.node
+    limits = config.limits
+    engine = recovered.engine
+    clock = io.clock
+    time = io.time
     is_ordered = recovered.partial_order_engine is None
     cluster_clock = None if time is None else time.cluster_clock
     state.application.local_clock = clock

@@ -36,7 +36,8 @@ class CatchUpThrottle:
 
     def on_snapshot(self) -> None:
         """Reset the counters after a new snapshot becomes available."""
-        self._sent_bytes = self._chunks_sent = 0
+        self._sent_bytes = 0
+        self._chunks_sent = 0
         self._window_start = self._window_start[0], 0
         self._is_snapshot_unreadable = False
 

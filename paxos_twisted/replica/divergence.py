@@ -68,20 +68,23 @@ class DivergenceDetector:
         self._checkpoint_due_ms: int | None = None
         self._peer_digests: dict[NodeId, str] = {}  # For the same commands as `digest`.
         self._has_matched: dict[NodeId, bool] = {}  # The outcome of the latest comparison with each peer.
-        self._idle_slot = self._hashed_idle_slot = NO_SLOT
+        self._idle_slot = NO_SLOT
+        self._hashed_idle_slot = NO_SLOT
         self._idle_since_ms = 0
 
     def on_checkpoint(self, nonce: str, slot: Slot) -> None:
         """Start hashing the current state, abandoning any unfinished digest."""
         self._builder = SnapshotBuilder(self._state, slot)
-        self._checkpoint, self._chunk_count = nonce, 0
+        self._checkpoint = nonce
+        self._chunk_count = 0
 
     def on_tick(self, now_ms: int) -> bool:
         """Hash the next chunk, and return whether the caller should propose a checkpoint."""
         applied = self._state.applied
         has_changed = applied != self._idle_slot
         if has_changed:
-            self._idle_slot, self._idle_since_ms = applied, now_ms
+            self._idle_slot = applied
+            self._idle_since_ms = now_ms
         if self._checkpoint:
             self._hash_chunk()
         elif has_changed:
@@ -131,12 +134,17 @@ class DivergenceDetector:
         if builder.next_chunk() is not None:
             self._chunk_count += 1
             return
-        self.slot, self.digest, self.table_digests = builder.slot, builder.digest(), builder.table_digests()
+        self.slot = builder.slot
+        self.digest = builder.digest()
+        self.table_digests = builder.table_digests()
         if self._checkpoint:
             self.executed_set_hash = f"checkpoint {self._checkpoint}"
             cooldown_ms = COOLDOWN_PER_CHUNK_MS * self._chunk_count
             self._interval_ms = max(self._config.limits.hash_checkpoint_interval_ms, cooldown_ms)
         else:
-            self.executed_set_hash, self._hashed_idle_slot = self._get_executed_set_hash(), builder.slot
-        self._builder, self._checkpoint, self._checkpoint_due_ms = None, "", None
+            self.executed_set_hash = self._get_executed_set_hash()
+            self._hashed_idle_slot = builder.slot
+        self._builder = None
+        self._checkpoint = ""
+        self._checkpoint_due_ms = None
         self._peer_digests.clear()

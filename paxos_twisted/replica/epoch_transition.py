@@ -43,7 +43,8 @@ def switch_epoch(
         The metadata as written. None if the stored snapshot and the log tail cannot reproduce the state, in which case
         the caller must write a full snapshot.
     """
-    base, start_slot = driver.snapshots.base_slot, driver.state.applied
+    base = driver.snapshots.base_slot
+    start_slot = driver.state.applied
     if base is None or base >= start_slot:
         return None
     if (runs := driver.tail.get_runs_after(base)) is None:
@@ -67,7 +68,8 @@ def switch_epoch_as_learner(
     `metadata` must give the epoch's starting slot. Until this write is durable, a restart finds an empty data
     directory, so the staged state can never bootstrap a cluster.
     """
-    snapshot, formats = staged.completion_record, (staged.format_version, state.application.format)
+    snapshot = staged.completion_record
+    formats = (staged.format_version, state.application.format)
     assert snapshot is not None
     driver.writes.add(snapshot)
     state.set_checksum_base(snapshot.slot, snapshot.digest, staged.checksum)

@@ -35,7 +35,8 @@ class DecisionExpediter:
         self._node = node
         self._engine = engine
         self._join_guard = join_guard
-        self._now_ms = self._renew_at_ms = 0
+        self._now_ms = 0
+        self._renew_at_ms = 0
         self._requested_from = NO_NODE, NO_ROUND
         self._announced_slot = NO_SLOT
 
@@ -47,7 +48,8 @@ class DecisionExpediter:
         target = leader, self._engine.round
         is_due = target != self._requested_from or self._now_ms >= self._renew_at_ms
         if is_due and self._join_guard.is_participating and self._join_guard.is_established(leader):
-            self._requested_from, self._renew_at_ms = target, self._now_ms + EXPEDITE_DURATION_MS // 2
+            self._requested_from = target
+            self._renew_at_ms = self._now_ms + EXPEDITE_DURATION_MS // 2
             self._join_guard.send((leader,), ExpediteDecisions(self._node))
 
     def on_request(self, message: ExpediteDecisions) -> None:

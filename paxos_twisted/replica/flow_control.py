@@ -47,16 +47,19 @@ class FlowControl:
     def __init__(self, limits: Limits, max_cost: int) -> None:
         self._limits = limits
         self._max_cost = max_cost
-        self._now_ms = self._reject_until_ms = 0
+        self._now_ms = 0
+        self._reject_until_ms = 0
         # Cost accounting for admitted commands that have not been applied, in arrival order.
-        self._admitted_count = self._inflight_cost = 0
+        self._admitted_count = 0
+        self._inflight_cost = 0
         self._costs: deque[tuple[int, int]] = deque()  # (cumulative command count, cost of the batch)
         self._throttled_until_ms = 0
         self._tick_cost = 0  # Cost admitted since the last tick.
 
     def on_tick(self, now_ms: int) -> None:
         """Record the monotonic time and reset the per-tick cost."""
-        self._now_ms, self._tick_cost = now_ms, 0
+        self._now_ms = now_ms
+        self._tick_cost = 0
 
     def throttle(self, duration_ms: int) -> None:
         """Limit admission to `Limits.throttled_cost_per_tick` for `duration_ms`."""
@@ -72,7 +75,8 @@ class FlowControl:
 
     def compute_inflight_cost(self, load: LoadSample) -> int:
         """Return the total cost of the admitted requests that were neither executed nor forwarded."""
-        applied, costs = self._admitted_count - load.pending_count, self._costs
+        applied = self._admitted_count - load.pending_count
+        costs = self._costs
         while costs and costs[0][0] <= applied:
             self._inflight_cost -= costs.popleft()[1]
         return self._inflight_cost + load.read_cost + load.held_cost
@@ -82,7 +86,8 @@ class FlowControl:
 
         At 0 or below, only cheap requests are admitted. At `-CHEAP_RESERVE_COST`, none are.
         """
-        limits, is_throttled = self._limits, self.is_throttled(load)
+        limits = self._limits
+        is_throttled = self.is_throttled(load)
         if (
             load.pending_count >= limits.proposals // 2
             or load.write_bytes >= limits.writes_queued_bytes // 4

@@ -94,8 +94,11 @@ class Forwarder:
         self._clients = io.clients
         self._make_nonce = io.make_nonce
         self._counts = counts
-        self._now_ms = self._applied_ms = self._last_run_id = 0
-        self._leader, self._round = NO_NODE, NO_ROUND  # The destination of all pending runs.
+        self._now_ms = 0
+        self._applied_ms = 0
+        self._last_run_id = 0
+        self._leader = NO_NODE  # The destination of all pending runs.
+        self._round = NO_ROUND
         self._runs: dict[int, _PendingRun] = {}  # By ID, oldest first.
         self._requests: dict[RequestId, _PendingRun] = {}
         self._unsent: _PendingRun | None = None
@@ -111,7 +114,8 @@ class Forwarder:
                 self._clients.reply(command.client, NoLeader(command.client, command.seq, RETRY_AFTER_MS, text))
             return
         user_id = extract_user_id(commands[0].client)
-        cost, run = max(1, min(cost, self._run_cost_max)), self._unsent
+        cost = max(1, min(cost, self._run_cost_max))
+        run = self._unsent
         # Merging must not make cheap requests expensive, because a throttled leader admits only cheap ones.
         if run is None or run.user_id != user_id or run.cost + cost > CHEAP_REQUEST_COST_MAX:
             run = self._start_run(user_id)
@@ -134,7 +138,8 @@ class Forwarder:
 
     def on_applied(self, commands: Sequence[Command[Any] | None]) -> None:
         """Stop tracking the commands whose results the driver is delivering."""
-        requests, self._applied_ms = self._requests, self._now_ms
+        requests = self._requests
+        self._applied_ms = self._now_ms
         for command in commands:
             if command is not None and (request := (command.client, command.seq)) in requests:
                 self._finish(request, "applied")
@@ -186,16 +191,19 @@ class Forwarder:
         return self._engine.not_ready_reason
 
     def _check_leader(self) -> None:
-        leader, rnd = self._engine.leader, self._engine.round
+        leader = self._engine.leader
+        rnd = self._engine.round
         if leader != self._leader or rnd != self._round:
             self.abandon_all("saw the leader change")
-            self._leader, self._round = leader, rnd
+            self._leader = leader
+            self._round = rnd
 
     def _start_run(self, user_id: int) -> _PendingRun:
         self._send_run()
         self._last_run_id = (self._last_run_id or int(self._make_nonce(), 16) << 30) + 1
         run = _PendingRun(self._last_run_id, user_id, self._now_ms)
-        self._runs[run.run_id] = self._unsent = run
+        self._runs[run.run_id] = run
+        self._unsent = run
         return run
 
     def _send_run(self) -> None:
@@ -205,7 +213,9 @@ class Forwarder:
                 self._node, run.run_id, run.user_id, body, self._unsent_count, run.cost, run.is_filtered
             )
             self._join_guard.send((self._leader,), message)
-        self._unsent, self._unsent_bodies, self._unsent_count = None, [], 0
+        self._unsent = None
+        self._unsent_bodies = []
+        self._unsent_count = 0
 
     def _abandon(self, run: _PendingRun, cause: str) -> None:
         text = f"node {self._node} {cause} after forwarding the request; retry it with the same seq"

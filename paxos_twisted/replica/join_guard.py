@@ -135,7 +135,9 @@ class JoinGuard:
         bootstrap_blocker: Callable[[], str] = lambda: "",
         on_joined: Callable[[str], None] = lambda incarnation: None,
     ) -> None:
-        peers, metadata, file_id = config.peers, recovered.metadata, recovered.file_id
+        peers = config.peers
+        metadata = recovered.metadata
+        file_id = recovered.file_id
         is_epoch_transition = recovered.is_epoch_transition
         self.state = JoinState.FENCED if metadata.fence_reason else JoinState.JOINING
         self.is_participating = False
@@ -172,7 +174,9 @@ class JoinGuard:
         self._incarnation_version = 0  # The version that adds this process's incarnation.
         self._is_disk_full = False
         self._has_unsaved_progress = False
-        self._now_ms = self._last_retransmit_ms = self._last_save_ms = 0
+        self._now_ms = 0
+        self._last_retransmit_ms = 0
+        self._last_save_ms = 0
         self._waiting_since_ms: int | None = None
         self._logged_problem = ""
         if not (
@@ -180,7 +184,8 @@ class JoinGuard:
         ):
             self._advance()
         elif is_epoch_transition:
-            self.state, self.is_participating = JoinState.MEMBER, True
+            self.state = JoinState.MEMBER
+            self.is_participating = True
             on_joined(metadata.cluster_incarnation)  # The state may have been rebuilt for this epoch.
             for record in metadata.peers:
                 self._peers[record.node].accepted_incarnation = record.incarnation_id
@@ -218,9 +223,8 @@ class JoinGuard:
         if not self._all_established:
             established = self._receiver_cache.get(receivers)
             if established is None:
-                established = self._receiver_cache[receivers] = tuple(
-                    node for node in receivers if self._peers[node].is_established
-                )
+                established = tuple(node for node in receivers if self._peers[node].is_established)
+                self._receiver_cache[receivers] = established
             if not established:
                 return
             receivers = established
@@ -244,7 +248,8 @@ class JoinGuard:
         peer.last_sent = None
         if state is not LinkState.UP:
             peer.last_received = None  # The next connection may lead to a different process.
-            peer.problem = peer.fence_reason = ""
+            peer.problem = ""
+            peer.fence_reason = ""
         self._advance()
         if state is LinkState.REFUSED and self.is_participating:
             self._engine.on_link(node, state)
@@ -273,7 +278,8 @@ class JoinGuard:
 
     def on_progress(self, node: NodeId, last_record: int) -> None:
         """Record that a peer's log is durable up to `last_record`."""
-        record, peer = self.peer_records.get(node), self._peers[node]
+        record = self.peer_records.get(node)
+        peer = self._peers[node]
         if record is None or record.incarnation_id != peer.accepted_incarnation or not peer.last_received_id[0]:
             return  # A handshake that reports less progress may still be in flight.
         if last_record > record.last_record_no:
@@ -352,8 +358,11 @@ class JoinGuard:
 
     def _check_peer(self, peer: PeerJoinState, handshake: JoinHandshake) -> None:
         """Accept a peer's handshake, or record the reason for rejecting it."""
-        previous, peer.problem, peer.fence_reason = peer.problem, "", ""
-        node, metadata = handshake.sender, self.metadata
+        previous = peer.problem
+        peer.problem = ""
+        peer.fence_reason = ""
+        node = handshake.sender
+        metadata = self.metadata
         lost_state = detect_state_loss(self.peer_records.get(node), handshake)
         if handshake.is_fenced:
             peer.problem = f"node {node} is fenced; its status gives the reason"
@@ -377,7 +386,8 @@ class JoinGuard:
             peer.problem = f"node {node} has a stale data directory: {lost_state}, so it may have lost promises"
             peer.fence_reason = peer.problem
         elif not handshake.is_participating:
-            peer.accepted_incarnation, peer.recorded_version = handshake.incarnation_id, 0
+            peer.accepted_incarnation = handshake.incarnation_id
+            peer.recorded_version = 0
         elif self.is_participating:
             self._accept(peer, handshake)
         if peer.problem and peer.problem != previous:
@@ -503,7 +513,8 @@ class JoinGuard:
         return not self.metadata.is_member and self.file_id in ("", self.metadata.file_id)
 
     def _join(self) -> None:
-        self.state, self.is_participating = JoinState.MEMBER, True
+        self.state = JoinState.MEMBER
+        self.is_participating = True
         metadata = msgspec.structs.replace(self.metadata, is_member=True, file_id=self.file_id)
         self._on_joined(metadata.cluster_incarnation)
         incarnation = format_incarnation_id(self._make_nonce(), self._writes.durable_record_no)
@@ -511,7 +522,8 @@ class JoinGuard:
 
     def _fence(self, reason: str, *, is_diverged: bool = False) -> None:
         """Persist the fenced state, and stop the process if it has already participated."""
-        self.state, self.is_participating = JoinState.FENCED, False
+        self.state = JoinState.FENCED
+        self.is_participating = False
         self._save(msgspec.structs.replace(self.metadata, fence_reason=reason, is_diverged=is_diverged))
         self._on_event(NodeFenced(self.describe_problem()))
         self._advance()
@@ -525,7 +537,8 @@ class JoinGuard:
         """Queue a write of the metadata and return its version."""
         self._metadata_version += 1
         version = self._metadata_version
-        self.metadata = metadata = self._with_peer_records(metadata)
+        metadata = self._with_peer_records(metadata)
+        self.metadata = metadata
         if self._is_disk_full:
             self._safe_version = version
 
@@ -543,7 +556,8 @@ class JoinGuard:
 
     def _send_handshake(self, node: NodeId, peer: PeerJoinState) -> None:
         """Send a join handshake if its contents have changed or a retransmission is due."""
-        durable, handshake = self._durable_metadata, peer.last_received
+        durable = self._durable_metadata
+        handshake = peer.last_received
         if not peer.is_connected or (self.is_participating and not self._can_send):
             return
         is_fenced = self.state is JoinState.FENCED
@@ -571,7 +585,8 @@ class JoinGuard:
         is_due = message.wants_reply and self._now_ms - peer.last_sent_ms >= RETRANSMIT_INTERVAL_MS
         if peer.last_sent is None or is_due or _strip_counters(message) != _strip_counters(peer.last_sent):
             self._handshakes_sent += 1
-            peer.last_sent, peer.last_sent_ms = message, self._now_ms
+            peer.last_sent = message
+            peer.last_sent_ms = self._now_ms
             self._network.send((node,), message)
 
     def _log_wait_reason(self) -> None:

@@ -103,7 +103,8 @@ class StagedSnapshot:
 
     def next_chunks(self) -> list[SnapshotChunkRecord]:
         """Return the next snapshot chunks, in the order in which they must be written."""
-        builder, chunks = self._builder, list[SnapshotChunkRecord]()
+        builder = self._builder
+        chunks = list[SnapshotChunkRecord]()
         count = max(
             MIN_CHUNKS_PER_BATCH, min(self._new_log_bytes, self._limits.window_bytes) // self._limits.chunk_bytes
         )
@@ -131,7 +132,8 @@ class Learner:
         self._config = config
         self._is_staging = False
         self._staged: StagedSnapshot | None = None
-        self._forced_recovery_id = self._incarnation = ""
+        self._forced_recovery_id = ""
+        self._incarnation = ""
         self._position: LogPosition = ("", NO_SLOT)
         self._sources: list[Peer] = []  # The source that responded most recently comes first.
         self._failures = 0
@@ -160,17 +162,21 @@ class Learner:
 
     def fetch_state(self, source: PeerReport, peers: Sequence[Peer]) -> Exchange[None]:
         """Load a snapshot from `source`. Its members and `peers` become the sources of the log."""
-        node, epoch = self._config.node, source.epoch
+        node = self._config.node
+        epoch = source.epoch
         others = merge_peers(node, peers, epoch.members)  # After a move, the recorded addresses are outdated.
         self._sources = [source.peer, *(peer for peer in others if peer != source.peer)]
-        self._forced_recovery_id, self._failures = epoch.forced_recovery_id, 0
+        self._forced_recovery_id = epoch.forced_recovery_id
+        self._failures = 0
         self._incarnation = epoch.incarnation
         try:
             state, self._position = yield FetchState(self._sources[0], partial(self._load, epoch.number), node)
         except RequestError as error:
             yield from self.discard_state(f"cannot fetch snapshot from node {source.peer.node}: {error}")
             return
-        self.state, self.users, self.status = state, state.users, LearnerStatus(state.applied)
+        self.state = state
+        self.users = state.users
+        self.status = LearnerStatus(state.applied)
         yield LogMessage(f"loaded snapshot at slot {state.applied}; replicating as a learner")
 
     def _load(self, epoch: int, download: SnapshotDownload) -> tuple[ReplicatedState, LogPosition]:
@@ -208,7 +214,8 @@ class Learner:
                 return None
             if self._staged is not None and not all(map(self._staged.add, runs)):
                 self.cancel_staging()
-            self._position, self.status = segment.end_position, LearnerStatus(state.applied, segment.is_complete)
+            self._position = segment.end_position
+            self.status = LearnerStatus(state.applied, segment.is_complete)
             if (command := state.reconfiguration) is not None:
                 if not self._config.supports(command.format):
                     yield from self.discard_state(f"the cluster {describe_incompatibility(command.format)}")
@@ -234,14 +241,16 @@ class Learner:
 
         The timeout starts short, to skip a stalled node, and doubles after each failed round in case all are busy.
         """
-        errors, timeout_s = [], POLL_TIMEOUT_S * 2**self._failures
+        errors = []
+        timeout_s = POLL_TIMEOUT_S * 2**self._failures
         for source in self._sources:
             try:
                 segment: LogSegment = yield FetchLog(source, self._position, timeout_s, self._config.node)
             except RequestError as error:
                 errors.append(f"node {source.node}: {error}")
             else:
-                self._sources, self._failures = [source, *(other for other in self._sources if other != source)], 0
+                self._sources = [source, *(other for other in self._sources if other != source)]
+                self._failures = 0
                 return segment
         self._failures += 1
         if self._failures >= FAILURES_MAX:
@@ -270,7 +279,8 @@ class Learner:
 
     def cancel_staging(self) -> None:
         """Discard the staged snapshot, if any."""
-        self._is_staging, self._staged = False, None
+        self._is_staging = False
+        self._staged = None
 
     @property
     def has_more_chunks(self) -> bool:

@@ -100,7 +100,8 @@ class LogTail:
 
     def _count_evictable(self) -> int:
         """Return the number of oldest runs to evict, sparing those that a learner needs."""
-        count, retain_after = len(self._runs) // EVICTION_DIVISOR + 1, self.learners.retain_after
+        count = len(self._runs) // EVICTION_DIVISOR + 1
+        retain_after = self.learners.retain_after
         return count if retain_after is None else bisect_right(self._runs, retain_after, hi=count, key=_get_last_slot)
 
     def reset(self, after: Slot) -> None:

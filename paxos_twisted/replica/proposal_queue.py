@@ -70,7 +70,8 @@ class ProposalQueue:
         self._last_proposal_ms = 0
         # Locally proposed runs: encoded body -> (decoded commands, proposal time).
         self._decoded: dict[bytes, tuple[list[Entry], float]] = {}
-        self._decoded_count = self._decoded_bytes = 0
+        self._decoded_count = 0
+        self._decoded_bytes = 0
         self._barrier_due_ms: int | None = None
         self._generation = 0  # The generation in which the barrier was scheduled.
 
@@ -138,9 +139,13 @@ class ProposalQueue:
             piggyback()
         if not self._bodies:
             return
-        body, commands = b"".join(self._bodies), self._commands
-        self._bodies, self._commands, self._bytes = [], [], 0
-        self._last_run_length, self._previous_length = len(commands), 0
+        body = b"".join(self._bodies)
+        commands = self._commands
+        self._bodies = []
+        self._commands = []
+        self._bytes = 0
+        self._last_run_length = len(commands)
+        self._previous_length = 0
         self._submit(body, commands)
 
     def _submit(self, body: bytes, commands: list[Entry]) -> None:
@@ -183,7 +188,8 @@ class ProposalQueue:
         run again.
         """
         count = len(self._commands)
-        growth, self._previous_length = count - self._previous_length, count
+        growth = count - self._previous_length
+        self._previous_length = count
         if growth <= count // 4 or max(count, self._last_run_length) == 1:
             return False
         self._flush_soon()
@@ -205,7 +211,8 @@ class ProposalQueue:
 
     def propose_barrier_if_due(self, now_ms: int) -> None:
         """Propose a session barrier or usage update if needed, staggered across replicas to avoid duplicates."""
-        state, config = self._state, self._config
+        state = self._state
+        config = self._config
         command = state.barrier if state.needs_barrier else RECOMPUTE_USAGE if state.needs_usage_update else None
         if command is None:
             self._barrier_due_ms = None

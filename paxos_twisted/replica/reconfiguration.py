@@ -210,7 +210,9 @@ class Reconfigurator:
         return output
 
     def _run(self, procedure: Procedure | None) -> None:
-        self._procedure, self._awaited, self._response = procedure, None, None
+        self._procedure = procedure
+        self._awaited = None
+        self._response = None
 
     # Inputs
 
@@ -230,7 +232,8 @@ class Reconfigurator:
         self._dialer = peer
         if epoch <= self._highest_epoch:
             return
-        self._highest_epoch, self._has_epoch_hint = epoch, True
+        self._highest_epoch = epoch
+        self._has_epoch_hint = True
         is_participating = self._driver.join_guard.is_participating
         self._next_poll_ms = self._now_ms + (self._config.fast_poll_interval_ms if is_participating else 0)
 
@@ -241,14 +244,16 @@ class Reconfigurator:
             return
         if self._dialer is not None or has_epoch_mismatch or not self._driver.join_guard.is_participating:
             self._run(self._poll([] if self._dialer is None else [self._dialer]))
-            self._has_epoch_hint, self._dialer = False, None
+            self._has_epoch_hint = False
+            self._dialer = None
         else:
             self._next_poll_ms = now_ms + self._config.poll_interval_ms
 
     def on_response(self, request: Request | FinishTurn, response: object = None) -> None:
         """Accept a request's response or `RequestError`. Responses to a canceled poll are ignored."""
         if request is self._awaited:
-            self._awaited, self._response = None, response
+            self._awaited = None
+            self._response = response
 
     def on_persisted(self, write_no: int) -> None:
         """Continue the transition if its record is among the writes up to `write_no`."""
@@ -260,8 +265,12 @@ class Reconfigurator:
         handover, self._handover = self._handover, None
         assert handover is not None
         self._run(None)
-        self._driver, self._peers, self._now_ms = driver, peers, now_ms
-        self._highest_epoch, self._has_epoch_hint, self._dialer = driver.state.epoch, False, None
+        self._driver = driver
+        self._peers = peers
+        self._now_ms = now_ms
+        self._highest_epoch = driver.state.epoch
+        self._has_epoch_hint = False
+        self._dialer = None
         self._next_poll_ms = now_ms + self._config.fast_poll_interval_ms
         driver.tail.closed_logs = handover.closed_logs
         start_epoch(driver, handover.old_metadata, handover.leader, now_ms)
@@ -286,7 +295,8 @@ class Reconfigurator:
     # Polling
 
     def _poll(self, dialers: Sequence[Peer]) -> Procedure:
-        learner, started_ms = self.learner, self._now_ms
+        learner = self.learner
+        started_ms = self._now_ms
         if self._has_joined:
             yield from learner.discard_state()
         if started_ms >= self._staged_until_ms:
@@ -306,8 +316,10 @@ class Reconfigurator:
 
     def _discover_epoch(self, dialers: Sequence[Peer]) -> Procedure:
         """Query other nodes for a newer epoch, and start replicating as a learner if this node is new."""
-        config, join_guard = self._config, self._driver.join_guard
-        metadata, storage_id = join_guard.metadata, join_guard.storage_id
+        config = self._config
+        join_guard = self._driver.join_guard
+        metadata = join_guard.metadata
+        storage_id = join_guard.storage_id
         peers = merge_peers(
             config.node, self._peers, [*metadata.members, *self.last_known_members] or self._seed_members
         )
@@ -404,7 +416,8 @@ class Reconfigurator:
                 self._driver.writes.call_when_durable(self._on_chunks_durable)
 
     def _on_chunks_durable(self) -> None:
-        self._is_writing_chunks, self._next_poll_ms = False, self._now_ms
+        self._is_writing_chunks = False
+        self._next_poll_ms = self._now_ms
 
     def _fence(self, epoch: EpochInfo) -> Procedure:
         """Stop participating because a newer epoch does not include this node."""
@@ -420,11 +433,13 @@ class Reconfigurator:
     # Transitions. A procedure is never resumed after `StartEpoch`, `ReplaceLog` or `StopForUpgrade`.
 
     def _transition_as_member(self, command: Reconfiguration) -> Procedure:
-        driver, state = self._driver, self._driver.state
+        driver = self._driver
+        state = self._driver.state
         yield from self._require_support(command.format, command.application_version)
         yield SuspendDriver()
         yield FinishTurn()
-        last_slot, formats = state.applied, (state.application.format, command.format)
+        last_slot = state.applied
+        formats = (state.application.format, command.format)
         previous_version = state.application_version
         state.finish_epoch(command)
         epoch = EpochInfo.after(command, driver.join_guard.metadata.forced_recovery_id, state.incarnation)
@@ -481,7 +496,8 @@ class Reconfigurator:
         self, epoch: EpochInfo, closed_logs: tuple[ClosedLog, ...], application_version: ApplicationVersion | None
     ) -> Generator[Output, Any, NodeMetadata]:
         """End the current epoch, and return the node's metadata for the next one [rule 35]."""
-        node, join_guard = self._config.node, self._driver.join_guard
+        node = self._config.node
+        join_guard = self._driver.join_guard
         self._handover = _Handover(join_guard.metadata, epoch.leader, closed_logs)
         self._is_writing_chunks = False
         self._seed_members = ()

@@ -58,7 +58,8 @@ class ReplayVerifier:
 
     def start(self) -> None:
         """Schedule the comparison. Call this just before taking the engine's first output. Later calls do nothing."""
-        expected, state = self._expected, self._state
+        expected = self._expected
+        state = self._state
         if expected is None:
             return
         self._expected = None
@@ -100,7 +101,8 @@ class ChecksumRecorder:
         self._applied: _Mark | None = None
         self._written: _Mark | None = None
         self._written_base = state.checksum_base
-        self._now_ms = self._current_at_ms = 0  # The latter is when the written checksum was last up to date.
+        self._now_ms = 0
+        self._current_at_ms = 0  # The time at which the written checksum was last up to date.
         self._delay_ms = IDLE_WRITE_DELAY_MS
 
     def on_decided(self) -> None:
@@ -122,7 +124,8 @@ class ChecksumRecorder:
 
     def take_record(self, is_writing: bool) -> ReplayChecksum | None:
         """Return a new checksum if there is one, and if it can join a write or has waited long enough for one."""
-        mark, base = self._applied, self._state.checksum_base
+        mark = self._applied
+        base = self._state.checksum_base
         if mark is not None and mark.slot > self._engine.recorded_adu:
             mark = self._written
         if mark is None or (mark is self._written and base is self._written_base):
@@ -130,5 +133,7 @@ class ChecksumRecorder:
             return None
         if not is_writing and self._now_ms - self._current_at_ms < self._delay_ms:
             return None
-        self._written, self._written_base, self._current_at_ms = mark, base, self._now_ms
+        self._written = mark
+        self._written_base = base
+        self._current_at_ms = self._now_ms
         return ReplayChecksum(self._epoch, base.snapshot, mark.slot, base.subtract_from(mark.checksum), mark.executed)

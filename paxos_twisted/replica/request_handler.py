@@ -72,14 +72,16 @@ class RequestHandler:
 
     def on_returned(self, returned: ReturnedBatch, status: ReplicaStatus) -> None:
         """Reply to the clients of commands that the engine has rejected or abandoned."""
-        body, count = returned.batch.body, returned.batch.count
+        body = returned.batch.body
+        count = returned.batch.count
         decoded = self._proposals.pop_decoded(body)
         commands = self._state.decoder.decode(wrap_in_array(body, count)) if decoded is None else decoded[0]
         verb = "leads" if status.is_ordered else "serves"
         for command in commands:
             if command is None or command.client == NO_CLIENT:
                 continue
-            client, seq = command.client, command.seq
+            client = command.client
+            seq = command.seq
             reply: Reply
             if returned.proposed:
                 reply = OutcomeUnknown(

@@ -48,7 +48,8 @@ class SnapshotStore:
     def __init__(
         self, config: ReplicaConfig, recovered: RecoveredState, state: ReplicatedState, disk: Disk, writes: WriteBarrier
     ) -> None:
-        latest, floor = recovered.snapshot, recovered.floor
+        latest = recovered.snapshot
+        floor = recovered.floor
         self.latest = latest
         """The latest durable snapshot."""
         self.base_slot = latest.slot if latest is not None else floor if floor == NO_SLOT else None
@@ -105,7 +106,8 @@ class SnapshotStore:
 
     def on_unreadable(self) -> None:
         """Request a replacement for the latest snapshot, which may be corrupt."""
-        self.is_requested, self.base_slot = True, None
+        self.is_requested = True
+        self.base_slot = None
         self.catch_up_throttle.on_chunk_unreadable()
 
 
@@ -136,7 +138,8 @@ class SnapshotWriter:
         self._writes = writes
         self._clock = clock
         self._metrics = metrics
-        self._interval_slots = interval = config.snapshot_interval_slots
+        interval = config.snapshot_interval_slots
+        self._interval_slots = interval
         # Stagger the nodes' first snapshots, so that a majority is not slowed down at the same time.
         self._next_interval_slots = max(interval * (1 + config.node % 3) // 3, 1) if store.latest is None else interval
         self._proposed_bytes = 0  # Size of the commands proposed locally since the last snapshot started.
@@ -244,10 +247,12 @@ class SnapshotWriter:
         self._store.is_requested = False
         self._next_interval_slots = self._interval_slots
         self._expected_bytes = self._store.latest_bytes + self.log_bytes
-        self.log_bytes = self._proposed_bytes = 0
+        self.log_bytes = 0
+        self._proposed_bytes = 0
         self._builder = self._state.begin_snapshot()
         self._builder.set_engine_state(engine_state)
-        self._chunk_count = self._serialized_bytes = 0
+        self._chunk_count = 0
+        self._serialized_bytes = 0
         self._started_at = self._clock()
         self.advance()
 
@@ -283,10 +288,8 @@ class SnapshotWriter:
             return
         self._builder = None
         self._store.latest_bytes = self._serialized_bytes
-        snapshot, started_at = (
-            SnapshotCompleteRecord(builder.slot, self._chunk_count, builder.digest()),
-            self._started_at,
-        )
+        snapshot = SnapshotCompleteRecord(builder.slot, self._chunk_count, builder.digest())
+        started_at = self._started_at
         self._is_saving = True
         self._store.commit(snapshot)
         self._store.base_slot = snapshot.slot
@@ -327,7 +330,9 @@ class SnapshotSender:
         """
         latest = self._store.latest
         if latest is None or latest.slot != self._unreadable_slot:
-            self._builder, self._chunks, self._rebuilt = None, [], None
+            self._builder = None
+            self._chunks = []
+            self._rebuilt = None
         elif (builder := self._builder) is None:
             if self._rebuilt is None and state.is_ordered and state.applied == latest.slot:
                 self._builder = state.begin_snapshot()
@@ -339,12 +344,16 @@ class SnapshotSender:
 
     @property
     def _latest(self) -> SnapshotCompleteRecord | None:
-        latest, rebuilt = self._store.latest, self._rebuilt
+        latest = self._store.latest
+        rebuilt = self._rebuilt
         return rebuilt if rebuilt is not None and latest is not None and rebuilt.slot == latest.slot else latest
 
     def on_request(self, request: SnapshotRequest) -> None:
         """Send the requested chunk, or offer the snapshot that has replaced it."""
-        latest, peer, slot, index = self._latest, request.sender, request.slot, request.index
+        latest = self._latest
+        peer = request.sender
+        slot = request.slot
+        index = request.index
         if latest is None or latest.slot != slot or index >= latest.chunk_count:
             self.offer(peer)
         elif latest is self._rebuilt:
@@ -365,7 +374,10 @@ class SnapshotSender:
             self.offer(peer)
         else:
             if slot != self._unreadable_slot:
-                self._unreadable_slot, self._builder, self._chunks, self._rebuilt = slot, None, [], None
+                self._unreadable_slot = slot
+                self._builder = None
+                self._chunks = []
+                self._rebuilt = None
             self._store.on_unreadable()
             self._network.send((peer,), SnapshotUnavailable(self._node, slot))
 
@@ -505,9 +517,12 @@ class SnapshotReceiver:
     def install(self) -> bool:
         """Adopt the downloaded snapshot, and return whether it replaced the state."""
         assert self._committed is not None
-        (snapshot, is_retained), loader = self._committed, self._loader
-        self._committed, self.is_ready_to_install = None, False
-        self._store.latest_bytes, self._store.is_requested = loader.size, not is_retained
+        snapshot, is_retained = self._committed
+        loader = self._loader
+        self._committed = None
+        self.is_ready_to_install = False
+        self._store.latest_bytes = loader.size
+        self._store.is_requested = not is_retained
         if is_retained:  # Otherwise, it is older than an unreadable one, which a local snapshot will replace.
             self._store.on_durable(snapshot)
         is_ahead = snapshot.slot > self._engine.adu
@@ -578,7 +593,9 @@ class SnapshotManager:
 
     def on_tick(self, now_ms: int, *, may_store: bool, is_disk_full: bool, is_low_on_space: bool) -> None:
         """Start or continue a snapshot, and retry overdue chunk requests."""
-        store, writer, receiver = self._store, self.writer, self.receiver
+        store = self._store
+        writer = self.writer
+        receiver = self.receiver
         if self._engine.links.list_congested():
             store.catch_up_throttle.on_congested(now_ms)
         store.on_tick(now_ms, self._engine.catch_up_bytes_sent)
@@ -650,7 +667,8 @@ class SnapshotManager:
         if now_ms >= self._preparation_expiry_ms:
             self._preparation_slot = self._state.applied
         self._preparation_expiry_ms = now_ms + TRANSITION_PREPARATION_TTL_MS
-        base, latest = self.base_slot, self.latest
+        base = self.base_slot
+        latest = self.latest
         if base is not None and tail.fits_since(base, bytes_max):
             return True
         if not self.writer.is_in_progress:

@@ -93,7 +93,8 @@ class StateAccess:
     @property
     def status(self) -> StateStatus:
         """The current status. It is derived on each access, so that no component has to announce a change."""
-        is_participating, applied = self._join_guard.is_participating, self._state.applied
+        is_participating = self._join_guard.is_participating
+        applied = self._state.applied
         if not is_participating and self._join_guard.metadata.is_diverged:
             return StateStatus.DIVERGED
         if self._verifier.is_pending(is_participating):
@@ -127,7 +128,8 @@ class StateAccess:
         return next(filter(self._join_guard.is_established, self._divergence.disputing_peers), None)
 
     def _explain(self, outlet: Outlet) -> str:
-        node, join_problem = self._node, self._join_guard.describe_problem()
+        node = self._node
+        join_problem = self._join_guard.describe_problem()
         match self.status:
             case StateStatus.LOST:
                 return f"node {node} has lost its snapshot"

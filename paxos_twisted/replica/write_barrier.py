@@ -130,7 +130,8 @@ class WriteBarrier:
 
     def release(self, network: Network) -> bool:
         """Send the messages whose writes are now durable, and return whether there were any."""
-        held, durable = self._held, self.durable_engine_write_no
+        held = self._held
+        durable = self.durable_engine_write_no
         if not held or held[0][0] > durable:
             return False
         while held and held[0][0] <= durable:

@@ -126,7 +126,8 @@ class Proposer:
                 self._merge_vote(highest_votes, vote)
         accepts: list[Accept] = []
         self.noops_bound = 0
-        slot, stop = self.adu + 1, highest_votes.stop
+        slot = self.adu + 1
+        stop = highest_votes.stop
         while slot < stop:
             bound_vote = highest_votes.find(slot)
             if bound_vote is None:
