@@ -84,6 +84,9 @@ class ApplyQueue:
         metrics = self._metrics
         # After a restart, the queue holds the whole log since the snapshot.
         bytes_max = limits.log_retention_bytes * limits.compute_log_scale(state.snapshot_bytes)
+        # A pipelining leader can decide slots after a reconfiguration, and only some nodes learn of them before they
+        # leave the epoch. If those nodes applied them, the members would start the next epoch with different states,
+        # and a write could be acknowledged that the others never see [rule 32].
         while self.command_count and state.reconfiguration is None:
             budget = self.remaining_budget
             is_over_limit = self.size_bytes > bytes_max
@@ -130,6 +133,9 @@ class ApplyQueue:
             slot, commands = self._remainder
         count, cost = self._fit_prefix(commands, max_cost, may_exceed_budget)
         if self._callbacks:
+            # End the batch where the next callback is due. A snapshot, for example, is paired with the engine state
+            # from the time of its request. If it also included later commands, an EPaxos node that restarted from it
+            # would execute them a second time.
             count = min(count, self._callbacks[0][0] - self._dequeued_count)
         if count == len(commands):
             self._remainder = None

@@ -88,6 +88,8 @@ class DivergenceDetector:
         if self._checkpoint:
             self._hash_chunk()
         elif has_changed:
+            # An idle digest is labeled with the set of executed commands when it is finished. If hashing continued, the
+            # digest of the old state would get the label of the new one, and correct EPaxos replicas would disagree.
             self._builder = None
             return self._poll_checkpoint_timer(now_ms)
         elif self._hashed_idle_slot != applied and now_ms - self._idle_since_ms >= IDLE_THRESHOLD_MS:
@@ -97,6 +99,8 @@ class DivergenceDetector:
 
     def detect_mismatch(self, peer: ProgressReport) -> bool:
         """Return whether a peer reports a different digest for the same commands. Each pair is compared once."""
+        # Correct replicas have different digests whenever one is ahead, and with EPaxos even at the same slot, which
+        # only counts the commands. Comparing those would let a majority fence a node that is merely lagging.
         is_comparable = self.digest and (peer.slot, peer.executed_set_hash) == (self.slot, self.executed_set_hash)
         if not is_comparable or peer.sender in self._peer_digests:
             return False
@@ -147,4 +151,5 @@ class DivergenceDetector:
         self._builder = None
         self._checkpoint = ""
         self._checkpoint_due_ms = None
+        # These digests cover earlier commands. Against the new digest, they would look like a majority that disagrees.
         self._peer_digests.clear()

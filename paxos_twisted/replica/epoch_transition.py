@@ -45,6 +45,10 @@ def switch_epoch(
     """
     base = driver.snapshots.base_slot
     start_slot = driver.state.applied
+    # The transition record deletes the old log, so a restart has only the stored snapshot and the record's commands.
+    # Suppose that the snapshot is for slot 100, and that the log tail has evicted the slots up to 150. A record with
+    # the remaining commands would lose slots 101 to 150, so the caller must write a full snapshot instead. The same
+    # holds if the stored snapshot is unreadable or is being replaced.
     if base is None or base >= start_slot:
         return None
     if (runs := driver.tail.get_runs_after(base)) is None:
@@ -114,6 +118,9 @@ def start_epoch(driver: Driver, previous_metadata: NodeMetadata, leader: NodeId,
         for node, _ in join_guard.metadata.initial_members:
             if node not in initial_quorum:
                 driver.engine.on_link(node, LinkState.REFUSED)
+    # The designated leader skips phase 1, which is safe only once. If it were designated again after a restart, it
+    # could have forgotten a proposal that its followers voted for, and propose another value in the same slot and
+    # round. This is why the designation is passed in memory and never read from the new log [rule 33].
     if leader != NO_NODE:
         driver.engine.set_initial_leader(leader)
     driver.on_tick(now_ms)

@@ -2,6 +2,10 @@
 
 By default, Twisted logs an exception and closes only the affected connection or looping call. That is unsafe here:
 after an exception the engine's state is undefined, and it must not be called again.
+
+Suppose that the driver fails after it has taken a vote from the engine, but before it has submitted the record to the
+disk. The engine believes that the vote is being written. If the node kept running, it would acknowledge a retransmitted
+Accept with a vote that no restart can recover.
 """
 
 from collections.abc import Callable, Sequence

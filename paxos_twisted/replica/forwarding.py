@@ -127,7 +127,9 @@ class Forwarder:
         for command in commands:
             request = command.client, command.seq
             if self._requests.get(request, run) is not run:
-                self._finish(request, "unknown")  # The client has given up on the earlier attempt.
+                # The client has given up on the earlier attempt. If that attempt were still tracked, its late rejection
+                # would tell the client that the command was not applied, while the leader may be deciding this one.
+                self._finish(request, "unknown")
             self._requests[request] = run
             run.requests[request] = None
 
@@ -200,6 +202,8 @@ class Forwarder:
 
     def _start_run(self, user_id: int) -> _PendingRun:
         self._send_run()
+        # The IDs start at a random value. If they started at 1 after each restart, a late rejection for the previous
+        # process could match a new run, and its clients would be told that an applied command had failed.
         self._last_run_id = (self._last_run_id or int(self._make_nonce(), 16) << 30) + 1
         run = _PendingRun(self._last_run_id, user_id, self._now_ms)
         self._runs[run.run_id] = run
@@ -218,6 +222,9 @@ class Forwarder:
         self._unsent_count = 0
 
     def _abandon(self, run: _PendingRun, cause: str) -> None:
+        # Suppose that the leader has received the run, and that the link fails before this node sees the decision. The
+        # command takes effect all the same. A client that was told of a failure could send it again as a new request,
+        # and it would be applied twice. A retry with the same `seq` is deduplicated [rule 14].
         text = f"node {self._node} {cause} after forwarding the request; retry it with the same seq"
         for client, seq in list(run.requests):
             self._finish((client, seq), "unknown")
@@ -271,7 +278,9 @@ class ForwardReceiver:
     def on_run(self, run: ForwardedRun) -> None:
         """Queue a run for admission, or reject it if its sender has too many queued."""
         key = run.sender, run.run_id
-        if key in self._recent or key in self._queued:  # One copy must not be rejected if another is proposed.
+        # The network may duplicate a run. If one copy were proposed and the other rejected, for example because the
+        # queue has filled up in between, the follower would report a failure for a command that takes effect.
+        if key in self._recent or key in self._queued:
             return
         self._recent[key] = None
         if len(self._recent) > RECENT_RUNS_MAX:
@@ -286,7 +295,9 @@ class ForwardReceiver:
     def on_admitted(self, run: ForwardedRun, *, is_serving: bool) -> None:
         """Propose an admitted run, and report the commands that cannot be proposed to its sender."""
         key = run.sender, run.run_id
-        if key not in self._queued:  # It arrived in an earlier epoch, and its clients may know that it was not applied.
+        # A run that is not listed arrived in an earlier epoch. When that epoch ended, the follower may have told its
+        # clients that their commands were not applied. Proposing the run now would make that reply false.
+        if key not in self._queued:
             return
         self._queued.remove(key)
         self._queued_cost[run.sender] -= run.cost
@@ -294,10 +305,13 @@ class ForwardReceiver:
             self._reject(run, UNAVAILABLE, f"the request was forwarded to node {self._node}, which no longer leads")
             return
         try:
+            # A command that cannot be decoded must not reach the log. Once decided, it would stop every node.
             commands = self._decode(run)
         except (ValueError, msgspec.DecodeError, RecursionError) as error:
             self._reject(run, UNAVAILABLE, f"node {self._node} cannot accept the forwarded request: {error}")
             return
+        # A retry that is dropped here gets its reply when the follower applies the first copy. That works only if the
+        # follower has checked that it has yet to do so. Otherwise the client would wait for a slot that has passed.
         body, remaining = (
             self._retries.filter(run.body, commands, should_reply=False) if run.is_filtered else (run.body, commands)
         )

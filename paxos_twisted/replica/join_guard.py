@@ -1,5 +1,10 @@
 """The join protocol, which keeps a node that has lost durable state out of consensus [rule 53].
 
+Paxos assumes that a node never forgets a promise or a vote. Suppose that nodes 1 and 2 of three decide a write while
+node 3 is cut off, and that node 2 then returns with an empty disk or an old copy of its data directory. Nodes 2 and 3
+form a quorum that knows nothing of the write, and can decide another command in its slot. Node 2 cannot notice what it
+has lost, so its peers keep a record of its history and check it whenever they connect.
+
 A node is in one of three states::
 
     JOINING   The node is new, or its data directory is a copy. It waits until all peers confirm that it
@@ -182,6 +187,9 @@ class JoinGuard:
         if not (
             metadata.is_member and self.state is JoinState.JOINING and (metadata.file_id == file_id or not file_id)
         ):
+            # A member also waits here if its file ID has changed. Its data directory is then a copy, and the original
+            # may have voted since the copy was made. Joining at once would let the copy form a quorum with a peer that
+            # never saw those votes.
             self._advance()
         elif is_epoch_transition:
             self.state = JoinState.MEMBER
@@ -220,6 +228,8 @@ class JoinGuard:
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
         """Send `message` to the receivers that have completed the join handshake."""
+        # An open connection is not enough, because the peer may have lost its disk. It would answer a Prepare with a
+        # promise that omits its earlier votes, and this node could then overwrite a decided value.
         if not self._all_established:
             established = self._receiver_cache.get(receivers)
             if established is None:
@@ -258,12 +268,16 @@ class JoinGuard:
         """Process a peer's join handshake, ignoring duplicates and reordered messages."""
         peer = self._peers[handshake.sender]
         process_nonce, seq = peer.last_received_id
+        # A delayed handshake can show an older history than this node has recorded since. It would look like a loss of
+        # state, and a healthy peer would be fenced.
         if handshake.process_nonce == process_nonce and handshake.seq <= seq:
             return
         peer.last_received_id = handshake.process_nonce, handshake.seq
         previous, peer.last_received = peer.last_received, handshake
         if handshake.recipient_nonce not in ("", self.process_nonce):
-            # The peer is replying to an earlier process of this node.
+            # The peer is replying to an earlier process of this node. Suppose that an operator started that process on
+            # the wrong data directory, and this one on the right directory. Obeying the late rejection would fence the
+            # right directory permanently.
             peer.last_sent = None
             handshake = msgspec.structs.replace(handshake, rejection_reason="")
         if self.state is not JoinState.FENCED:
@@ -281,7 +295,9 @@ class JoinGuard:
         record = self.peer_records.get(node)
         peer = self._peers[node]
         if record is None or record.incarnation_id != peer.accepted_incarnation or not peer.last_received_id[0]:
-            return  # A handshake that reports less progress may still be in flight.
+            # A handshake that reports less progress may still be in flight. If the record were raised now, that
+            # handshake would look like a loss of records, and a healthy peer would be fenced.
+            return
         if last_record > record.last_record_no:
             self.peer_records[node] = msgspec.structs.replace(record, last_record_no=last_record)
             self._has_unsaved_progress = True
@@ -369,6 +385,8 @@ class JoinGuard:
         elif not handshake.is_member and handshake.storage_id != dict(metadata.initial_members).get(
             node, handshake.storage_id
         ):
+            # The peer's disk was replaced. If it were accepted under its old ID, it would report no vote for the slots
+            # that it helped to decide.
             peer.problem = (
                 f"node {node} has a different data directory than before; its promises are lost, so it "
                 "cannot participate under its old ID"
@@ -377,12 +395,19 @@ class JoinGuard:
         elif not (handshake.is_member or metadata.is_member) and extract_backup_digest(
             handshake.storage_id
         ) != extract_backup_digest(self.storage_id):
+            # The nodes would agree on every command, but apply them to different states and return different results.
             peer.problem = f"node {node} has a different initial state; restore the same backup on all nodes"
         elif handshake.initial_members and not self._matches_initial_members(handshake.initial_members):
+            # The peer belongs to another history, in which the same slots hold other commands. Its votes and decisions
+            # would be mixed into this cluster's log.
             peer.problem = f"node {node} bootstrapped a cluster with the same name but different data directories"
         elif lost_state and handshake.recipient_nonce != self.process_nonce:
-            peer.accepted_incarnation = ""  # The handshake may predate this process, so wait for a fresh reply.
+            # The handshake may predate this process, and so be older than the record that it seems to contradict.
+            # Rejecting it could fence a peer that has lost nothing, so wait for a reply to this process.
+            peer.accepted_incarnation = ""
         elif lost_state:
+            # The peer has been rolled back, as by a restored disk image. Refusing it here is not enough, because it
+            # could still form a quorum with a node that has not seen its lost votes. It must fence itself.
             peer.problem = f"node {node} has a stale data directory: {lost_state}, so it may have lost promises"
             peer.fence_reason = peer.problem
         elif not handshake.is_participating:
@@ -417,6 +442,9 @@ class JoinGuard:
                 self._writes.piggyback(self._with_peer_records(self.metadata))
                 self._has_unsaved_progress = True  # Ensures a write even if there is none to piggyback on.
             else:
+                # The peer is not established until this write is durable. Otherwise, this node could count the peer's
+                # votes, lose the record in a power failure, and then accept a copy of the peer's data directory from
+                # before this incarnation, which lacks those votes.
                 peer.recorded_version = self._save(self.metadata)
         peer.accepted_incarnation = handshake.incarnation_id
         self.on_progress(handshake.sender, handshake.last_record_no)
@@ -479,6 +507,8 @@ class JoinGuard:
             if peer.last_received is not None and not peer.problem
         }
         if not metadata.initial_members:
+            # A majority is not enough. Suppose that nodes 1 and 2 lose their disks while node 3 is down. They look like
+            # new nodes, and would start an empty cluster that reuses the slots of the acknowledged writes.
             if len(handshakes) == len(self._peers) and (
                 extract_backup_digest(self.storage_id) or not self._bootstrap_blocker()
             ):
@@ -490,17 +520,25 @@ class JoinGuard:
                 )
                 self._save(updated)
             return
+        # A confirmation must name the same initial members. Suppose that node 2 loses its disk during the bootstrap, so
+        # that node 1 lists the old disk and node 3 the new one. If each went ahead with its own list, node 1 could
+        # decide a slot with the old disk, and node 3 could decide it again with the new one. A new node cannot vouch
+        # for an existing member, because it has no record of that member's history and would accept any copy.
         confirmations = [
             handshake
             for node, handshake in handshakes.items()
             if self._is_accepted_by(self._peers[node])
             and handshake.initial_members == metadata.initial_members
-            and (handshake.is_member or not metadata.is_member)  # A new node cannot vouch for an existing member.
+            and (handshake.is_member or not metadata.is_member)
         ]
+        # A copy needs every peer. Suppose that its original decided a write with node 1 while node 3 was cut off.
+        # Node 3 sees nothing wrong with the copy, and if its confirmation were enough, the two would form a quorum
+        # without that write. Only node 1 can tell. A node that has never participated has no votes to lose.
         is_confirmed = len(confirmations) == len(self._peers) or (
             # If there is a member, all nodes have persisted the same initial membership.
             self._has_never_participated() and any(handshake.is_member for handshake in confirmations)
         )
+        # The list must be durable, or a power failure would let this node bootstrap again with different disks.
         if self._durable_metadata.initial_members and is_confirmed:
             self._join()
             self._on_event(Joined())
@@ -517,6 +555,8 @@ class JoinGuard:
         self.is_participating = True
         metadata = msgspec.structs.replace(self.metadata, is_member=True, file_id=self.file_id)
         self._on_joined(metadata.cluster_incarnation)
+        # Suppose that the disk is rolled back in place, and that this node then writes enough new records to regain its
+        # old length before it reaches a peer. Only the length at this start still shows that votes were lost.
         incarnation = format_incarnation_id(self._make_nonce(), self._writes.durable_record_no)
         self._incarnation_version = self._save(_append_incarnation(metadata, incarnation))
 
@@ -524,6 +564,8 @@ class JoinGuard:
         """Persist the fenced state, and stop the process if it has already participated."""
         self.state = JoinState.FENCED
         self.is_participating = False
+        # The peer that detected the loss may be the only one that can. If a restart cleared the fence while that peer
+        # is down, this node would form a quorum with a peer that has not seen its lost votes.
         self._save(msgspec.structs.replace(self.metadata, fence_reason=reason, is_diverged=is_diverged))
         self._on_event(NodeFenced(self.describe_problem()))
         self._advance()
@@ -563,6 +605,8 @@ class JoinGuard:
         is_fenced = self.state is JoinState.FENCED
         # After a long wait, keep requesting replies in case a peer's rejection of this node was lost.
         is_join_overdue = self.state is JoinState.JOINING and bool(self._logged_problem)
+        # The handshake reports only durable history, because the peer will hold this node to it. If it included a
+        # record or an incarnation that a power failure then erased, the peer would fence this node for losing it.
         message = JoinHandshake(
             sender=self._node,
             storage_id=self.storage_id,

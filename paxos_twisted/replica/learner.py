@@ -210,6 +210,8 @@ class Learner:
         while (segment := (yield from self._fetch_next_segment())) is not None:
             runs = [run for _, run in segment.runs]
             if runs and (mismatch := (yield Compute(partial(_replay_runs, state, runs)))):
+                # The commands had other effects here than on the source, as with different application code. If the
+                # learner carried on, it would be promoted with a wrong state and serve it to clients.
                 yield from self.discard_state(mismatch)
                 return None
             if self._staged is not None and not all(map(self._staged.add, runs)):
@@ -217,6 +219,8 @@ class Learner:
             self._position = segment.end_position
             self.status = LearnerStatus(state.applied, segment.is_complete)
             if (command := state.reconfiguration) is not None:
+                # A learner that was promoted without support for the next epoch's versions would apply that epoch's
+                # commands by other rules than its peers, and would return different results for the same log.
                 if not self._config.supports(command.format):
                     yield from self.discard_state(f"the cluster {describe_incompatibility(command.format)}")
                     return None

@@ -134,7 +134,8 @@ class LogTail:
 
     def close_epoch(self, last_slot: Slot, next_start_slot: Slot) -> tuple[ClosedLog, ...]:
         """Return the closed logs that the next epoch's tail inherits, ending this one at `last_slot`."""
-        # Later runs were never applied.
+        # Later runs were decided after the reconfiguration and never applied. An archive that included them would
+        # contain commands that never took effect in this epoch [rule 32].
         runs = self._runs[: bisect_right(self._runs, last_slot, key=lambda timed_run: timed_run[1].slot)]
         closed_logs = [*self.closed_logs, ClosedLog(self.log_id, self._base_slot, runs, self._bytes, next_start_slot)]
         while len(closed_logs) > 1 and sum(closed_log.size for closed_log in closed_logs) > TAIL_BYTES_MAX:
@@ -160,8 +161,12 @@ class LogTail:
                     next_position=(next_log_id, closed_log.next_start_slot) if is_complete else None,
                 )
         is_epoch_start = log_id == self._make_log_id("") and slot == self._base_slot and not self._reset_count
+        # A reader whose position was evicted would silently skip the commands in between. A position from another log
+        # is no better. Two EPaxos nodes execute commands in different orders, so a learner that continued from one
+        # node's slot 100 in the other's log would miss some commands and apply others twice.
         if slot < self._base_slot or not (log_id == self.log_id or is_epoch_start):
             return None
+        # Only applied runs are served. A run that is merely decided may follow a reconfiguration and be discarded.
         runs, is_complete = _slice_page(self._runs, slot, self._state.applied)
         if learner != NO_NODE and is_complete:
             self.learners.track(learner, slot)

@@ -251,6 +251,8 @@ class Reconfigurator:
 
     def on_response(self, request: Request | FinishTurn, response: object = None) -> None:
         """Accept a request's response or `RequestError`. Responses to a canceled poll are ignored."""
+        # A transition can replace a poll whose request is still in flight. Its late response must not resume the
+        # transition, which could then start the next epoch before the transition record is durable.
         if request is self._awaited:
             self._awaited = None
             self._response = response
@@ -346,6 +348,9 @@ class Reconfigurator:
 
     def _select_admissions(self, sources: Sequence[PeerReport], removal: EpochInfo | None) -> list[PeerReport]:
         """Return the sources whose epoch lists this data directory, and is not superseded by the epoch `removal`."""
+        # The node ID alone is not enough. Suppose that node 2 has voted in the source's epoch, and then returns with an
+        # empty disk. If it entered that epoch with a peer's state, it would act as node 2 without those votes, and
+        # could help to overwrite a decided value [rule 37].
         return [
             source
             for source in sources
@@ -390,7 +395,11 @@ class Reconfigurator:
             report
             for report in reports
             if report.epoch.number > after_epoch
+            # A diverged node's state is known to be wrong, and this node would replace its own with it.
             and not (report.is_diverged or report.is_obsolete)
+            # Suppose that this node's cluster was recovered by force, and that nodes of the old cluster come back in a
+            # higher epoch that still lists this node. Following them would replace its state with theirs, and discard
+            # the writes that were acknowledged since the recovery [rule 36].
             and not "" < report.epoch.incarnation < join_guard.metadata.inherited_incarnation
             and (
                 not self._has_joined
@@ -403,6 +412,9 @@ class Reconfigurator:
     def _advance_learner(self, state: ReplicatedState) -> Procedure:
         if (epoch_end := (yield from self.learner.catch_up(self._peers))) is not None:
             epoch, staged = epoch_end
+            # Having the state does not make a learner a member. If it voted under an ID that the reconfiguration gave
+            # to another data directory, two nodes would count as one voter, and each could complete a quorum for a
+            # different value [rule 37].
             if epoch.admits(self._driver.join_guard.storage_id):
                 yield from self._transition_as_learner(epoch, state, staged)
             else:
@@ -436,6 +448,8 @@ class Reconfigurator:
         driver = self._driver
         state = self._driver.state
         yield from self._require_support(command.format, command.application_version)
+        # The old engine must get no further input. A vote that it wrote after the transition record would be read back
+        # as a vote in the new epoch, where phase 1 could revive a command that this epoch discarded [rule 33].
         yield SuspendDriver()
         yield FinishTurn()
         last_slot = state.applied
@@ -487,6 +501,8 @@ class Reconfigurator:
         yield ReplaceLog(metadata, lambda: state)
 
     def _require_support(self, format_version: int, application_version: ApplicationVersion | None) -> Procedure:
+        # A node that continued with its old code would apply the next epoch's commands by other rules than its peers,
+        # and would return different results for the same log [rule 32].
         if not self._config.supports(format_version):
             yield StopForUpgrade(format_version, describe_incompatibility(format_version))
         if problem := self._driver.state.installed_versions.describe_incompatibility(application_version):
@@ -508,18 +524,29 @@ class Reconfigurator:
             epoch.number, epoch.members, node, join_guard.storage_id, previous, join_guard.file_id
         )
         successor_id = node if epoch.leader == NO_NODE else epoch.leader
+        # A redirect tells the waiting clients that their commands were not applied. Only a node that has applied the
+        # whole log knows that. Suppose that this node proposed a command and was cut off, and that the others applied
+        # it before they changed the membership. Its client must be told that the outcome is unknown [rule 36].
         successor = next((member for member in epoch.members if member.node == successor_id and epoch.is_applied), None)
         yield LeaveEpoch(epoch, bool(metadata.fence_reason), successor)
         self.learner.release_state()
         return join_guard.prepare_next_epoch(msgspec.structs.replace(metadata, application_version=application_version))
 
     def _start_when_durable(self, metadata: NodeMetadata, learner_state: ReplicatedState | None) -> Procedure:
+        # Suppose that the new epoch's first leader started at once, proposed a command, and lost power before this
+        # write. It would restart in the old epoch, where it could apply the reconfiguration again and skip phase 1 a
+        # second time. Unless a peer noticed the rollback and fenced it, it could then propose a different command in
+        # the same slot and round [rule 34].
         yield WriteTransition(self._driver.writes.last_write_no)
         yield StartEpoch(metadata, learner_state)
 
 
 def may_be_outdated(driver: Driver, page: TailPage | None) -> bool:
-    """Return whether a node must refuse `FetchLog`, because other nodes may have entries after `page`."""
+    """Return whether a node must refuse `FetchLog`, because other nodes may have entries after `page`.
+
+    A node that is cut off would otherwise present the end of its own log as the end of the cluster's. A learner or an
+    archiver would keep polling it, and believe that it is caught up while it misses acknowledged writes.
+    """
     return bool(driver.not_ready_reason) and driver.state.reconfiguration is None and (page is None or page.is_complete)
 
 
@@ -532,6 +559,8 @@ def _has_same_history(epoch: EpochInfo, metadata: NodeMetadata) -> bool:
 def _read_initial_state(epoch: int, download: SnapshotDownload) -> InitialState:
     check_epoch(download, epoch)
     if download.slot == NO_SLOT:
+        # Every epoch after the first starts with a state, so this source has none to give. Entering the epoch with its
+        # empty state would replace this node's log, and discard the acknowledged writes in it [rule 34].
         raise RequestError("it has lost its snapshot")
     chunks = list(download.chunks)
     return InitialState(

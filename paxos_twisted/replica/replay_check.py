@@ -63,9 +63,13 @@ class ReplayVerifier:
         if expected is None:
             return
         self._expected = None
+        # The checksum covers the commands after one particular snapshot. If the node crashed after storing a newer
+        # snapshot or epoch, the replay covers other commands, and a comparison would stop a correct node.
         if (expected.epoch, expected.snapshot) != (state.epoch, state.checksum_base.snapshot):
             return
         if self._partial_order_engine is not None and expected.executed:
+            # After a restart, EPaxos may execute independent commands in another order. Its first commands would then
+            # not be the ones that the checksum covers, and a correct replay would fail the comparison.
             self._partial_order_engine.execute_only(expected.executed)
         if state.applied <= expected.slot <= self._engine.adu:  # Otherwise, records have been lost to corruption.
             self._is_comparing = True
@@ -127,6 +131,8 @@ class ChecksumRecorder:
         mark = self._applied
         base = self._state.checksum_base
         if mark is not None and mark.slot > self._engine.recorded_adu:
+            # A restart replays only up to `recorded_adu`. It would skip a checksum for a later slot, and so would serve
+            # a wrong replay that the previous checksum could have detected.
             mark = self._written
         if mark is None or (mark is self._written and base is self._written_base):
             self._current_at_ms = self._now_ms

@@ -84,6 +84,9 @@ class RequestHandler:
             seq = command.seq
             reply: Reply
             if returned.proposed:
+                # Suppose that one follower voted for the command before this node stepped down. The next leader can
+                # find that vote and decide it. A client that was told of a failure could send the command again as a
+                # new request, and it would be applied twice. A retry with the same `seq` is deduplicated [rule 21].
                 reply = OutcomeUnknown(
                     client, seq, f"node {status.node} no longer {verb}; retry the request with the same seq"
                 )

@@ -74,7 +74,10 @@ class SnapshotStore:
 
     @property
     def is_state_lost(self) -> bool:
-        """Whether the state lacks the contents of a lost snapshot, so that it must not be copied."""
+        """Whether the state lacks the contents of a lost snapshot, so that it must not be copied.
+
+        A lagging peer would otherwise exchange its own state for this one, which lacks acknowledged writes.
+        """
         return self.lost_slot is not None and self._state.applied < self.lost_slot
 
     def on_tick(self, now_ms: int, catch_up_bytes: int) -> None:
@@ -307,6 +310,8 @@ class SnapshotWriter:
         if self._metrics is not None:
             self._metrics.on_snapshot(self._clock() - started_at)
         self._store.on_durable(snapshot)
+        # This lets the engine compact its log. If the records were deleted before the snapshot is durable, a crash
+        # would leave the disk with neither the new snapshot nor the commands since the old one [rule 28].
         self._engine.on_snapshot(snapshot.slot)
 
 
@@ -385,7 +390,9 @@ class SnapshotSender:
 class SnapshotReceiver:
     """Downloader and installer of a peer's snapshot. `is_reachable` returns whether a peer can receive messages.
 
-    See rule 30.
+    The state is replaced only once the whole snapshot is verified and durable. If chunks took effect as they arrived, a
+    failed transfer would leave a mixture of two states. Installation also compacts the log, and if that reached the
+    disk before the snapshot, a crash would leave neither [rule 30].
     """
 
     def __init__(
@@ -499,14 +506,23 @@ class SnapshotReceiver:
         if offer.slot <= self._engine.adu:
             return
         try:
+            # A damaged chunk can still be decodable. Without the digest, this node would install a wrong state and
+            # serve it to clients.
             loader.verify(offer.digest)
         except SnapshotError:
             return  # The snapshot is corrupt. Catch-up will trigger another offer.
         if self._partial_order_engine is not None:
             if not self._partial_order_engine.accepts_snapshot(loader.engine_state):
-                return  # It lacks locally executed commands. A later snapshot will include them.
+                # EPaxos replicas execute commands in different orders, so a snapshot with more commands can still lack
+                # one that this node has executed and acknowledged. Installing it would undo that command here. A later
+                # snapshot will include it [rule 77].
+                return
+            # If execution continued during the write, the check above could be false by the time that it is durable.
+            # The disk would then hold a snapshot that this node cannot adopt, in place of its own.
             self._partial_order_engine.begin_install()
         snapshot = SnapshotCompleteRecord(offer.slot, offer.chunk_count, offer.digest)
+        # The disk is about to replace the snapshot from which the state derives. An epoch transition record that still
+        # built on the old snapshot could not be replayed after a restart.
         self._store.base_slot = None
         self._committed = snapshot, self._store.commit(snapshot)
         self._writes.call_when_durable(self._on_commit_durable)
@@ -525,6 +541,9 @@ class SnapshotReceiver:
         self._store.is_requested = not is_retained
         if is_retained:  # Otherwise, it is older than an unreadable one, which a local snapshot will replace.
             self._store.on_durable(snapshot)
+        # The engine keeps deciding while the snapshot is written. Suppose that the snapshot is for slot 100, and that
+        # the engine has delivered slot 120 by now. It will not deliver slots 101 to 120 again, so installing the
+        # snapshot would remove their writes from this node's state [rule 30].
         is_ahead = snapshot.slot > self._engine.adu
         if is_ahead:
             self._state.install_from(loader)
@@ -600,12 +619,18 @@ class SnapshotManager:
             store.catch_up_throttle.on_congested(now_ms)
         store.on_tick(now_ms, self._engine.catch_up_bytes_sent)
         writer.is_low_on_space = is_low_on_space and not is_disk_full
+        # A snapshot makes the state permanent, because the log before it is compacted. Suppose that changed application
+        # code has replayed the log with wrong results. If that state were stored before the replay is verified, going
+        # back to the previous code would no longer repair it.
         if may_store and not is_disk_full:
             if writer.is_in_progress:
                 writer.advance()
             elif writer.is_due() and not receiver.is_active and store.has_free_space(writer.next_snapshot_bytes):
                 writer.is_starting = True
                 engine = self._partial_order_engine
+                # EPaxos counts a command as executed once it has delivered it, but the command may still be in the
+                # apply queue. A snapshot that began now would list it as executed and lack its effect, so a node that
+                # loaded the snapshot would never apply it.
                 engine_state = b"" if engine is None else engine.snapshot_state()
                 self._apply_queue.call_when_applied(lambda: self._begin(engine_state))
         receiver.on_tick(now_ms)
@@ -613,7 +638,9 @@ class SnapshotManager:
 
     def _begin(self, engine_state: bytes) -> None:
         self.writer.is_starting = False
-        if not self.receiver.is_active and self._state.applied >= self._store.min_slot:  # A download may intervene.
+        # A download may have started while the queued commands were applied. The disk stages one snapshot at a time, so
+        # the first chunk of a local one would discard the chunks that the download is about to commit.
+        if not self.receiver.is_active and self._state.applied >= self._store.min_slot:
             self.writer.begin(engine_state)
 
     def on_message(self, message: SnapshotMessage) -> None:
@@ -638,6 +665,7 @@ class SnapshotManager:
         self.writer.log_bytes = 0
         if not self.receiver.install():
             return False
+        # The snapshot includes the queued commands, which would otherwise be applied a second time.
         self._apply_queue.clear()
         self.writer.is_starting = False
         return True

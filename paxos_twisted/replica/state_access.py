@@ -48,15 +48,22 @@ _ALL: Final = frozenset(Outlet)
 _WITHOUT_ENGINE: Final = frozenset({Outlet.METRICS, Outlet.DIGEST, Outlet.LOG, Outlet.PEER_SNAPSHOT})
 
 PERMITTED_OUTLETS: Final[Mapping[StateStatus, frozenset[Outlet]]] = {
+    # The state is known to be wrong. A copy would spread the error, but the digest helps to diagnose it.
     StateStatus.DIVERGED: frozenset({Outlet.DIGEST}),
+    # Changed application code may have replayed the log with other results than the clients were given. A read would
+    # contradict those results, and a stored snapshot would make the difference permanent.
     StateStatus.UNVERIFIED: frozenset(),
+    # The snapshot was unreadable, so a read or a copy would lack the acknowledged writes that it held.
     StateStatus.LOST: frozenset(),
-    # Members may depend on these nodes to enter the next epoch [rule 38].
+    # Members may depend on these nodes to enter the next epoch. Suppose that a change removes the only nodes that have
+    # applied it. If they refused to send their state, the new members could never start [rule 38].
     StateStatus.UNREPLAYED: _WITHOUT_ENGINE,
     StateStatus.EMPTY: _WITHOUT_ENGINE,
     StateStatus.DETACHED: _WITHOUT_ENGINE | {Outlet.STALE_BACKUP},
     # A copy would break the tie arbitrarily, and not serving would let one wrong node stop a correct one.
     StateStatus.DISPUTED: _ALL - {Outlet.PEER_SNAPSHOT, Outlet.BACKUP, Outlet.STALE_BACKUP},
+    # The data directory may hold decided commands that the state lacks. An operator who took a backup now and then
+    # deleted the directory could destroy their last copy.
     StateStatus.INCOMPLETE: _ALL - {Outlet.STALE_BACKUP},
     StateStatus.VERIFIED: _ALL,
 }

@@ -33,6 +33,10 @@ class WriteBarrier:
 
     It holds back each message that reveals a promise or vote until the corresponding write is durable.
 
+    Suppose that a follower sent its Learn first. The leader could count the vote and acknowledge the command, and a
+    power failure could then erase the vote. That follower and the third of three nodes would form a quorum that knows
+    nothing of the command, and could decide another one in its slot [rule 49].
+
     Args:
         disk: The storage to write to.
         last_record: Sequence number of the last record in the log.
@@ -77,6 +81,8 @@ class WriteBarrier:
         The record may replace a previously piggybacked one.
         """
         if self._node_records:
+            # The queue may hold an older version of this record. A piggybacked record is written first, so the older
+            # version would overwrite it.
             self._node_records.append(record)
         else:
             self._piggybacked = record
@@ -115,6 +121,8 @@ class WriteBarrier:
         self.durable_write_no = max(self.durable_write_no, write_no)
         previous = self.durable_engine_write_no
         while self._queue and self._queue[0][0] <= write_no:
+            # `durable_record_no` advances here and not in `submit`, because peers remember it. A node that reported a
+            # record and then lost it in a power failure would look like a stale copy, and would be fenced.
             _, engine_write_no, self.durable_record_no, size = self._queue.popleft()
             self.queued_bytes -= size
             self.durable_engine_write_no = max(self.durable_engine_write_no, engine_write_no)

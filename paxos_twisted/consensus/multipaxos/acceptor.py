@@ -1,4 +1,7 @@
-"""The acceptor: promises rounds and votes for values [Paxos Made Simple, 2.2; Lab: acceptor]."""
+"""The acceptor: promises rounds and votes for values [Paxos Made Simple, 2.2; Lab: acceptor].
+
+The examples in the comments have three nodes, so any two are a quorum. A and B are different values for one slot.
+"""
 
 from paxos_twisted.common.types import NO_ROUND, NodeId, Round, Slot
 from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, Prepare, Promise, Vote
@@ -31,10 +34,19 @@ class Acceptor:
             The promise, or None if the round is not higher than `rnd` or a vote in that range is corrupt.
         """
         if prepare.crnd <= self.rnd:
+            # Suppose that this node has promised round 7, whose leader found no votes and proposes B. If a delayed
+            # Prepare lowered `rnd` to 5, this node could vote for A in round 5 and then for B in round 7. With the
+            # votes of the two leaders, both values would be decided.
             return None
         if self.corrupt_slots.overlaps(prepare.slot, self.corrupt_slots.last + 1):
+            # Suppose that A was decided with the votes of this node and node 2, and that this node can no longer read
+            # its vote. If it promised anyway, node 3 would have a quorum in which no vote for A appears, and could
+            # decide B. Abstaining makes node 3 wait for node 2, which still has its vote [rule 52].
             return None
         self.rnd = prepare.crnd
+        # Votes for slots that this node knows to be decided are included. The candidate may have missed the decision,
+        # and would take a slot without votes to be free for a new value. Compacted votes cannot be included, so `first`
+        # tells the candidate where the report begins.
         votes = tuple(self.votes.slice(prepare.slot, self.votes.stop)) if prepare.slot < self.votes.stop else ()
         return Promise(prepare.sender, self.node, self.rnd, votes, self.first)
 
@@ -45,6 +57,9 @@ class Acceptor:
             The vote, or None if the round is lower than `rnd` or all of the slots are compacted.
         """
         if accept.rnd < self.rnd:
+            # Suppose that this node has promised round 7 and reported no vote, so the leader of round 7 is free to
+            # propose B. A late vote for A in round 5 could complete a quorum for A that this leader never hears of. It
+            # would go on to decide B, and a write that was acknowledged as A would be lost.
             return None
         stop = accept.slot + accept.count
         if accept.slot < self.first:
@@ -52,6 +67,10 @@ class Acceptor:
                 return None
             accept = accept.split(self.first)[1]
         assert accept.rnd >= self.rnd
+        # A node can receive an Accept without the Prepare of its round. Suppose that node 3 misses the Prepare of
+        # round 7, but decides B in that round together with node 2. If its `rnd` stayed at 5, a delayed Accept from
+        # round 5 would replace that vote with one for A. A later leader that hears from nodes 1 and 3 would find only
+        # A, and would overwrite B.
         self.rnd = accept.rnd
         existing = self.votes.get(accept.slot)
         if existing is None or existing.vrnd != accept.rnd or existing.count != accept.count:

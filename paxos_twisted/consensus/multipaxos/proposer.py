@@ -1,4 +1,7 @@
-"""The proposer, which runs phase 1 once per round and phase 2 for each run [Paxos Made Simple, 2.2, 3]."""
+"""The proposer, which runs phase 1 once per round and phase 2 for each run [Paxos Made Simple, 2.2, 3].
+
+The examples in the comments have three nodes, so any two are a quorum. A and B are different values for one slot.
+"""
 
 from collections import deque
 
@@ -66,6 +69,10 @@ class Proposer:
 
     def increase_crnd(self, above: Round = NO_ROUND) -> None:
         """Advance to this node's lowest round that exceeds both `crnd` and `above` [rule 1]."""
+        # A round must never be used twice, so after a restart the engine passes its stored promise in `above`. Suppose
+        # that this node proposed A in round 7, crashed, and used round 7 again. Delayed promises from before the crash
+        # do not mention A, so it could propose B in the same slot and round. Learners count votes by round, and would
+        # add the votes for A to those for B [rule 2].
         steps = max((max(above, self.crnd) - self.node) // self.stride + 1, 1)
         self.crnd = self.node + steps * self.stride
         self.reset_phase1()
@@ -78,7 +85,9 @@ class Proposer:
     def skip_phase1(self) -> None:
         """Enter phase 2 directly, in a round lower than any that `increase_crnd` produces.
 
-        This is safe if no other node does the same, because there can then be no votes in a lower round.
+        This is safe if no other node does the same, because there can then be no votes in a lower round. If nodes 1
+        and 2 both skipped phase 1, node 1 could decide A in round 1. Node 2 would never ask for that vote, and would
+        decide B in round 2 [rule 33].
         """
         assert self.crnd == self.node
         self._start_phase2([])
@@ -98,12 +107,22 @@ class Proposer:
             unless this promise completes the first quorum of the current round.
         """
         if promise.rnd != self.crnd or self.phase1_done or promise.sender in self.promises:
+            # A promise describes the acceptor's votes only at the time that it was made. Suppose that node 2 promises
+            # round 4 with no votes, and then helps to decide A in round 5. If that promise arrived late and counted for
+            # round 7, this node would find the slot empty and could decide B. A late promise for the current round is
+            # ignored too, because a second phase 1 could bind another value to a slot that already has a proposal in
+            # this round.
             return None
         if promise.first > self.adu + 1:
-            # The acceptor has compacted slots that this node lacks. They must not be mistaken for empty slots.
+            # The acceptor has compacted slots that this node lacks. Suppose that nodes 2 and 3 decided A while this
+            # node was down, and that node 2 has since replaced that slot with a snapshot. Its promise lists no vote
+            # there. If it counted, this node would take the slot to be empty and could decide B with node 3. It must
+            # catch up first, or get a promise from node 3 [rule 7].
             return None
         self.promises[promise.sender] = promise
         if len(self.promises) < self.quorum_size:
+            # Only a quorum is certain to include a voter for every decided value. With fewer promises, this node could
+            # miss both nodes that decided A, and propose B.
             return None
         accepts = self._bind_values()
         self._start_phase2(accepts)
@@ -114,6 +133,8 @@ class Proposer:
         self.phase1_done = True
         self._bound_accepts = deque(accepts)
         self.bound_to = accepts[-1].slot + accepts[-1].count - 1 if accepts else self.adu
+        # Starting at `adu + 1` would give a client command a slot that phase 1 has bound. The slot would have two
+        # values in this round, and the command could replace a value that an earlier leader has acknowledged.
         self._next_slot = self.bound_to + 1
         self.in_flight.clear()
         self._in_flight_bytes = 0
@@ -131,10 +152,16 @@ class Proposer:
         while slot < stop:
             bound_vote = highest_votes.find(slot)
             if bound_vote is None:
+                # No member of the quorum has voted here, so no earlier round can decide this slot, and any value is
+                # safe. It cannot stay empty, because slots are applied in order. Suppose that the old leader's Accept
+                # for slot 8 was lost, and that slot 9 was decided. Without a no-op in slot 8, slot 9 would never be
+                # applied.
                 end = highest_votes.gaps(slot, stop)[0][1]
                 accepts.append(Accept(self.node, slot, self.crnd, NOOP * (end - slot), end - slot))
                 self.noops_bound += end - slot
             else:
+                # Even a single vote may belong to a decided value, because the other voter may be the node that has not
+                # replied. This node cannot tell, so any other proposal might overwrite an acknowledged write.
                 end = bound_vote.slot + bound_vote.count
                 accepts.append(Accept(self.node, bound_vote.slot, self.crnd, bound_vote.vval, bound_vote.count))
             slot = end
@@ -152,6 +179,10 @@ class Proposer:
         ]
         segments += [(low, high, NO_ROUND) for low, high in highest_votes.gaps(start, stop)]
         for low, high, vrnd in segments:
+            # Suppose that only node 1 votes for A in round 1, and that nodes 2 and 3 then decide B in round 2. A
+            # candidate that hears from nodes 1 and 2 sees one vote for each value, and choosing A would overwrite B.
+            # The highest round is always safe: once a value is decided, every later round proposes that value, by this
+            # same rule [rule 8].
             if vote.vrnd > vrnd:
                 highest_votes.put(
                     Vote(low, vote.vrnd, slice_run(vote.vval, vote.count, low - vote.slot, high - low), high - low)
@@ -240,7 +271,12 @@ class Proposer:
         return min(free_slots, *distances) if distances else free_slots
 
     def depose(self) -> tuple[list[Batch], list[Batch]]:
-        """Stop proposing, and return the client batches as `(unsent, in_flight)` [rule 21]."""
+        """Stop proposing, and return the client batches as `(unsent, in_flight)` [rule 21].
+
+        Only the unsent batches are certain to have failed. A batch in flight may have a vote at some acceptor, where
+        the next leader can find it and decide it. A client that was told of a failure would then see its command take
+        effect.
+        """
         if self.skipped_slots and self._next_slot > min(self.skipped_slots):
             self.skipped_slots = frozenset()
         unsent = self._queue.drain()

@@ -1,4 +1,10 @@
-"""Reconstruction of the promised round, votes and decided slots from the log after a restart."""
+"""Reconstruction of the promised round, votes and decided slots from the log after a restart.
+
+The other nodes act on what this node has sent, so a restart must not take any of it back. Suppose that nodes 1 and 2 of
+three have decided the value A. If node 2 restarted without its vote, it could form a quorum with node 3 that finds the
+slot empty and decides B. If it restarted without its promise, it could vote in an old round, and help to decide a value
+that the new leader's phase 1 did not see [rules 3, 4].
+"""
 
 from collections.abc import Sequence
 
@@ -49,6 +55,8 @@ def restore(
             case PromiseRecord(rnd=rnd):
                 acceptor.rnd = max(acceptor.rnd, rnd)
             case VoteRecord(rnd=rnd, slot=slot, count=count, values=values, adu=adu):
+                # A vote is also a promise, and a node that missed the Prepare has no other record of that round. If
+                # `rnd` came back lower, a delayed Accept from an earlier round could replace this vote.
                 acceptor.rnd = max(acceptor.rnd, rnd)
                 acceptor.votes.put(Vote(slot, rnd, values, count))
                 recorded_adu = max(recorded_adu, adu)
@@ -58,14 +66,23 @@ def restore(
                 recorded_adu = max(recorded_adu, adu)
     unreadable = RangeSet()  # Slots whose decided value may have been in a corrupt record.
     for header in lost:
+        # The promise may have been sent before its record was damaged, and a leader may still rely on it. Skipping the
+        # record would let this node vote in a round that it has promised to reject.
         acceptor.rnd = max(acceptor.rnd, header.rnd)
         stop = header.slot + header.count
         if header.slot < 0 or stop <= snapshot + 1:
             continue
         if header.rnd == NO_ROUND or not acceptor.has_voted_since(header.slot, header.count, header.rnd):
+            # Suppose that this node voted for A in round 5, and that the corrupt record held B, either as a decision or
+            # as a vote in round 7. `recorded_adu` says that the slot is decided, and the latest readable vote is for A.
+            # Replaying that vote would apply A here, while the other nodes have applied B.
             unreadable.add(header.slot, stop)
         if header.rnd != NO_ROUND and not acceptor.has_voted_since(header.slot, header.count, header.rnd):
+            # The lost vote may have completed a quorum. A promise that reported an older vote or none in its place
+            # would let a new leader overwrite the decided value, so the acceptor abstains [rule 52].
             acceptor.corrupt_slots.add(header.slot, stop)
+    # The records of the votes up to the snapshot may have been deleted. Unless promises report those slots as
+    # compacted, a lagging candidate would take them to be empty and propose new values for them [rule 7].
     acceptor.truncate(snapshot + 1)
     decided: list[DecidedRun] = []
     adu = applied
