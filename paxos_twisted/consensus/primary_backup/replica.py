@@ -387,7 +387,9 @@ class PrimaryBackup(LogReplica):
 
     def status(self) -> dict[str, Any]:
         """Return the engine's `/status` fields."""
-        common, primary, last_slot = super().status(), self.primary, self.log.entries.stop - 1
+        common = super().status()
+        primary = self.primary
+        last_slot = self.log.entries.stop - 1
         return {
             "role": {ViewRole.PRIMARY: Role.LEADER, ViewRole.CANDIDATE: Role.CANDIDATE}.get(self.role, Role.FOLLOWER),
             "view_role": self.role,
@@ -710,7 +712,8 @@ class PrimaryBackup(LogReplica):
         As a member of the previous view, this node stores every committed slot, but it may not know which entries after
         `adu` were committed. It therefore replicates all of them again in the new view before any new command.
         """
-        log, outbox = self.log, self.outbox
+        log = self.log
+        outbox = self.outbox
         end = log.end
         self._enter_view(view, end + 1)
         start = log.adu + 1
@@ -975,7 +978,8 @@ class PrimaryBackup(LogReplica):
     # View changes: takeover
 
     def _take_over_if_due(self) -> None:
-        view, view_service = self.view, self.view_service
+        view = self.view
+        view_service = self.view_service
         if view_service.pending_change is not None and (self.leader != NO_NODE or not self.is_eligible):
             view_service.cancel_request()
         stagger_ms = self.peer_tracker.rank(view) * self.failover_ms // 2
@@ -1007,7 +1011,8 @@ class PrimaryBackup(LogReplica):
         timeout_ms = self.failure_detector.timeout_ms(self.leader)
         has_live_primary = self.primary_tracker.has_live_primary(self.now_ms, timeout_ms)
         if granted and pre_vote.is_takeover and has_live_primary and self.leader != pre_vote.sender:
-            granted, self._last_denied = False, pre_vote
+            granted = False
+            self._last_denied = pre_vote
         self.outbox.send((pre_vote.sender,), ViewPreVoteReply(self.node, pre_vote.campaign_id, granted))
 
     def _on_pre_vote_reply(self, reply: ViewPreVoteReply) -> None:

@@ -74,7 +74,8 @@ def restore(entries: Sequence[LogRecord], snapshot: Slot) -> RecoveredState:
                 view_records.append(inner)
             case ViewSnapshotRecord():
                 # Compaction may have deleted any of the earlier records, so the rest of them could be misleading.
-                view_snapshot, view_records = record, _unpack_view_snapshot(record)
+                view_snapshot = record
+                view_records = _unpack_view_snapshot(record)
             case _:
                 pass
     log = ReplicaLog()

@@ -237,7 +237,8 @@ class PaxosViewService(ViewService):
         """Move the embedded engine's output to the outbox and return the new views."""
         self._send_request()
         self._request_relay()
-        outbox, node = self.outbox, self.node
+        outbox = self.outbox
+        node = self.node
         output = self.paxos.take_output()
         for record in output.records:
             if not isinstance(record, TruncationRecord):  # The enclosing engine compacts the shared log.
@@ -269,12 +270,14 @@ class PaxosViewService(ViewService):
 
     def _send_request(self) -> None:
         """Send the pending request to the view log's leader, and resend it after a leader change or timeout."""
-        change, leader = self.pending_change, self.paxos.leader
+        change = self.pending_change
+        leader = self.paxos.leader
         if change is None or leader == NO_NODE:
             return
         if leader == self._request_target and self._now_ms - self._requested_ms < self._request_timeout_ms:
             return
-        self._request_target, self._requested_ms = leader, self._now_ms
+        self._request_target = leader
+        self._requested_ms = self._now_ms
         if leader == self.node:
             self._propose(encode_change(change))
         else:
@@ -333,7 +336,8 @@ class PaxosViewService(ViewService):
         self.paxos.on_installed(slot)
 
     def _make_snapshot_record(self, slot: Slot) -> ViewSnapshotRecord:
-        view, acceptor = self.view, self.paxos.acceptor
+        view = self.view
+        acceptor = self.paxos.acceptor
         later_votes = acceptor.votes.slice(slot + 1, max(acceptor.votes.stop, slot + 1))
         votes = tuple((vote.slot, vote.count, vote.vrnd, vote.vval) for vote in later_votes)
         return ViewSnapshotRecord(slot, view.number, view.members, view.nonce, acceptor.rnd, votes)
@@ -416,9 +420,11 @@ class LocalViewService(ViewService):
         self._entered_view = restored.entered_view
         # Only the primary starts in the view, and the rest join later. Otherwise, nodes that start together could
         # each presume the others dead.
-        self._view = self._proposal = restored.entered_view or View(FIRST_VIEW_NUMBER, (first_primary,))
+        self._view = restored.entered_view or View(FIRST_VIEW_NUMBER, (first_primary,))
+        self._proposal = self._view
         self._lineage = deque(restored.lineage, LINEAGE_MAX)
-        self._proposed_ms = self._now_ms = 0
+        self._proposed_ms = 0
+        self._now_ms = 0
         self._heartbeats: dict[NodeId, Heartbeat] = {}  # The last one from each peer, even if it has crashed since.
         self._heard_ms: dict[NodeId, int] = {}
         self._confirmed: dict[NodeId, ViewNumber] = {}  # The proposal to which each peer last replied.
@@ -467,14 +473,16 @@ class LocalViewService(ViewService):
         """Propose to all peers a view that supersedes all known proposals."""
         highest = max(view.number for view in (self.view, self._proposal, *self._get_later_proposals().values()))
         self._proposal = View((highest // ROUND_STRIDE + 1) * ROUND_STRIDE + self.node, change.members, change.nonce)
-        self.pending_change, self._proposed_ms = change, self._now_ms
+        self.pending_change = change
+        self._proposed_ms = self._now_ms
         return self._failure_detector.peers
 
     def drain(self) -> list[View]:
         """Grant the proposal once the running peers have confirmed it, or have had the time to receive it."""
         if self.pending_change is None:
             return []
-        detector, number = self._failure_detector, self._proposal.number
+        detector = self._failure_detector
+        number = self._proposal.number
         is_confirmed = all(self._confirmed.get(peer) == number for peer in detector.peers if self._is_running(peer))
         if not is_confirmed and self._now_ms - self._proposed_ms <= detector.delay_ms:
             return []
@@ -525,7 +533,8 @@ class LocalViewService(ViewService):
         self.cancel_request()
 
     def adopt(self, view: View) -> None:
-        self._view, self.pending_change = view, None
+        self._view = view
+        self.pending_change = None
 
     def on_view_entered(self, view: View, stop: Slot) -> None:
         self._entered_view = view
@@ -536,7 +545,8 @@ class LocalViewService(ViewService):
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Record a peer's proposal and confirmation. Yield to a proposal that is higher or excludes this node."""
         peer = heartbeat.sender
-        self._heartbeats[peer], self._heard_ms[peer] = heartbeat, self._now_ms
+        self._heartbeats[peer] = heartbeat
+        self._heard_ms[peer] = self._now_ms
         if heartbeat.confirmed_view_number is not None:
             self._confirmed[peer] = heartbeat.confirmed_view_number
         rival = self._get_later_proposals().get(peer)
