@@ -127,8 +127,11 @@ class PrimaryState:
         self.committed = start - 1
         """The last slot known to be committed in this view or an earlier one, which may be below `adu`.
 
-        Only this is announced. A backup stores no more than an entry of this view, which a view in between could
-        overwrite if the slot was committed in a later one. [rule 82]
+        Only this is announced, because a backup keeps a slot only as an entry of this view, which a later view may
+        overwrite. Suppose that this node starts view 3 late, after fetching y for a slot that view 5 committed. It
+        sends y to a backup and reports the slot as committed, which the backup records in its `adu`. A delayed NewView
+        and Update of view 4 could then replace y with x in the backup's log on disk, and after a restart the backup
+        would replay x as committed. [rule 82]
         """
         self.is_view_durable = False
         self.end = end
@@ -151,7 +154,12 @@ class PrimaryState:
         return set(self.view.backups) | self.joining
 
     def commit_point(self) -> Slot:
-        """Return the last slot that is durable locally and on all required peers [rule 80]."""
+        """Return the last slot that is durable locally and on all required peers [rule 80].
+
+        A majority is not enough, because a new primary uses only its own log, and any member may take over. If x
+        committed without one backup, that backup could take over and assign the slot to another command. The same holds
+        for the primary's own copy: it could lose x in a power failure, restart and take over from itself.
+        """
         return min(self.acked, *(self.followers[node].acked for node in self.required), self.end)
 
     def replication_lag(self, node: NodeId) -> int:
@@ -159,7 +167,11 @@ class PrimaryState:
         return max(self.end - max(self.followers[node].acked, self.start - 1), 0) if node in self.required else 0
 
     def cancel_join(self, node: NodeId) -> None:
-        """Stop streaming to a node outside the view, unless a view that includes it was already requested."""
+        """Stop streaming to a node outside the view, unless a view that includes it was already requested.
+
+        Such a view can be decided at any time. If the primary gave up on the node and committed x without it, the node
+        could still become a member, take over and lose x.
+        """
         follower = self.followers[node]
         if node not in self.view.members and node not in self.requested:
             self.joining.discard(node)

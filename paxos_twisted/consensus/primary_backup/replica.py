@@ -210,6 +210,10 @@ class PrimaryBackup(LogReplica):
 
         All required peers must confirm it, because any of them could be the next primary. The read index includes
         inherited slots, which a previous primary may have acknowledged.
+
+        Without the confirmation, a primary that does not know that it has been replaced would serve reads that miss its
+        successor's writes. Without the inherited slots, a new primary would serve reads that miss its predecessor's
+        last writes.
         """
         primary = self.primary
         if primary is None:
@@ -359,6 +363,9 @@ class PrimaryBackup(LogReplica):
         self.log.drop_below(first)
         if first <= 0:
             return
+        # Truncation also deletes the records that hold the view state, so that state is written again first. Otherwise,
+        # this node would restart without its entered view, and without its promise and votes in the view log. It could
+        # then follow a deposed primary, or help to decide a second view with the same number.
         entered_view = self.entered_view
         if entered_view.number:
             self.outbox.persist(
@@ -464,6 +471,9 @@ class PrimaryBackup(LogReplica):
         self._finish_view_change(previous, view)
         self.view_changes += 1
         self.outbox.output.events.append(ViewChanged(view.number, view.primary, view.backups))
+        # Only the incarnation that requested a view may serve in it. Suppose that a primary sends x for slot 5 and
+        # crashes before its own copy is durable. If it resumed the view after the restart, it would assign slot 5 to y.
+        # An Ack names only a slot and a view, so a backup's Ack for x would count for y.
         is_requested_locally = view.primary == self.node and view.nonce == self.nonce
         is_superseded = view.number < self.primary_tracker.view_number  # A later view already has an active primary.
         if is_requested_locally and not is_superseded and (self.is_eligible or self.primary is not None):
@@ -476,6 +486,8 @@ class PrimaryBackup(LogReplica):
 
     def _enter_view(self, view: View, stop: Slot) -> None:
         """Accept updates only from the primary of `view`, and discard uncommitted entries from `stop` onward."""
+        # The entries below `stop` are kept, although the primary will send them again. They may be committed, and if
+        # the primary crashed before sending them, this node could take over without an acknowledged write.
         self.log.discard_from(stop)
         self.entered_view = view
         self._primary_commit = NO_SLOT  # A commit point vouches only for the entries of its own view.
@@ -616,6 +628,8 @@ class PrimaryBackup(LogReplica):
         self._on_view(view)
         if self.disk is DiskState.FULL:
             return
+        # A view is entered only once. The primary repeats its NewView with the original `stop`, so entering again would
+        # discard entries that this node has acknowledged in the meantime, and that may be committed.
         if view.number > self.entered_view.number:
             if (split := self.view_service.find_split(new_view, self.log.adu)) is not None:
                 self.is_diverged = True
@@ -623,7 +637,8 @@ class PrimaryBackup(LogReplica):
                 self.outbox.output.events.append(SplitBrainDetected(new_view.sender, split, self.log.adu))
                 return
             self._enter_view(view, new_view.stop)
-            # A member of the view already stores the committed values of all earlier slots.
+            # A member of the view already stores the committed values of all earlier slots. Any other node may still
+            # hold x in a slot in which a view that it missed has committed y, and would apply x.
             if self.node in view.members and self.log.end >= new_view.start - 1:
                 self._commit(new_view.start - 1)
         self.catch_up.record_peer_progress(new_view.sender, new_view.start - 1)
@@ -633,6 +648,9 @@ class PrimaryBackup(LogReplica):
     def _on_update(self, update: Update) -> None:
         """Store an update from the current primary and acknowledge it."""
         view_number = self.entered_view.number
+        # Rejecting older views is what stops a deposed primary. Suppose that node 1 is cut off, and that node 2 takes
+        # over and commits y in slot 5. If nodes 2 and 3 then acknowledged a delayed update from node 1 with x for
+        # slot 5, node 1 would commit x in the same slot. [rule 82]
         if update.view_number < self.view.number:
             self.outbox.send((update.sender,), Deposed(self.node, self.view))
             return
@@ -659,6 +677,8 @@ class PrimaryBackup(LogReplica):
 
     def _on_commit(self, commit: Commit) -> None:
         """Advance the commit point as reported by the current primary."""
+        # Only the entered view's commit point applies to the local entries. If this node holds x in slot 5 from view 2,
+        # and view 3 commits y there, a Commit from view 3 would make it apply x.
         if (
             commit.view_number == self.entered_view.number
             and commit.sender == self.entered_view.primary
@@ -675,18 +695,26 @@ class PrimaryBackup(LogReplica):
     def _commit_to(self, commit: Slot) -> None:
         """Commit up to the primary's commit point, as far as the local entries are from the current view."""
         self._primary_commit = max(self._primary_commit, commit)
+        # The commit point can arrive before the entries that it covers. Until they do, those slots may hold different
+        # commands from an earlier view, which must not be applied. See `ReplicaLog.last_matching_slot`.
         target = min(self._primary_commit, self.log.last_matching_slot(self.entered_view.number))
         if target > self.log.adu:
             self._commit(target)
 
     def _acknowledge(self, primary: NodeId) -> None:
-        """Acknowledge the matching prefix once it is durable."""
+        """Acknowledge the matching prefix once it is durable.
+
+        The outbox holds the Ack until then. Otherwise, the primary could reply to a client while this node loses the
+        entry in a power failure. This node could later take over, and assign the slot to another command. [rule 80]
+        """
         view_number = self.entered_view.number
         if primary not in (self.node, NO_NODE) and view_number == self.view.number:
             self.outbox.send((primary,), Ack(self.node, view_number, self.log.last_matching_slot(view_number)))
 
     def _on_catch_up_reply(self, reply: CatchUpReply) -> None:
         """Store and deliver committed values from a peer, then request more if needed."""
+        # A reply can arrive after this node has become the primary, and may contain slots of a later view. They would
+        # replace entries that it has already sent, so it could send two commands for one slot in the same view.
         if self.is_diverged or self.primary is not None or self.disk is DiskState.FULL:
             return
         self.catch_up.record_peer_progress(reply.sender, reply.adu)
@@ -698,6 +726,8 @@ class PrimaryBackup(LogReplica):
             return
         run = self.log.learn(reply.slot, reply.count, reply.values)
         if run is not None:
+            # The record comes first, so that the Ack from `_on_log_extended` waits for it. Otherwise, this node could
+            # be admitted to the view on the strength of slots that a crash then erases.
             self.outbox.persist(DecisionRecord(run.slot, run.count, run.body))
             self.outbox.output.decided.append(run)
             self._on_log_extended()
@@ -711,6 +741,9 @@ class PrimaryBackup(LogReplica):
 
         As a member of the previous view, this node stores every committed slot, but it may not know which entries after
         `adu` were committed. It therefore replicates all of them again in the new view before any new command.
+
+        Suppose that the old primary commits x in slot 5, replies to the client and crashes before it tells the backups.
+        If this node dropped x as uncommitted, it would assign slot 5 to another command, and the write would be lost.
         """
         log = self.log
         outbox = self.outbox
@@ -724,6 +757,9 @@ class PrimaryBackup(LogReplica):
         requested_number, requested_adu = self._adu_at_request
         if self.primary is None and requested_number == view.number:
             # Slots fetched since the request may come from a later view, so the backups may store other values there.
+            # Suppose that this node's view 3 is decided and replaced without its knowledge. View 4 commits y in slot 5,
+            # which this node fetches before it starts view 3. If its NewView declared slot 5 committed, a backup that
+            # still holds x there from view 2 would apply x.
             primary.announced_start = requested_adu + 1
             primary.committed = requested_adu
         self.primary = primary
@@ -731,8 +767,10 @@ class PrimaryBackup(LogReplica):
         self._in_flight_bytes = 0
         for entry in list(log.merge_entries(start, end + 1, view.number, self.limits.run_bytes)):
             self._append(entry)
-        # NewView makes the backups discard entries. It waits for the write, because this node could otherwise restart
-        # in the old view and help its primary to commit those entries.
+        # NewView makes the backups discard entries, so it waits until this node has durably left the old view. Suppose
+        # that node 3 has acknowledged x, which this node never received, and discards it on the NewView. If this node
+        # crashed before its write, it would restart in the old view, and could give the old primary the last Ack that x
+        # needs. Node 3 could then take over without x, and an acknowledged write would be lost.
         outbox.send(self.peers, self._make_new_view(primary))
         outbox.when_durable(self._start_streaming, primary)
         outbox.when_durable(self._on_durable, (view.number, end))
@@ -752,6 +790,7 @@ class PrimaryBackup(LogReplica):
 
     def _resend_new_view(self, primary: PrimaryState, receivers: tuple[NodeId, ...]) -> None:
         """Repeat the NewView if the first one has been sent. It does not depend on any later write."""
+        # An earlier copy would overtake the write that the first one is waiting for. See `_start_view` for the harm.
         if primary.is_view_durable:
             self.outbox.send_now(receivers, self._make_new_view(primary))
 
@@ -789,6 +828,8 @@ class PrimaryBackup(LogReplica):
         """Count a durable local write as the primary's own acknowledgment."""
         view_number, slot = position
         primary = self.primary
+        # A write from an earlier view does not count. Its slots may since have been assigned to other commands, which
+        # would then commit before they are durable here.
         if primary is not None and view_number == primary.view.number and slot > primary.acked:
             primary.acked = slot
             self._advance_commit(primary)
@@ -838,6 +879,8 @@ class PrimaryBackup(LogReplica):
     def _on_ack(self, ack: Ack) -> None:
         """Record a follower's progress, advance the commit point and send more entries."""
         primary = self.primary
+        # An Ack from an earlier view refers to that view's entries. If a delayed Ack for x in slot 5 counted for y,
+        # then y would commit without that backup, which could later take over without it.
         if primary is None or ack.view_number != primary.view.number or ack.slot > primary.end:
             return
         follower = primary.followers[ack.sender]
@@ -913,6 +956,9 @@ class PrimaryBackup(LogReplica):
         self.primary = None
         reason = ReturnCause.DISK_FULL if cause == StepDownCause.DISK_FULL else ReturnCause.NOT_LEADER
         returned = self.outbox.output.returned
+        # Queued commands were never sent, so they can be rejected. Those in the log have an unknown outcome, because a
+        # backup may take over and commit them. A client that was told that such a command had failed could submit it as
+        # a new request, and it would be executed twice.
         returned.extend(ReturnedBatch(batch, False, reason) for batch in self.queue.drain())
         start = max(self._first_client_slot, self.log.adu + 1)
         for entry in list(self.log.iter_entries(start, primary.end + 1, 2**62)):
@@ -1031,11 +1077,15 @@ class PrimaryBackup(LogReplica):
                 assert primary.requested <= primary.joining
                 self._request_view(members)
         elif self.leader == NO_NODE and self.is_eligible and self.node in self.view.members:
+            # Only a member of the view may take over. The primary commits without the other nodes, so one of them could
+            # start its view without an acknowledged write, and assign that slot to another command.
             self._request_view(self.peer_tracker.takeover_members(self.view))
 
     def _request_view(self, members: tuple[NodeId, ...]) -> None:
         assert members[0] == self.node
         members = self._ensure_quorum(members)
+        # A retry keeps the `adu` of the first request, which may already have been decided. Slots that were fetched in
+        # between can then come from a later view, and `_start_view` must not announce them as committed.
         if self._adu_at_request[0] <= self.view.number:
             self._adu_at_request = self.view.number + 1, self.log.adu
         self.outbox.output.events.append(ViewChangeRequested(self.view.number + 1, members[1:]))
@@ -1046,6 +1096,9 @@ class PrimaryBackup(LogReplica):
         """Return `members` if they form a quorum. Otherwise, keep all current members, even if commits stall.
 
         If quorums are majorities, each then has a node that stores all committed slots and can take over. [rule 82]
+
+        Suppose instead that the primary of three nodes removed both backups, acknowledged x and then lost its disk. The
+        other two nodes would be a healthy majority, but x would be gone.
         """
         if len(members) >= self.quorum_size:
             return members
@@ -1066,7 +1119,9 @@ class PrimaryBackup(LogReplica):
         return self._ensure_quorum(self._healthy_members(primary))
 
     def _healthy_members(self, primary: PrimaryState) -> tuple[NodeId, ...]:
-        # Inherited slots may have been committed without this node's knowledge.
+        # A joining node needs every committed slot before it becomes a member, because a member may take over. That
+        # includes the inherited slots, which may have been committed without this node's knowledge. If node 3 joined
+        # without slot 5 and this node crashed, node 3 could take over and replace an acknowledged write there.
         committed = max(self.log.adu, primary.stop - 1)
         return self.peer_tracker.select_members(primary, committed, self.now_ms, self._slow_member_timeout_ms)
 

@@ -103,6 +103,9 @@ class ViewRegister:
             return []
         views: list[View] = []
         for change in changes:
+            # A change is only valid for the view that its requester saw. Suppose that the primary asks to remove node 3
+            # while node 3 asks to take over. The removal is decided first, and the primary commits x without node 3. If
+            # the takeover were applied as well, node 3 would become the primary without x.
             if change is not None and change.view_number == self.view.number and is_valid_membership(change.members):
                 self.view = View(self.view.number + 1, change.members, change.nonce)
                 views.append(self.view)

@@ -249,6 +249,8 @@ class PaxosViewService(ViewService):
         for receivers, message in output.sends:  # The embedded engine's outbox has decided which messages must wait.
             outbox.send_now(receivers, ViewLogMessage(node, message))
         for _, receivers, message in output.sends_after:
+            # If a promise or vote left before the enclosing write was durable, a crash could erase it after it had been
+            # counted, and two different views could be decided with the same number.
             outbox.send_after(receivers, ViewLogMessage(node, message))
         views, self._installed_views = self._installed_views, []
         for run in output.decided:
@@ -338,6 +340,9 @@ class PaxosViewService(ViewService):
     def _make_snapshot_record(self, slot: Slot) -> ViewSnapshotRecord:
         view = self.view
         acceptor = self.paxos.acceptor
+        # The record replaces all earlier ones, so it must carry the promise and the votes after `slot`. Suppose that
+        # nodes 1 and 2 have voted for the next view, which is therefore decided. If node 2 restarted without its vote,
+        # nodes 2 and 3 could decide a different view with the same number.
         later_votes = acceptor.votes.slice(slot + 1, max(acceptor.votes.stop, slot + 1))
         votes = tuple((vote.slot, vote.count, vote.vrnd, vote.vval) for vote in later_votes)
         return ViewSnapshotRecord(slot, view.number, view.members, view.nonce, acceptor.rnd, votes)
@@ -348,7 +353,11 @@ class PaxosViewService(ViewService):
         self.paxos.on_tick(clock_ms)
 
     def on_persisted(self, write_no: int) -> None:
-        """Translate the enclosing engine's write number and report it to the embedded engine."""
+        """Translate the enclosing engine's write number and report it to the embedded engine.
+
+        The enclosing numbers also count the writes of the command log, so they can run ahead. With an untranslated
+        number, the embedded engine could count its own vote for a view before that vote is durable.
+        """
         inner_write_no = 0
         while self._writes and self._writes[0][1] <= write_no:
             inner_write_no = self._writes.popleft()[0]
@@ -440,7 +449,11 @@ class LocalViewService(ViewService):
         return self.view if self.pending_change is None else self._proposal
 
     def may_request_change(self) -> bool:
-        """Return whether no later view excludes this node, or is still being proposed by a running peer."""
+        """Return whether no later view excludes this node, or is still being proposed by a running peer.
+
+        Suppose that the primary removes a crashed backup, commits x alone and then crashes too. The backup restarts in
+        a view that still lists it as a member. If it took over without waiting for the primary, x would be lost.
+        """
         return self._knows_later_views() and not any(
             self.node not in view.members
             or (self._is_running(peer) and self._heartbeats[peer].view_number < view.number)
@@ -471,6 +484,8 @@ class LocalViewService(ViewService):
 
     def request_change(self, change: ViewChange) -> tuple[NodeId, ...]:
         """Propose to all peers a view that supersedes all known proposals."""
+        # Suppose that a peer stored its proposal and crashed before announcing the view. If this node took over with a
+        # lower number and committed x, the peer would restart in a view that outranks this one but lacks x.
         highest = max(view.number for view in (self.view, self._proposal, *self._get_later_proposals().values()))
         self._proposal = View((highest // ROUND_STRIDE + 1) * ROUND_STRIDE + self.node, change.members, change.nonce)
         self.pending_change = change
@@ -478,7 +493,11 @@ class LocalViewService(ViewService):
         return self._failure_detector.peers
 
     def drain(self) -> list[View]:
-        """Grant the proposal once the running peers have confirmed it, or have had the time to receive it."""
+        """Grant the proposal once the running peers have confirmed it, or have had the time to receive it.
+
+        Suppose that the primary removed a running backup at once, committed x and crashed before the backup had heard
+        of the new view. The backup would still consider itself a member, and would take over without x.
+        """
         if self.pending_change is None:
             return []
         detector = self._failure_detector
