@@ -58,7 +58,8 @@ class CommitFetcher:
         self.is_active = False
         """Whether catch-up is in progress, so that instances executed by peers are fetched without a grace period."""
         self._gossip = gossip
-        self._timeout_ms = self._backoff_ms = timeout_ms
+        self._timeout_ms = timeout_ms
+        self._backoff_ms = timeout_ms
         self._backoff_max_ms = BACKOFF_FACTOR_MAX * timeout_ms
         self._source: NodeId = NO_NODE
         self._outstanding: set[InstanceId] = set()
@@ -84,7 +85,9 @@ class CommitFetcher:
             self._outstanding.clear()
             self._last_activity_ms = now_ms
             return None
-        candidates, links, elapsed_ms = connected, self._links, now_ms - self._last_activity_ms
+        candidates = connected
+        links = self._links
+        elapsed_ms = now_ms - self._last_activity_ms
         if not (self.is_active or self._outstanding or links.is_overdue(links.list_congested(), elapsed_ms, 0)):
             return None  # The command leader's own Commit may be waiting behind other data.
         if self._outstanding:
@@ -106,7 +109,8 @@ class CommitFetcher:
             if instance_id[1] <= peer_executed[instance_id[0]] and self._gossip.can_serve(node, *instance_id)
         ] or missed[:1]
         self._outstanding = {instance_id for instance_id in fetchable if add_to_ranges(ranges, instance_id)}
-        self._source, self._reply_budget = node, ReplyBudget(self._reply_budget.bytes_max)
+        self._source = node
+        self._reply_budget = ReplyBudget(self._reply_budget.bytes_max)
         self._last_activity_ms = now_ms
         return node, ranges
 

@@ -162,7 +162,8 @@ class CommandLeader:
 
     def _broadcast_commit(self, proposal: Proposal) -> None:
         """Send the Commit to all peers, omitting the commands for those that have them."""
-        with_body, peers = self.acceptor.make_commit(proposal.instance), self.peers
+        with_body = self.acceptor.make_commit(proposal.instance)
+        peers = self.peers
         without_body = msgspec.structs.replace(with_body, body=None)
         holders = self._select_holders(proposal, peers)
         self.outbox.send(tuple(node for node in peers if node not in holders), with_body)
@@ -183,7 +184,8 @@ class CommandLeader:
         self.outbox.when_durable(self._on_local_vote, proposal)
 
     def _send_accepts(self, proposal: Proposal, receivers: tuple[NodeId, ...]) -> None:
-        instance, node = proposal.instance, self.node
+        instance = proposal.instance
+        node = self.node
         without_body = Accept(
             node, self.replica_index, instance.slot, 0, instance.deps, instance.seq, None, instance.count
         )
@@ -240,7 +242,8 @@ class CommandLeader:
             return
         if not proposal.is_broadcast and len(proposal.recipients) < len(self.peers):
             self.outbox.counters["thrifty_fallbacks"] += 1
-        now_ms, sent_ms = self.acceptor.now_ms, proposal.sent_ms
+        now_ms = self.acceptor.now_ms
+        sent_ms = proposal.sent_ms
         timeout_max_ms = self.settings.delay_ms + self.links.round_trip_ms(self.peers)
         proposal.fall_back_to_broadcast(self.quorum_selector.responsive_peers(now_ms), now_ms, timeout_max_ms)
         peers = tuple(

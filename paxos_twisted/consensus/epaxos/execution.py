@@ -84,7 +84,8 @@ class Executor:
                     blocker = dep_id if dependency is None or dependency.blocked_on is None else dependency.blocked_on
                     self._block(stack, blocker, now_ms)
                     return
-                index[dep_id] = lowlink[dep_id] = len(index)
+                index[dep_id] = len(index)
+                lowlink[dep_id] = index[dep_id]
                 stack.append(dependency)
                 path.append((dependency, self._unexecuted_deps(dependency)))
                 break
@@ -225,13 +226,15 @@ def _tarjan(
 ) -> None:
     index = {root: 0}
     lowlink = {root: 0}
-    stack, on_stack = [root], {root}
+    stack = [root]
+    on_stack = {root}
     path = [(root, iter(get_deps(root)))]
     while path:
         instance_id, deps = path[-1]
         for dep_id in deps:
             if dep_id not in index:
-                index[dep_id] = lowlink[dep_id] = len(index)
+                index[dep_id] = len(index)
+                lowlink[dep_id] = index[dep_id]
                 stack.append(dep_id)
                 on_stack.add(dep_id)
                 path.append((dep_id, iter(get_deps(dep_id))))

@@ -28,7 +28,9 @@ class ReportTracker:
         empty: Deps = (NO_SLOT,) * instances.n
         self._instances = instances
         # Under load, the latest report is never covered in time, so one earlier report is retained until it is.
-        self._covered = self._pending = self._latest = Report(empty, empty, empty)
+        self._covered = Report(empty, empty, empty)
+        self._pending = self._covered
+        self._latest = self._covered
 
     def add(self, report: Report) -> None:
         """Record a report, which may have been reordered."""

@@ -156,7 +156,8 @@ class InstanceSpace:
         instance = log.entries.get(slot)
         if instance is None:
             assert not log.is_executed(slot), f"instance {replica}.{slot} is compacted"
-            instance = log.entries[slot] = Instance(replica, slot)
+            instance = Instance(replica, slot)
+            log.entries[slot] = instance
             instance.first_seen_ms = now_ms
             log.highest = max(log.highest, slot)
         return instance
@@ -204,13 +205,16 @@ class InstanceSpace:
     def check_invariants(self) -> None:
         """Assert that the state of each recent instance is consistent with its log."""
         for replica, log in enumerate(self.logs):
-            executed, executed_above, entries = log.executed, log.executed_above, log.entries
+            executed = log.executed
+            executed_above = log.executed_above
+            entries = log.entries
             assert executed + 1 not in executed_above
             for slot in range(max(executed - INVARIANT_LOOKBACK, 0), log.highest + 1):  # Older instances do not change.
                 instance = entries.get(slot)
                 if instance is None:
                     continue
-                status, deps = instance.status, instance.deps
+                status = instance.status
+                deps = instance.deps
                 assert instance.slot == slot and instance.replica == replica
                 assert instance.vbal <= instance.bal or status >= COMMITTED
                 assert (status == EXECUTED) == (slot <= executed or slot in executed_above)

@@ -96,7 +96,8 @@ class Journal:
 
     def begin_snapshot(self) -> bytes:
         """Return the engine state for a snapshot that starts at the current position, and record its executed set."""
-        acceptor, bounds = self._acceptor, self._gossip.compactable
+        acceptor = self._acceptor
+        bounds = self._gossip.compactable
         self._pending_snapshots[self.position] = get_executed_set(acceptor.instances), bounds
         commits = tuple(
             acceptor.make_commit(instance)

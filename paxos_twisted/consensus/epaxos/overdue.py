@@ -159,7 +159,8 @@ class OverdueTracker:
 
     def _plan_repair(self, instance: Instance, now_ms: int, connected: frozenset[NodeId], plan: RepairPlan) -> None:
         replica = instance.replica
-        command_leader, timeout_ms = self.members[replica], self.settings.recovery_timeout_ms
+        command_leader = self.members[replica]
+        timeout_ms = self.settings.recovery_timeout_ms
         if now_ms < self._not_before.get(instance.id, 0):
             return
         if replica == self.replica_index:

@@ -68,7 +68,8 @@ class Proposal:
         """Whether the proposal has entered the Accept phase of the slow path."""
         self.is_broadcast = False
         """Whether a request has been retransmitted to all peers because a selected one did not reply."""
-        self._fast_quorum, self._slow_quorum = fast_quorum(n), slow_quorum(n)
+        self._fast_quorum = fast_quorum(n)
+        self._slow_quorum = slow_quorum(n)
         self._pre_accepts: dict[NodeId, tuple[Deps, int]] = {}
         self._accepts: set[NodeId] = set()
         # Local votes count only once they are durable. [rule 66]
@@ -135,7 +136,8 @@ class Proposal:
 
     def merge_attributes(self) -> tuple[Deps, int]:
         """Return the union of the reported `deps` and the highest `seq`, for the slow path."""
-        deps, seq = list(self.instance.deps), self.instance.seq
+        deps = list(self.instance.deps)
+        seq = self.instance.seq
         for other_deps, other_seq in self._pre_accepts.values():
             deps = list(map(max, deps, other_deps))
             seq = max(seq, other_seq)

@@ -134,7 +134,8 @@ class ProposalQueue:
         return 1 if self.is_throttled else EPAXOS_INFLIGHT_PER_KEY_MAX
 
     def _is_full(self, access: AccessSet) -> bool:
-        limit, in_flight = self._per_key_limit, self._in_flight_by_key
+        limit = self._per_key_limit
+        in_flight = self._in_flight_by_key
         return any(in_flight.get(key, 0) >= limit for key in _limited_keys(access))
 
     def _take_ready(self) -> tuple[Batch, AccessSet] | None:
@@ -179,7 +180,8 @@ class ProposalQueue:
 
     def _park_blocked(self, batch: Batch, accesses: list[AccessSet]) -> tuple[Batch, AccessSet] | None:
         """Park the blocked commands and return the rest, or None if all are blocked."""
-        limit, in_flight = self._per_key_limit, self._in_flight_by_key
+        limit = self._per_key_limit
+        in_flight = self._in_flight_by_key
         unblocked: list[QueueEntry] = []
         for entry in map(QueueEntry, split_run(batch.body, batch.count), accesses):
             access = entry.access
@@ -246,11 +248,13 @@ def _limited_keys(access: AccessSet) -> list[Key]:
 
 def _split_runs(entries: list[QueueEntry], run_bytes: int) -> Iterator[list[QueueEntry]]:
     """Split entries into runs of at most `run_bytes`. An oversized entry gets a run of its own."""
-    first = size = 0
+    first = 0
+    size = 0
     for index, entry in enumerate(entries):
         if index > first and size + len(entry.raw) > run_bytes:
             yield entries[first:index]
-            first, size = index, 0
+            first = index
+            size = 0
         size += len(entry.raw)
     yield entries[first:]
 

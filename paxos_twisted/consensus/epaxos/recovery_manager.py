@@ -208,7 +208,8 @@ class RecoveryManager:
                 self._finish(recovery)
 
     def _make_validate(self, recovery: Recovery) -> Validate:
-        vote, instance = recovery.candidate, recovery.instance
+        vote = recovery.candidate
+        instance = recovery.instance
         assert vote is not None
         return Validate(
             self.node, instance.replica, instance.slot, recovery.ballot, vote.init_deps, vote.init_seq, vote.body,
@@ -216,14 +217,16 @@ class RecoveryManager:
         )  # fmt: skip
 
     def _make_accept(self, recovery: Recovery) -> Accept:
-        value, instance = recovery.value, recovery.instance
+        value = recovery.value
+        instance = recovery.instance
         assert value is not None
         return Accept(
             self.node, instance.replica, instance.slot, recovery.ballot, value.deps, value.seq, value.body, value.count
         )
 
     def _finish(self, recovery: Recovery) -> None:
-        instance, value = recovery.instance, recovery.value
+        instance = recovery.instance
+        value = recovery.value
         assert value is not None
         is_noop = value.body == NOOP
         self._counters["recovered_noop" if is_noop else "recovered"] += 1
@@ -242,7 +245,8 @@ class RecoveryManager:
 
     def _is_compatible(self, blocker_id: InstanceId, recovery: Recovery) -> bool | None:
         """Return whether a blocker became a no-op or depends on the recovered instance, or None if that is unknown."""
-        instance, blocker = recovery.instance, self._instances.get(*blocker_id)
+        instance = recovery.instance
+        blocker = self._instances.get(*blocker_id)
         if blocker is not None and blocker.status >= COMMITTED:
             return blocker.is_noop or covers(blocker.deps, *instance.id)
         if not self._instances.is_executed(*blocker_id) or not instance.body:

@@ -18,12 +18,15 @@ def restore(acceptor: Acceptor, entries: Sequence[LogRecord], engine_state: Snap
     Returns:
         The instances that are committed but not executed.
     """
-    instances, index = acceptor.instances, acceptor.index
+    instances = acceptor.instances
+    index = acceptor.index
     if engine_state is not None:
         for log, prefix, above, highest in zip(
             instances.logs, engine_state.executed.prefix, engine_state.executed.above, engine_state.highest, strict=True
         ):
-            log.executed, log.executed_above, log.highest = prefix, set(above), highest
+            log.executed = prefix
+            log.executed_above = set(above)
+            log.highest = highest
         index.merge(engine_state.index)
     for entry in entries:
         match entry:
@@ -62,9 +65,14 @@ def restore(acceptor: Acceptor, entries: Sequence[LogRecord], engine_state: Snap
 def retain_commits(instances: InstanceSpace, commits: Sequence[Commit]) -> None:
     """Store a snapshot's commits as executed instances, so that peers can fetch them."""
     for commit in commits:
-        instance = instances.logs[commit.replica].entries[commit.slot] = Instance(commit.replica, commit.slot)
-        instance.status, instance.deps, instance.seq = EXECUTED, commit.deps, commit.seq
-        instance.body, instance.count, instance.is_noop = commit.body or NOOP, commit.count, commit.body == NOOP
+        instance = Instance(commit.replica, commit.slot)
+        instances.logs[commit.replica].entries[commit.slot] = instance
+        instance.status = EXECUTED
+        instance.deps = commit.deps
+        instance.seq = commit.seq
+        instance.body = commit.body or NOOP
+        instance.count = commit.count
+        instance.is_noop = commit.body == NOOP
 
 
 def force_commit_record(entries: Sequence[LogRecord]) -> CommitBatchRecord:
@@ -80,13 +88,16 @@ def _restore_instance(acceptor: Acceptor, record: InstanceRecord) -> None:
     log = acceptor.instances.logs[record.replica]
     instance = log.entries.get(record.slot)
     if instance is None:
-        instance = log.entries[record.slot] = Instance(record.replica, record.slot)
+        instance = Instance(record.replica, record.slot)
+        log.entries[record.slot] = instance
         log.highest = max(log.highest, record.slot)
     if record.values:
         access = acceptor.decode_access(record.values, record.count)
         if access is None:
             raise LogCorruptError(f"cannot decode the logged commands of instance {record.replica}.{record.slot}")
-        instance.body, instance.count, instance.access = record.values, record.count, access
+        instance.body = record.values
+        instance.count = record.count
+        instance.access = access
         instance.is_body_written = True
     if instance.first_write_position is None:
         instance.first_write_position = record.position
@@ -94,12 +105,17 @@ def _restore_instance(acceptor: Acceptor, record: InstanceRecord) -> None:
     if instance.status < COMMITTED:
         instance.status = max(record.status, NONE)
         instance.vbal = record.vbal
-        instance.deps, instance.seq, instance.is_noop = record.deps, record.seq, record.is_noop
+        instance.deps = record.deps
+        instance.seq = record.seq
+        instance.is_noop = record.is_noop
     if record.init_deps is not None:
-        instance.init_deps, instance.init_seq = record.init_deps, record.init_seq
+        instance.init_deps = record.init_deps
+        instance.init_seq = record.init_seq
 
 
 def _mark_committed(instance: Instance, deps: tuple[int, ...], seq: int, is_noop: bool) -> None:
     if is_noop or instance.body:
-        instance.deps, instance.seq, instance.is_noop = deps, seq, is_noop
+        instance.deps = deps
+        instance.seq = seq
+        instance.is_noop = is_noop
         instance.status = COMMITTED
