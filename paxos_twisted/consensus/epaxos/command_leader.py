@@ -73,7 +73,11 @@ class CommandLeader:
 
     @property
     def next_slot(self) -> Slot:
-        """The slot of the next instance. It follows any that a peer has mentioned, even without a record [rule 59]."""
+        """The slot of the next instance. It follows any that a peer has mentioned, even without a record [rule 59].
+
+        Peers that know a slot may already have voted or decided in it. New commands there would be a second value for
+        the same instance.
+        """
         return self.acceptor.instances.logs[self.replica_index].highest + 1
 
     def propose_queued(self) -> None:
@@ -90,6 +94,9 @@ class CommandLeader:
         recipients = self.quorum_selector.select_fast_quorum(self.acceptor.now_ms)
         proposal = Proposal(instance, recipients, self.n, self.acceptor.now_ms, self._compute_timeout_ms(recipients))
         self.proposals[slot] = proposal
+        # The write comes first, so that the PreAccept waits for it. Otherwise, this replica could send x, crash, and
+        # propose y in the same instance after the restart. A peer would take the second PreAccept for a duplicate, and
+        # its vote for x would count for y. [rule 59]
         self.journal.write_dirty()
         self.outbox.send(recipients, self._make_pre_accept(instance))
         self.outbox.when_durable(self._on_local_vote, proposal)
@@ -145,6 +152,7 @@ class CommandLeader:
             case ProposalStep.ACCEPT:
                 self._start_slow_path(proposal)
             case ProposalStep.COMMIT_SLOW:
+                # This commit need not be durable first. A majority has stored the vote, so any recovery will find it.
                 self.outbox.counters["slow"] += 1
                 self._commit(proposal, is_written=False)
 
@@ -175,6 +183,9 @@ class CommandLeader:
         deps, seq = proposal.merge_attributes()
         recipients = self.quorum_selector.select_slow_quorum(self.acceptor.now_ms)
         proposal.start_accept_phase(recipients, self.acceptor.now_ms, self._compute_timeout_ms(recipients))
+        # This replica votes in the same step. Suppose that it handled its own Accept later, and answered a Prepare in
+        # between. That recovery would see no accepted value and choose a no-op, while this proposal counted the local
+        # vote toward a majority for the commands. [rule 67]
         local_reply = self.acceptor.handle_accept(
             Accept(self.node, self.replica_index, instance.slot, 0, deps, seq, None, instance.count)
         )
@@ -262,7 +273,10 @@ class CommandLeader:
     # Completion
 
     def requeue(self, instance: Instance) -> bool:
-        """Requeue the commands of a local instance that became a no-op, and return whether there were any [rule 71]."""
+        """Requeue the commands of a local instance that became a no-op, and return whether there were any [rule 71].
+
+        The commands will never execute in that instance, so their clients would otherwise wait in vain for a reply.
+        """
         if self.release(instance.slot):
             self.outbox.counters["reproposals"] += 1
             self.queue.add_first(Batch(instance.body, instance.count))
@@ -290,6 +304,9 @@ class CommandLeader:
     def return_pending(self, reason: ReturnCause) -> None:
         """Return all pending commands so that clients can retry elsewhere. In-flight instances continue."""
         returned = self.outbox.output.returned
+        # Queued commands were never sent, so they can be rejected. Those in flight have an unknown outcome, because
+        # they can still commit. A client that was told that such a command had failed could submit it as a new request,
+        # and it would be executed twice.
         returned.extend(ReturnedBatch(batch, False, reason) for batch in self.queue.drain())
         returned.extend(ReturnedBatch(Batch(body, count), True, reason) for count, body, _ in self.in_flight.values())
 

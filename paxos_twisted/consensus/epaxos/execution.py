@@ -80,6 +80,9 @@ class Executor:
                     lowlink[instance_id] = min(lowlink[instance_id], index[dep_id])
                     continue
                 dependency = self.instances.get(*dep_id)
+                # An uncommitted dependency cannot be skipped. Suppose that x depends on y, whose commit has not arrived
+                # here. A replica that has both may execute y first, so executing x now could make the two diverge.
+                # [rule 72]
                 if dependency is None or dependency.status < COMMITTED or dependency.blocked_on is not None:
                     blocker = dep_id if dependency is None or dependency.blocked_on is None else dependency.blocked_on
                     self._block(stack, blocker, now_ms)
@@ -118,6 +121,9 @@ class Executor:
             waiters.append(instance)
 
     def _run_component(self, component: list[Instance], executed: list[Instance]) -> None:
+        # The search order is not the same everywhere. If x and y depend on each other, each replica enters the cycle at
+        # a point that depends on the order in which the commits arrived. Without the sort, one could execute x first
+        # and another y. The same would happen if a tie in `seq` were left unbroken. [rule 73]
         if len(component) > 1:
             component.sort(key=_execution_key)
         self.component_sizes.append(len(component))

@@ -63,7 +63,11 @@ class Gossip:
         self._reports = {node: ReportTracker(instances) for node in peers}
         self._local_reports = ReportTracker(instances)
         self.durable_executed: Deps = instances.executed
-        """The executed vector that this replica may announce. Its commits are durable, so a restart replays them."""
+        """The executed vector that this replica may announce. Its commits are durable, so a restart replays them.
+
+        Peers compact instances on the strength of this vector. If a crash could take it back, this replica might need
+        an instance that they have discarded, and the argument in `compactable` would not hold.
+        """
         self.durable_promised: Deps = empty
         """The dependency promise that this replica may announce.
 
@@ -115,12 +119,21 @@ class Gossip:
         return None if promise == self.durable_promised else promise
 
     def record_promise(self, promise: Deps, write_no: int) -> None:
-        """Enforce a dependency promise immediately, and announce it once `write_no` is durable."""
+        """Enforce a dependency promise immediately, and announce it once `write_no` is durable.
+
+        If a crash erased an announced promise, this replica could help an instance to commit on the fast path with
+        dependencies below a peer's floor. That peer's validation would take such a commit to be impossible.
+        """
         self.index.promise(promise)
         self._pending_promised = write_no, promise
 
     def advance_floor(self, *, is_index_full: bool) -> None:
-        """Advance the index floor to the slots that are promised in covered reports, and durably executed here."""
+        """Advance the index floor to the slots that are promised in covered reports, and durably executed here.
+
+        Execution alone is not enough, however full the index is. Suppose that x commits on the fast path, and that its
+        command leader fails before announcing that. If the floor passed the initial dependencies of x before x was
+        executed here, validation would report a committed conflict, and a recovery would replace x with a no-op.
+        """
         self._local_reports.add(Report(self.durable_executed, self.durable_promised, self.instances.highest))
         promises = {node: reports.poll_covered().promised for node, reports in self._reports.items()}
         local = tuple(map(min, self._local_reports.poll_covered().promised, self.durable_executed))

@@ -50,7 +50,12 @@ class Journal:
         self._acceptor.dirty.clear()
 
     def write(self, instance: Instance) -> None:
-        """Write an instance's state, including a pending commit. The commands are written only once."""
+        """Write an instance's state, including a pending commit. The commands are written only once.
+
+        Compaction can rewrite an instance while its fast-path commit is still being written. If the new record said
+        only pre-accepted, it would replace the commit. This replica could then reply to the client, restart, and report
+        the instance as uncommitted to a recovery, which would choose a no-op.
+        """
         is_first_write = instance.first_write_position is None
         if is_first_write:
             instance.first_write_position = self.position
@@ -163,6 +168,9 @@ class Journal:
 
         Instances that the snapshot does not cover are rewritten first.
         """
+        # Records are deleted by age, not by instance. Suppose that this replica voted for x before the snapshot, and
+        # has not executed x yet. Without the rewrite, a restart would erase the vote, and a recovery could replace a
+        # committed x with a no-op. The dependency promise is repeated so that it too survives a restart.
         for instance in self._acceptor.instances:
             is_deleted = instance.first_write_position is not None and instance.first_write_position < slot
             if is_deleted and not self._snapshot_executed.contains(*instance.id):

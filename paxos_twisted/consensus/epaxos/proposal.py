@@ -72,7 +72,9 @@ class Proposal:
         self._slow_quorum = slow_quorum(n)
         self._pre_accepts: dict[NodeId, tuple[Deps, int]] = {}
         self._accepts: set[NodeId] = set()
-        # Local votes count only once they are durable. [rule 66]
+        # Local votes count only once they are durable. Suppose that node 1 of three commits x with node 2's accept vote
+        # and its own, and then loses its own in a power failure. A recovery by nodes 1 and 3 would find no accepted
+        # value, and would replace x with a no-op. [rule 66]
         self._is_pre_accept_durable = False
         self._is_accept_durable = False
 
@@ -126,8 +128,14 @@ class Proposal:
             return ProposalStep.WAIT
         proposed = (self.instance.deps, self.instance.seq)
         matching = sum(attributes == proposed for attributes in self._pre_accepts.values())
-        if self.instance.bal == 0 and matching + 1 >= self._fast_quorum:  # [rule 63]
+        # Only replies that match the proposal count. Suppose that a peer adds y, which has committed without depending
+        # on this instance. If the proposal committed as it is, neither would depend on the other. The peer's version
+        # cannot commit at once either, because a recovery assumes that a fast-path commit has the initial attributes.
+        # The fast path also ends when this replica joins a recovery, which may choose a no-op. [rules 63, 69 c]
+        if self.instance.bal == 0 and matching + 1 >= self._fast_quorum:
             return ProposalStep.COMMIT_FAST
+        # The slow path needs the dependencies of a majority. With fewer replies, two interfering instances could
+        # collect theirs from disjoint sets of replicas, and neither would learn of the other. [rule 64]
         if len(self._pre_accepts) + 1 < self._slow_quorum:
             return ProposalStep.WAIT
         outstanding = sum(node not in self._pre_accepts for node in self.recipients)
@@ -135,7 +143,11 @@ class Proposal:
         return ProposalStep.ACCEPT if is_fast_path_impossible or now_ms >= self.deadline_ms else ProposalStep.WAIT
 
     def merge_attributes(self) -> tuple[Deps, int]:
-        """Return the union of the reported `deps` and the highest `seq`, for the slow path."""
+        """Return the union of the reported `deps` and the highest `seq`, for the slow path.
+
+        Every reply matters, because the quorums of two interfering instances may share only one replica. If its reply
+        were left out, both could commit without depending on the other.
+        """
         deps = list(self.instance.deps)
         seq = self.instance.seq
         for other_deps, other_seq in self._pre_accepts.values():

@@ -20,7 +20,9 @@ def slow_quorum(n: int) -> int:
 def fast_quorum(n: int) -> int:
     """Return the number of unchanged pre-accepts that the fast path needs. From N = 7, it exceeds a majority.
 
-    See rules 58, 78.
+    Recovery relies on this size. With N = 7, it chooses a no-op if fewer than two of its four replies are unchanged
+    pre-accepts. A fast quorum of four could share just one replica with those four, and its commit would be lost.
+    [rules 58, 78]
     """
     f = n // 2
     return max(f + (f + 1) // 2, 1)

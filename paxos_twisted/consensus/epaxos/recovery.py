@@ -157,6 +157,8 @@ class Recovery:
             return True
         if self.phase is RecoveryPhase.WAIT:
             self.prepare_replies[reply.sender] = reply
+            # A late reply can end the wait. An accepted value is safe, because its proposer had already ruled out a
+            # fast-path commit of any other value. A reply from the command leader shows that there was no such commit.
             if reply.status == ACCEPTED:
                 return self._accept_vote(reply)
             if reply.sender == self.command_leader:
@@ -171,11 +173,18 @@ class Recovery:
         latest_votes = [reply for reply in prepare_replies if reply.vbal == max_vbal]
         accepted = next((reply for reply in latest_votes if reply.status == ACCEPTED), None)
         if accepted is not None:
+            # As in Paxos, a majority may have accepted this value, and its proposer may have executed it. Any other
+            # value, including a vote from a lower ballot, could give the instance two different commits.
             self._accept_vote(accepted)
             return
+        # Only the command leader can commit on the fast path. Had it done so, it would have replied with the commit,
+        # and now that it has joined this ballot, it never will. Its pre-accepted value is not safe to propose, because
+        # that may lack dependencies that only other replicas know of.
         if self.command_leader in self.quorum:
             self._accept(self.noop)
             return
+        # A vote that changed the attributes was not part of a fast quorum. If the recovery proposed such a vote, it
+        # could commit the instance with other dependencies than the command leader did on the fast path.
         unchanged = [
             reply
             for reply in latest_votes
@@ -185,6 +194,10 @@ class Recovery:
         if self.votes < len(self.quorum) - self._fast_path_tolerance:
             self._accept(self.noop)
             return
+        # The command leader may have committed and replied to its client, so a no-op could lose an acknowledged write.
+        # But the initial value is not known to be safe either. Suppose that of five nodes, only node 2 has pre-accepted
+        # node 1's x, and that nodes 3 to 5 have committed an interfering y without hearing of x. If x committed with
+        # its initial dependencies, neither would depend on the other. Validation tells these cases apart.
         self.candidate = unchanged[0]
         self.phase = RecoveryPhase.VALIDATE
 
@@ -198,18 +211,27 @@ class Recovery:
         if self.phase is not RecoveryPhase.VALIDATE or reply.ballot != self.ballot or reply.sender not in self.quorum:
             return False
         self._validate_replies[reply.sender] = reply
+        # All of Q must reply, because the missing member may be the only one that has voted for a conflict.
         if len(self._validate_replies) < len(self.quorum):
             return False
         conflicts = [conflict for report in self._validate_replies.values() for conflict in report.conflicts]
         if not conflicts:
             return self._accept_candidate()
+        # A fast quorum would have shared a replica with the conflict's quorum, and that replica would have made one
+        # instance depend on the other. So there was no fast-path commit, and the initial value would leave the two
+        # unordered.
         if any(conflict.committed for conflict in conflicts):
             return self._accept(self.noop)
+        # With so few votes in Q, a fast quorum had to include every replica outside Q. One that proposed a conflict
+        # cannot have pre-accepted this instance unchanged: whichever of the two it saw second would depend on the
+        # first.
         needs_all_outside_quorum = self.votes == len(self.quorum) - self._fast_path_tolerance
         if needs_all_outside_quorum and any(
             self._members[conflict.replica] not in self.quorum for conflict in conflicts
         ):
             return self._accept(self.noop)
+        # Neither value is safe yet. A conflict may still commit without depending on this instance, and the initial
+        # value would then leave the two unordered. Or this instance did take the fast path, and a no-op would lose it.
         self.blockers = dict.fromkeys(sorted({(conflict.replica, conflict.slot) for conflict in conflicts}))
         self.phase = RecoveryPhase.WAIT
         return True
@@ -233,6 +255,10 @@ class Recovery:
         """Handle a blocked recovery of `other` and return whether the phase changed.
 
         If enough replicas pre-accepted `other` unchanged, this instance cannot have taken the fast path.
+
+        No replica pre-accepts both unchanged, because the one that it sees second gains a dependency on the first. The
+        voters and the command leader of `other` are then more than the e replicas that a fast quorum can omit. Without
+        this rule, the recoveries of two conflicting instances could wait for each other forever.
         """
         if self.phase is not RecoveryPhase.WAIT or other not in self.blockers:
             return False

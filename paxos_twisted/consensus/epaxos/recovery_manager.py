@@ -142,6 +142,8 @@ class RecoveryManager:
         prepare = Prepare(self.node, instance.replica, instance.slot, ballot)
         local_reply = self._acceptor.handle_prepare(prepare)
         assert isinstance(local_reply, PrepareReply)
+        # The write comes first, so that the Prepare waits for it. Otherwise, this node could crash, choose the same
+        # ballot again after the restart, and propose a second value in it.
         self._journal.write_dirty()
         self._outbox.send(self.peers, prepare)
         self._outbox.when_durable(self.on_prepare_reply, local_reply)
@@ -169,7 +171,12 @@ class RecoveryManager:
                 self._enter_phase(recovery)
 
     def _find_recovery(self, reply: PrepareReply | ValidateReply | AcceptReply) -> Recovery | None:
-        """Return the recovery that a reply belongs to, or None if that has ended or is preempted."""
+        """Return the recovery that a reply belongs to, or None if that has ended or is preempted.
+
+        A reply to an earlier ballot promises nothing about this one. Its sender may have accepted a value since, which
+        the recovery would overlook and replace. A preempted recovery must stop too, because it counts on this node's
+        own vote, which the acceptor would now refuse.
+        """
         recovery = self.active.get((reply.replica, reply.slot))
         return recovery if recovery is not None and recovery.ballot == reply.ballot and recovery.is_current else None
 
@@ -202,6 +209,8 @@ class RecoveryManager:
                 self._journal.write_dirty()
                 self._outbox.send(self.peers, accept)
                 assert isinstance(vote, AcceptReply)
+                # If the local vote counted before it was durable, a crash could leave a committed value with only a
+                # minority of votes. The next recovery could then miss it and choose another value. [rule 66]
                 self._outbox.when_durable(self.on_accept_reply, vote)
             case _:
                 assert recovery.phase is RecoveryPhase.DONE

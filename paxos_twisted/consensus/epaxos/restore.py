@@ -50,6 +50,8 @@ def restore(acceptor: Acceptor, entries: Sequence[LogRecord], engine_state: Snap
             else:  # The snapshot covers the instance, but its commit is not in the log.
                 del instances.logs[instance.replica].entries[instance.slot]
         else:
+            # Restoring a vote includes indexing it. Otherwise, a replica that pre-accepted x before the restart would
+            # pre-accept an interfering y unchanged after it, and both could commit without depending on the other.
             index.add(instance.replica, instance.slot, max(instance.seq, instance.init_seq), instance.access)
             acceptor.unexecuted_bytes += len(instance.body)
             if instance.status == COMMITTED:
