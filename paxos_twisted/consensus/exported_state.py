@@ -41,6 +41,8 @@ def make_recovery_state(state: ReplicatedState) -> InitialState:
     """Serialize `state` as the start of a new cluster incarnation, whose nodes will call `StateMachine.on_recovery`.
 
     Every procedure that can lose acknowledged writes must use this, and store the result under a new storage ID.
+    Suppose that a lock service issues fencing token 7, and is then restored from a backup that ends at token 5. Unless
+    the application is told of the recovery, it issues token 7 again, and two clients hold the same token.
     """
     state.settings.is_recovery_pending = True
     state.applied = max(state.applied, Slot(0))  # Storage takes a snapshot of `NO_SLOT` for the absence of one.

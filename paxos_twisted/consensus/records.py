@@ -50,7 +50,11 @@ class VoteRecord(msgspec.Struct, array_like=True, tag=2, frozen=True, gc=False):
 
 
 class DecisionRecord(msgspec.Struct, array_like=True, tag=3, frozen=True, gc=False):
-    """Decided values that this node did not vote for in the deciding round or a higher one."""
+    """Decided values that this node did not vote for in the deciding round or a higher one.
+
+    Suppose that this node voted for x in round 1, and then learns that round 2 decided y. Without this record, a
+    restart would find x as the latest value of a slot below `adu`, and would replay it as decided.
+    """
 
     slot: Slot
     count: int
@@ -162,7 +166,10 @@ class ViewEnteredRecord(msgspec.Struct, array_like=True, tag=21, frozen=True, gc
     """The primary, followed by its backups in order of succession."""
     nonce: int
     stop: Slot | None
-    """None if the record only restates the current view before compaction."""
+    """None if the record only restates the current view before compaction.
+
+    Repeating the original `stop` would make a restart discard the entries that the node has acknowledged in this view.
+    """
 
     @property
     def header(self) -> RecordHeader:

@@ -30,15 +30,19 @@ def collect_decided(
     """
     decided: list[DecidedRun] = []
     slot = applied + 1
+    # A vote beyond `recorded_adu` may have been this node's alone, and a later round may have decided another value.
     while slot <= recorded_adu:
         run = chosen.find(slot)
         if run is not None:
             run = chosen.slice(slot, min(run.slot + run.count, recorded_adu + 1))[0]
         else:
             vote = votes.find(slot)
+            # Suppose that this node voted for x in round 1 and for y in round 2, which decided y. If the second record
+            # is corrupt, the latest readable vote is x, and replaying it would apply a command that was never decided.
             if vote is None or slot in unreadable:
                 break
             stop = min(vote.slot + vote.count, recorded_adu + 1)
+            # The vote may extend into slots that have a decision or a corrupt record, where its values can be wrong.
             stop = chosen.gaps(slot, stop)[0][1]
             stop = unreadable.missing(slot, stop)[0][1]
             vote = votes.slice(slot, stop)[0]
