@@ -22,13 +22,14 @@ from typing import Any, Protocol
 
 import msgspec
 
+from paxos_twisted.common.limits import PEER_BUFFER_BYTES_MAX
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.server.peers.faults import FaultLayer
 from paxos_twisted_lab.simulator.invariants import InvariantError
 from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.scheduler import Scheduler
-from paxos_twisted_lab.simulator.wan import Path, Wan
+from paxos_twisted_lab.simulator.wan import Path, Site, Wan
 
 RECONNECT_MS = 20
 """The initial reconnection backoff, which doubles up to `RECONNECT_MS_MAX`."""
@@ -40,6 +41,9 @@ CONNECTION_TIMEOUT_MS = 1500
 
 HANDSHAKE_ROUND_TRIPS = 3
 """The round trips that connecting takes on a `Wan`: for TCP, TLS and the peer handshake."""
+
+LAN_MBIT_PER_S = 10_000
+"""The bandwidth of a local link that has been given a delay."""
 
 
 class Host(Protocol):
@@ -262,6 +266,15 @@ class SimNetwork:
             if self.recorder is not None:
                 self.recorder.on_delivered(payload)
             dst.receive(link.src.node, payload)
+
+    def set_delay(self, src: NodeId, dst: NodeId, delay_ms: int) -> None:
+        """Set the propagation delay of one direction of a link, which also slows down its later handshakes."""
+        link = self.links[src, dst]
+        if link.path is None:
+            link.path = Path(self.scheduler, Site(delay_ms, LAN_MBIT_PER_S), 1, PEER_BUFFER_BYTES_MAX)
+        link.path.delay_ms = delay_ms
+        if self.on_trace is not None:
+            self.on_trace(f"{src}->{dst} has a delay of {delay_ms} ms")
 
     # Partitions
 
