@@ -328,6 +328,8 @@ class Driver:
     def _report_progress(self) -> None:
         """Send the peers this node's periodic report, if it is due."""
         spare_bytes = self._disk.free_bytes - self.snapshots.writer.reserve_bytes
+        if self.writes.disk_state is DiskState.FULL:  # Writes can fail although the measurement shows free space.
+            spare_bytes = 0
         # Only durable records are reported. A peer takes a shorter log after a restart as proof of a lost disk.
         self._progress.on_tick(self.now_ms, spare_bytes, self.writes.durable_record_no)
 

@@ -1,5 +1,7 @@
 """Periodic exchange of log progress, state digests, disk space and clock readings between nodes."""
 
+from collections.abc import Set
+
 from paxos_twisted.common.limits import DISK_RESERVE_BYTES
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.state_transfer import ProgressReport
@@ -28,7 +30,7 @@ class PeerProgress:
         self, config: ReplicaConfig, network: Network, hasher: DivergenceDetector, cluster_clock: ClusterClock | None
     ) -> None:
         self.has_free_space = True
-        """Whether the local disk has free space beyond `DISK_RESERVE_BYTES` and the snapshot reserve."""
+        """Whether the local disk accepts writes and has space beyond `DISK_RESERVE_BYTES` and the snapshot reserve."""
         self._node = config.node
         self._peers = config.peers
         self._network = network
@@ -44,9 +46,14 @@ class PeerProgress:
         Otherwise only operations that cannot grow the state are admitted. If the disks filled completely, even reads
         and deletes would be impossible.
         """
-        cluster_size = len(self._peers) + 1
-        full_count = len(self._full_peers) + (not self.has_free_space)
-        return cluster_size - full_count > cluster_size // 2
+        return self._has_quorum_without(self._full_peers)
+
+    def is_cluster_full(self, connected_peers: Set[NodeId]) -> bool:
+        """Return whether current reports show that no majority has free space.
+
+        The last report of a disconnected peer does not count, because that peer may have freed space since.
+        """
+        return not self._has_quorum_without(self._full_peers & connected_peers)
 
     @property
     def peers_have_space(self) -> bool:
@@ -62,7 +69,7 @@ class PeerProgress:
 
         Args:
             now_ms: The monotonic time.
-            spare_bytes: The free disk space, less the reserve for snapshots.
+            spare_bytes: The free disk space, less the reserve for snapshots, or 0 if writes fail for lack of space.
             last_record: Sequence number of the last durable record.
         """
         has_free_space = spare_bytes >= DISK_RESERVE_BYTES
@@ -92,3 +99,8 @@ class PeerProgress:
         (self._full_peers.discard if progress.has_free_space else self._full_peers.add)(progress.sender)
         if self._cluster_clock is not None and progress.wall_time_ms:
             self._cluster_clock.on_peer_time(progress.sender, progress.wall_time_ms)
+
+    def _has_quorum_without(self, full_peers: Set[NodeId]) -> bool:
+        cluster_size = len(self._peers) + 1
+        full_count = len(full_peers) + (not self.has_free_space)
+        return cluster_size - full_count > cluster_size // 2

@@ -94,10 +94,6 @@ class RequestHandler:
                 reply = RequestRejected(
                     client, seq, "overloaded", f"node {status.node} has {self._limits.proposals} requests in flight"
                 )
-            elif returned.reason == ReturnCause.DISK_FULL and status.is_ordered:
-                reply = RequestRejected(
-                    client, seq, "disk-full", f"the disk of node {status.node} is full; nothing was changed"
-                )
             else:
                 reply = status.make_redirect(client, seq)
             self._reply(client, reply)

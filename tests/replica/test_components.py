@@ -200,7 +200,9 @@ def test_writes_are_rejected_once_a_majority_is_low_on_space() -> None:
         ({}, NoLeader, "no known leader"),
         ({"leader": ONE}, NoLeader, "no known leader"),
         ({"leader": TWO, "leader_address": "host2:1", "disk_state": DiskState.FULL}, Redirect, "host2:1"),
-        ({"disk_state": DiskState.FULL}, RequestRejected, "disk-full"),
+        ({"disk_state": DiskState.FULL}, NoLeader, "its disk is full"),
+        ({"disk_state": DiskState.FULL, "leader": ONE}, RequestRejected, "disk-full"),
+        ({"disk_state": DiskState.FULL, "is_cluster_full": True}, RequestRejected, "disk-full"),
         ({"disk_state": DiskState.FULL, "is_ordered": False}, NoLeader, "its disk is full"),
     ],
 )
