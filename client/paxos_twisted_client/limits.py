@@ -38,6 +38,9 @@ DISCOVERY_STEPS_MAX: Final = 10_000
 RESEND_FACTOR: Final = 3
 """Number of read timeouts after which an unanswered request is resent on a connection that is otherwise active."""
 
+REJECTION_WAIT_FACTOR_RANGE: Final = (2, 8)
+"""The first and the longest wait at a node that only rejects requests, in read timeouts. Jitter can halve them."""
+
 HISTORY_BUFFER_BYTES: Final = 1024 * 1024
 """The buffer size at which a history is flushed to its file."""
 

@@ -15,7 +15,7 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankRes
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.protocol.client import EnableForwarding, NoLeader, OpReply, Redirect, RequestBatch
+from paxos_twisted.protocol.client import EnableForwarding, NoLeader, OpReply, ReadRequestBatch, Redirect, RequestBatch
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
@@ -27,7 +27,7 @@ from paxos_twisted_client.core.timeouts import Timeouts
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(
-    Command[Bank.op_type] | RequestBatch[Bank.op_type] | ClientHello | EnableForwarding
+    Command[Bank.op_type] | RequestBatch[Bank.op_type] | ReadRequestBatch[Bank.op_type] | ClientHello | EnableForwarding
 ).decode
 
 OP = BankOp(DEPOSIT, 17, 100)
@@ -81,6 +81,7 @@ class FakeNode:
         self.dial_count = 0
         self.incarnation = ""
         self.leader_timeout_ms = 0
+        self.supports_read_index = False
         self.transport: FakeTransport | None = None
         self.reader = FrameReader(1 << 20)
 
@@ -101,10 +102,15 @@ class FakeNode:
         assert self.transport is not None
         data = b"".join(self.transport.writes)
         self.transport.writes.clear()
-        messages = [_decode(payload) for payload in self.reader.feed(data)]
-        return [
-            item for message in messages for item in (message.commands if type(message) is RequestBatch else (message,))
-        ]
+        messages: list[Any] = []
+        for message in map(_decode, self.reader.feed(data)):
+            if type(message) is RequestBatch:
+                messages += message.commands
+            elif type(message) is ReadRequestBatch:
+                messages += message.reads
+            else:
+                messages.append(message)
+        return messages
 
     def read_commands(self) -> list[Command[Any]]:
         """Consume the client's new messages and return only the commands."""
@@ -147,6 +153,7 @@ class FakeNode:
                 self.node,
                 applied,
                 window,
+                self.supports_read_index,
                 incarnation=self.incarnation,
                 leader_timeout_ms=self.leader_timeout_ms,
             ),
@@ -200,6 +207,7 @@ class ClientHarness:
         is_encrypted: bool = False,
         configured: int | None = None,
         forward: bool = False,
+        max_staleness_ms: int | None = None,
         **timeouts: float,
     ) -> None:
         self.clock = Clock()
@@ -211,6 +219,7 @@ class ClientHarness:
             cluster="demo",
             application="bank",
             timeouts=Timeouts(**timeouts),
+            max_staleness_ms=max_staleness_ms,
             identity=cast(Any, SimpleNamespace(token="", explain_rejection=lambda reason: reason))
             if is_encrypted
             else None,

@@ -61,6 +61,16 @@ class LeaderFinder:
         self._not_before_ns.pop(leader, None)
         self._suspected_until_ns.pop(leader, None)
 
+    def start_round_without(self, address: Address) -> None:
+        """Start a round that tries the nodes after `address` in turn, and ignores redirects back to it.
+
+        Starting at the top of the list instead would let two nodes that reject requests keep a client between them.
+        """
+        self.leader_hint = None
+        self.tried = {address}
+        if address in self.addresses:
+            self._last_index = self.addresses.index(address)
+
     def postpone(self, address: Address, wait_ms: int, now_ns: int) -> None:
         """Honor a node's retry-after delay, capped at the request timeout."""
         self._not_before_ns[address] = now_ns + min(max(wait_ms, 0), int(self._timeouts.request_s * 1000)) * 1_000_000

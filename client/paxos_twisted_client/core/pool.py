@@ -14,6 +14,9 @@ the leader only in the background, and returns to it once that succeeds.
 
 A hung leader neither closes its connections nor redirects. The pool leaves it as soon as a follower announces its
 successor on a standby connection, and otherwise after the read timeout. An announcement also ends the wait for a dial.
+
+A node that keeps rejecting requests does not redirect either. The pool then runs a round without it; see
+`RejectionTimer`.
 """
 
 from collections import deque
@@ -28,6 +31,7 @@ from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import ClientId, DiscoveryAction, ReconnectCause
 from paxos_twisted.protocol.client import (
+    FINAL_REJECTIONS,
     LEADER_ONLY,
     Changes,
     Events,
@@ -47,6 +51,7 @@ from paxos_twisted_client.core.forwarding import ForwardingPolicy, ForwardingSta
 from paxos_twisted_client.core.incarnation import RECOVERED, IncarnationTracker, describe_recovery
 from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
 from paxos_twisted_client.core.leader_discovery import LeaderFinder
+from paxos_twisted_client.core.rejections import RejectionTimer
 from paxos_twisted_client.core.route import Route
 from paxos_twisted_client.core.session import Session
 from paxos_twisted_client.core.subscription import RangeWatch, Subscriber, Subscription
@@ -144,7 +149,8 @@ class Pool:
         self.subscriptions: dict[int, Subscription] = {}
         """The active subscriptions, by ID."""
         self._subscription_ids = count()  # They are not reused, because events may still be in transit.
-        self._route = Route(self.discover_leader, self.explain_delay)
+        rejection_timer = RejectionTimer(self.timeouts, io.rng, allows_stale_reads=bool(max_staleness_ms))
+        self._route = Route(self.discover_leader, self.explain_delay, rejection_timer)
         self.is_confirmed = False  # The current node has returned a result.
         self.reconnects = dict.fromkeys(ReconnectCause, 0)  # Counts by cause.
         self.reconnect_events: deque[ReconnectEvent] = deque(maxlen=RECONNECT_EVENTS_MAX)
@@ -159,6 +165,7 @@ class Pool:
         self._adaptive_timeouts = AdaptiveTimeouts(self.timeouts)
         self._forwarding = ForwardingPolicy(addresses, self._view.forwarding)
         self._advertised_leader: tuple[int, Address] | None = None  # The node and address in the latest redirect.
+        self._member_addresses: Sequence[Address] = ()  # As advertised in the latest membership update.
         self._probe_timer: Timer | None = None
         self._finder = LeaderFinder(addresses, self.timeouts, io.rng, self._forwarding.is_usable)
         self._adopt_view()
@@ -492,8 +499,10 @@ class Pool:
         is_self_redirect = (
             self.is_confirmed and isinstance(reply, Redirect) and reply.address == str(connection.address)
         )
-        # A node may redirect to itself after a membership change.
-        if not (is_self_redirect or isinstance(reply, RequestRejected)):
+        if isinstance(reply, RequestRejected):
+            if reply.reason not in FINAL_REJECTIONS:
+                self._on_transient_rejection(connection, reply)
+        elif not is_self_redirect:  # A node may redirect to itself after a membership change.
             self._on_not_leader(connection, reply)
         session.send_pending()  # The pool may already have switched to another node.
 
@@ -518,7 +527,8 @@ class Pool:
     def on_members(self, connection: NodeConnection, members: MembershipUpdate) -> None:
         """Learn the members' addresses and disconnect from nodes whose certificates are revoked."""
         with suppress(ValueError):
-            self._finder.add_addresses([parse_address(address) for address in members.addresses])
+            self._member_addresses = [parse_address(address) for address in members.addresses]
+            self._finder.add_addresses(self._member_addresses)
             self._view.addresses = self._finder.addresses
         if self._identity is not None and members.revoked and connection.principal is not None:
             self._identity.record_revocations(members.revoked, connection.principal.name)
@@ -644,6 +654,25 @@ class Pool:
         self._record_reconnect(connection, cause, text, 0.0)
         if self._needs_connection():
             self._try_next_node()
+
+    def _on_transient_rejection(self, connection: NodeConnection, reply: RequestRejected) -> None:
+        """Look for another node if this one has done nothing but reject requests for too long."""
+        address = connection.address
+        if connection is self.current and self._route.rejection_timer.record_rejection(address, self.now_ns()):
+            self._route.current = None
+            self._clear_confirmation()
+            self._finder.start_round_without(address)
+            self.last_error = f"{address} keeps rejecting requests: {escape_control_chars(reply.text)}"
+            self._record_reconnect(connection, ReconnectCause.ERROR, self.last_error, 0.0)
+            if self._needs_connection():
+                self._try_next_node()
+        # The connection to a member stays open, so that returning costs an overloaded leader no handshake. Any other
+        # address may be a load balancer, which picks another node only for a new connection. Closing must wait for the
+        # last reply, or the requests in flight would end with an unknown outcome instead of a rejection.
+        has_left = connection.is_open and connection is not self.current
+        may_be_balancer = address not in self._member_addresses
+        if has_left and may_be_balancer and _get_oldest_pending_ns(self.sessions, connection) is None:
+            self._drop(connection)
 
     def _adopt_first_incarnation(self, connection: NodeConnection) -> None:
         """Accept the incarnation of a working node that had no leader during the handshake, if none is known yet."""

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from paxos_twisted_client.core.connection import NodeConnection
+from paxos_twisted_client.core.rejections import RejectionTimer
 
 
 @dataclass(slots=True)
@@ -14,5 +15,7 @@ class Route:
     """Starts leader discovery if there is no connection."""
     explain_delay: Callable[[int], str]
     """Describes the connection errors since a time in nanoseconds."""
+    rejection_timer: RejectionTimer
+    """Determines when to leave a node that rejects requests. Sessions report their results to it."""
     current: NodeConnection | None = None
     """The open connection to the presumed leader."""

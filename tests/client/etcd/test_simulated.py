@@ -146,6 +146,17 @@ async def test_watch_leaves_a_partitioned_node_that_answers_stale_reads(sim: Sim
 
 
 @simulated
+async def test_lock_is_kept_when_its_node_is_isolated_with_a_full_disk(sim: Simulation, store: Store) -> None:
+    async with store.lock("job", ttl=5) as lock:
+        leader = sim.cluster.wait_for_leader()
+        sim.cluster.disk(leader).is_full = True
+        sim.cluster.isolate(leader)
+        await store.put("a", "")
+        await sim.sleep(6)
+        await store.put("b", "", guard=lock)
+
+
+@simulated
 async def test_listing_waits_for_a_lagging_node(sim: Simulation, store: Store) -> None:
     await store.transaction(success=[Put(f"k/{index:03}", "") for index in range(100)])
     sim.cluster.isolate(2)
