@@ -119,6 +119,10 @@ class LinkMonitor:
 
     # Queries
 
+    def get_answered_stamp(self, peer: NodeId) -> int:
+        """Return the send time of the latest heartbeat that `peer` has answered, or `NO_STAMP`."""
+        return self._links[peer].replies[-1].stamp
+
     def round_trip_ms(self, peers: Iterable[NodeId]) -> int:
         """Return the longest round-trip time to `peers`. It is 0 on a LAN."""
         return max([self._links[peer].round_trip_ms for peer in peers], default=0)
@@ -130,7 +134,7 @@ class LinkMonitor:
 
     def is_in_transit(self, peer: NodeId, sent_ms: int) -> bool:
         """Return whether a message sent at `sent_ms` may still be on its way to an unsuspected peer."""
-        return self._links[peer].replies[-1].stamp <= sent_ms and peer not in self._detector.suspected
+        return self.get_answered_stamp(peer) <= sent_ms and peer not in self._detector.suspected
 
     def queue_ms(self, peer: NodeId) -> int:
         """Return the time by which the oldest unanswered heartbeat is later than the round-trip time explains."""

@@ -14,6 +14,9 @@ from paxos_twisted.consensus.records import Record
 
 ArgT = TypeVar("ArgT")
 
+DEFERRED_CALLBACKS_MAX = 4
+"""Number of `after_sending` callbacks that may wait. A busy node always has urgent output, and would never run them."""
+
 
 class Outbox:
     """Accumulator for an engine's records and messages. Writes are numbered as in `Output`.
@@ -29,8 +32,7 @@ class Outbox:
         """The number of the last durable write."""
         self.last_write_ms = 0
         """Engine time of the last write."""
-        self.deferred: deque[tuple[Callable[[Any], None], Any]] = deque()
-        """The `after_sending` callbacks that have not run yet, with their arguments."""
+        self._deferred_callbacks: deque[tuple[Callable[[Any], None], Any]] = deque()
         self._pending_writes: deque[tuple[int, int]] = deque()  # Pairs of (write_no, start time).
         self._durable_callbacks: deque[tuple[int, Callable[[Any], None], Any]] = deque()
 
@@ -70,14 +72,17 @@ class Outbox:
     def after_sending(self, callback: Callable[[ArgT], None], argument: ArgT) -> None:
         """Schedule `callback(argument)` for when the output so far has been taken, so that peers need not wait for it.
 
-        This is how a node sends a message to itself.
+        This is how a node sends a message to itself. As with any message, other inputs may come first, and it may also
+        be handled at once. The protocol tolerates both, so no other code has to take these callbacks into account.
         """
-        self.deferred.append((callback, argument))
+        self._deferred_callbacks.append((callback, argument))
+        if len(self._deferred_callbacks) > DEFERRED_CALLBACKS_MAX:
+            self.run_deferred()
 
     def run_deferred(self) -> None:
         """Run the `after_sending` callbacks in order, including any that they schedule."""
-        while self.deferred:
-            callback, argument = self.deferred.popleft()
+        while self._deferred_callbacks:
+            callback, argument = self._deferred_callbacks.popleft()
             callback(argument)
 
     def run_durable_callbacks(self) -> None:
@@ -100,14 +105,14 @@ class Outbox:
     @property
     def has_output(self) -> bool:
         """Whether there is output to take, or a callback to run."""
-        if self.deferred or not self.output.is_empty():
+        if self._deferred_callbacks or not self.output.is_empty():
             return True
         return bool(self._durable_callbacks) and self._durable_callbacks[0][0] <= self.durable_write_no
 
     def take(self, now_ms: int) -> Output:
         """Return and clear the pending output."""
         output = self.output
-        output.is_partial = bool(self.deferred)
+        output.is_partial = bool(self._deferred_callbacks)
         if output.records:
             self.last_write_ms = now_ms
             self._pending_writes.append((output.write_no, now_ms))
