@@ -11,7 +11,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, CatchUpScheduler
 from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output, ReturnCause, ReturnedBatch
-from paxos_twisted.consensus.events import Restored, Suspected
+from paxos_twisted.consensus.events import Restored, StepDownCause, Suspected
 from paxos_twisted.consensus.link_monitor import LinkMonitor
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.readiness import ReadinessTracker
@@ -19,17 +19,12 @@ from paxos_twisted.consensus.records import AduRecord, TruncationRecord
 from paxos_twisted.consensus.rtt import RttEstimator
 from paxos_twisted.consensus.runs import RunMap
 from paxos_twisted.consensus.settings import TICK_MS, ElectionMode, Settings
+from paxos_twisted.consensus.voters import SLOWDOWN_FACTOR, Health, VoterTracker
 
 TICK_ELAPSED_MS_MAX = 100
 """Maximum engine time that one tick can add. A node that was paused must not suspect its peers because of it.
 
 For the same reason, a tick never adds more than a third of the failure detector's timeout.
-"""
-
-CHECK_QUORUM_MS_MIN = 300
-"""Minimum time without a quorum before a leader steps down.
-
-Followers replace an unreachable leader on their own, so a shorter time would mainly turn their stalls into elections.
 """
 
 ADU_PERSIST_IDLE_MS = 200
@@ -57,6 +52,7 @@ class BaseReplica:
         self.outbox = outbox
         self.failure_detector = FailureDetector(node, self.members, settings.delay_ms, settings.delta_ms)
         self.links = LinkMonitor(self.failure_detector, settings.heartbeat_ms)
+        self.voters = VoterTracker(self.failure_detector, self.links, settings)
         self.rtt = RttEstimator(self.peers)
         self.readiness = ReadinessTracker()
         self.catch_up_bytes_sent = 0
@@ -64,8 +60,8 @@ class BaseReplica:
         """Engine time: milliseconds since the first tick, excluding periods when this node was paused."""
         self.disk = DiskState.GOOD
         self.links_up: set[NodeId] = set()
-        self.peer_lag_ms: dict[NodeId, int] = {}
-        """Last reported age of each peer's oldest pending write."""
+        self._disk_lag_ms = 0
+        self._disk_write_ms = 0
         self._clock_ms: int | None = None
         self._next_heartbeat_ms = 0
 
@@ -80,6 +76,15 @@ class BaseReplica:
     def not_ready_reason(self) -> str:
         """The reason this node has not caught up, or "" if it has."""
         return self.readiness.not_ready_reason
+
+    @property
+    def is_eligible(self) -> bool:
+        """Whether nothing bars this node from voting."""
+        return self.disk is not DiskState.FULL
+
+    def poll_log_stall(self) -> bool:
+        """Return whether this node leads, and gets nothing decided although a quorum can vote. Called every tick."""
+        return False
 
     def make_heartbeat(self) -> Any:
         """Build the engine's heartbeat message."""
@@ -101,7 +106,7 @@ class BaseReplica:
         self.rtt.clock_ms = now_s * 1000
 
     def advance_time(self, now_ms: int) -> None:
-        """Advance engine time and suspect peers that have timed out [rule 56]."""
+        """Advance engine time, suspect the peers that have timed out, and judge which nodes can vote."""
         if self._clock_ms is None:
             self._clock_ms = now_ms
             self.failure_detector.start(0)
@@ -110,6 +115,12 @@ class BaseReplica:
         self.links.now_ms = self.now_ms
         for suspicion in self.failure_detector.check(self.now_ms):
             self.on_suspected(suspicion)
+        self.voters.on_tick(
+            is_eligible=self.is_eligible,
+            lag_ms=self._disk_lag_ms,
+            write_ms=self._disk_write_ms,
+            is_log_stalled=self.poll_log_stall(),
+        )
 
     def poll_heartbeat_timer(self) -> bool:
         """Return whether a heartbeat is due, and restart the timer if it is."""
@@ -174,14 +185,11 @@ class BaseReplica:
         """Return the failure detector's timeout to its configured value."""
         self.failure_detector.reset_delay()
 
-    def is_quorum_active(self) -> bool:
-        """Return whether a quorum, including this node, has replied recently enough for a leader to continue."""
-        detector = self.failure_detector
-        active_count = sum(
-            detector.ms_since_reply(node, self.now_ms) <= max(detector.timeout_ms(node), CHECK_QUORUM_MS_MIN)
-            for node in self.members
-        )
-        return active_count >= self.quorum_size
+    @property
+    def health(self) -> Health:
+        """This node's report for its next heartbeat."""
+        _, lag_ms, write_ms, quorum_ms = self.voters.get_health(self.node)
+        return Health(self.is_eligible, lag_ms, write_ms, quorum_ms)  # Eligibility can change between ticks.
 
     @property
     def failover_ms(self) -> int:
@@ -195,31 +203,21 @@ class BaseReplica:
 
     def reject_batch(self, batch: Batch) -> None:
         """Return a batch to the driver without proposing it."""
-        reason = (
-            ReturnCause.DISK_FULL
-            if self.disk is DiskState.FULL
-            else ReturnCause.OVERLOADED
-            if self.accepts_proposals
-            else ReturnCause.NOT_LEADER
-        )
+        is_overloaded = self.accepts_proposals and self.disk is not DiskState.FULL
+        reason = ReturnCause.OVERLOADED if is_overloaded else ReturnCause.NOT_LEADER
         self.outbox.output.returned.append(ReturnedBatch(batch, False, reason))
 
     # Storage
 
-    @property
-    def disk_lag_ms(self) -> int:
-        """Age of the oldest pending write, in engine time."""
-        return self.outbox.lag_ms(self.now_ms)
+    def on_disk_latency(self, lag_ms: int, write_ms: int) -> None:
+        """Record how long the disk takes, for the next tick."""
+        self._disk_lag_ms = lag_ms
+        self._disk_write_ms = write_ms
 
     def on_persisted(self, write_no: int) -> None:
         """Mark writes up to `write_no` as durable and count the local votes that they contain."""
         self.outbox.on_persisted(write_no)
         self.outbox.run_durable_callbacks()
-
-    def count_fast_disks(self, nodes: Collection[NodeId]) -> int:
-        """Count the unsuspected `nodes` whose disk lag is at most a quarter of the slow-disk threshold."""
-        limit, connected = self.settings.disk_slow_ms, self.failure_detector.connected()
-        return sum(node in connected and self.peer_lag_ms.get(node, limit) <= limit // 4 for node in nodes)
 
     @property
     def has_output(self) -> bool:
@@ -248,7 +246,7 @@ class BaseReplica:
         return {
             "up": node in self.links_up,
             "suspected": node in self.failure_detector.suspected,
-            "disk_lag_ms": self.peer_lag_ms.get(node, 0),
+            "disk_lag_ms": self.voters.get_health(node).lag_ms,
         }
 
 
@@ -263,6 +261,8 @@ class LogReplica(BaseReplica):
         self.catch_up = CatchUpScheduler(settings.catch_up_ms, self.links)
         self.recorded_adu = NO_SLOT
         """The highest `adu` written to the log, from which a restart resumes."""
+        self._awaited_slot: Slot | None = None  # See `poll_log_stall`.
+        self._awaited_since_ms = 0
 
     # Subclass hooks
 
@@ -284,6 +284,42 @@ class LogReplica(BaseReplica):
     def catch_up_sources(self) -> Collection[NodeId]:
         """Return the peers from which decided slots may be fetched."""
         return self.failure_detector.connected() - {self.node}
+
+    # Leadership
+
+    @property
+    def awaits_decision(self) -> bool:
+        """Whether this node leads, and has slots in flight that it expects its followers to decide."""
+        raise NotImplementedError
+
+    def poll_log_stall(self) -> bool:
+        """Return whether the next slot has waited much longer than the disks and links can explain.
+
+        The reports cover the faults that a node can see. This covers the rest, such as proposals that never arrive
+        although the heartbeats do. The time counts only while a quorum can vote and has all earlier slots. A leader
+        that waits for its only follower to catch up is not at fault, and no election would help.
+        """
+        slot = self.adu + 1 if self.awaits_decision else None
+        if slot is None or slot != self._awaited_slot:
+            self._awaited_slot = slot
+            self._awaited_since_ms = self.now_ms
+            return False
+        lagging_peers = [peer for peer in self.peers if self.catch_up.peer_adus.get(peer, NO_SLOT) < self.adu]
+        if not self.voters.has_quorum(without=lagging_peers):
+            self._awaited_since_ms = self.now_ms
+            return False
+        timeout_ms = SLOWDOWN_FACTOR * max(self.voters.stall_limit_ms, self.settings.delay_ms, self.settings.phase2_ms)
+        return self.links.is_overdue(self.peers, self.now_ms - self._awaited_since_ms, timeout_ms)
+
+    def check_quorum(self) -> StepDownCause | None:
+        """Return the reason that this node should stop leading, or None if it should continue [rules 44, 85]."""
+        if not self.voters.is_quorum_responsive():
+            return StepDownCause.QUORUM  # It cannot hear whether another node could lead, so it must assume so.
+        if not self.voters.should_replace(self.node):
+            return None
+        if self.disk is DiskState.FULL:
+            return StepDownCause.DISK_FULL
+        return StepDownCause.DISK_SLOW if self.voters.is_impaired(self.node) else StepDownCause.QUORUM
 
     # Catch-up
 

@@ -33,7 +33,6 @@ class Outbox:
         self.last_write_ms = 0
         """Engine time of the last write."""
         self._deferred_callbacks: deque[tuple[Callable[[Any], None], Any]] = deque()
-        self._pending_writes: deque[tuple[int, int]] = deque()  # Pairs of (write_no, start time).
         self._durable_callbacks: deque[tuple[int, Callable[[Any], None], Any]] = deque()
 
     @property
@@ -95,12 +94,6 @@ class Outbox:
         """Mark writes up to `write_no` as durable."""
         assert write_no < self.output.write_no
         self.durable_write_no = max(self.durable_write_no, write_no)
-        while self._pending_writes and self._pending_writes[0][0] <= write_no:
-            self._pending_writes.popleft()
-
-    def lag_ms(self, now_ms: int) -> int:
-        """Return the age of the oldest pending write, or 0 if there is none."""
-        return now_ms - self._pending_writes[0][1] if self._pending_writes else 0
 
     @property
     def has_output(self) -> bool:
@@ -115,7 +108,6 @@ class Outbox:
         output.is_partial = bool(self._deferred_callbacks)
         if output.records:
             self.last_write_ms = now_ms
-            self._pending_writes.append((output.write_no, now_ms))
             self.output = Output(output.write_no + 1)
         else:
             self.output = Output(output.write_no)

@@ -40,7 +40,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     catch_up_ms: int = 100
     """Time without progress after which a lagging node requests slots from a peer."""
     disk_slow_ms: int = 1000
-    """Age of the oldest pending write at which a leader considers its disk slow and may step down."""
+    """Minimum time for which a write must be pending before its disk counts as stalled. See `VoterTracker`."""
     thrifty: bool = True
     """Whether, under load, Accepts go to a quorum first and to the other peers slightly later.
 

@@ -274,6 +274,7 @@ class Driver:
         """Advance the timers that also run while this node waits to join."""
         now_ms = self.now_ms
         self.tail.learners.now_ms = now_ms
+        self.writes.on_tick(now_ms)
         self.proposal_queue.on_tick(now_ms)
         self._flow_control.on_tick(now_ms)
         self.forwarder.on_tick(now_ms)
@@ -286,6 +287,7 @@ class Driver:
         """Tell the engine about the disk and the traffic from its peers, and then run its timers."""
         assert self.join_guard.is_participating, "a node that may have lost promises must not campaign or vote"
         self._report_disk_state()
+        self.engine.on_disk_latency(self.writes.timer.waited_ms, self.writes.timer.recent_wait_ms)
         self.engine.on_clock(self._clock())
         for peer in self._peers:
             self.engine.on_received(peer, self._bytes_received(peer))
@@ -396,8 +398,8 @@ class Driver:
 
     @property
     def is_transferring(self) -> bool:
-        """Whether replies may be delayed by bulk data that is moving on a peer link."""
-        return bool(self.engine.links.list_congested())
+        """Whether replies may be delayed by bulk data that is moving to or from a peer whose vote may be needed."""
+        return any(map(self.engine.voters.can_vote, self.engine.links.list_congested()))
 
     @property
     def has_free_space(self) -> bool:

@@ -18,6 +18,7 @@ from paxos_twisted.consensus.records import (
     payload_size,
 )
 from paxos_twisted.replica.interfaces import Disk, Network
+from paxos_twisted.replica.stall_timer import StallTimer
 
 _UNNUMBERED_TYPES = frozenset(
     {SnapshotChunkRecord, SnapshotCompleteRecord, TruncationRecord, NodeMetadata, EpochTransitionRecord, ReplayChecksum}
@@ -56,6 +57,8 @@ class WriteBarrier:
         self.queued_bytes = 0
         """Size of the commands that are submitted but not yet durable."""
         self.disk_state = DiskState.GOOD
+        self.timer = StallTimer()
+        """The time that the disk takes to complete a write."""
         self.take_checksum: Callable[[bool], ReplayChecksum | None] = lambda is_writing: None
         """Returns a checksum to store now, given whether there are other records to write."""
         self._disk = disk
@@ -127,6 +130,11 @@ class WriteBarrier:
             self.queued_bytes -= size
             self.durable_engine_write_no = max(self.durable_engine_write_no, engine_write_no)
         return self.durable_engine_write_no > previous
+
+    def on_tick(self, now_ms: int) -> None:
+        """Time the pending write. Waiting for free space says nothing about the speed of the disk."""
+        is_waiting = self.durable_write_no < self.last_write_no and self.disk_state is DiskState.GOOD
+        self.timer.on_tick(now_ms, self.durable_write_no, is_waiting=is_waiting)
 
     def on_disk(self, state: DiskState) -> None:
         """Record a change of the disk state."""

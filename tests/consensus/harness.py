@@ -21,7 +21,9 @@ from paxos_twisted.consensus.link_monitor import LinkMonitor
 from paxos_twisted.consensus.records import LogRecord, Record, RecordHeader, TruncationRecord
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.settings import TICK_MS, Settings
+from paxos_twisted.consensus.voters import VoterTracker
 from paxos_twisted.protocol.command import Command, split_run
+from paxos_twisted.replica.stall_timer import StallTimer
 
 WHOLE_LOG = "log"
 """The key on which all commands interfere in a totally ordered engine."""
@@ -83,6 +85,7 @@ class Host:
         self.pending_writes: deque[LogWrite | SnapshotWrite] = deque()
         self.durable_write_no = 0
         self.held_sends: deque[tuple[int, tuple[int, ...], Any]] = deque()
+        self.disk_timer = StallTimer()
         self.is_disk_stuck = False
         """Whether `EngineCluster.sync_all` skips this node."""
         self.applied: list[bytes] = []
@@ -242,6 +245,8 @@ class EngineCluster:
             host = self.hosts[node]
             if host.engine is not None:
                 host.clock_ms += ms
+                host.disk_timer.on_tick(host.clock_ms, host.durable_write_no, is_waiting=bool(host.pending_writes))
+                host.engine.on_disk_latency(host.disk_timer.waited_ms, host.disk_timer.recent_wait_ms)
                 host.engine.on_tick(host.clock_ms)
                 self.drain(node)
 
@@ -381,3 +386,9 @@ def make_idle_links() -> LinkMonitor:
     detector = FailureDetector(9, range(1, 10), 800, 200)
     detector.check(1000)
     return LinkMonitor(detector, 100)
+
+
+def make_voters(node: int, members: Sequence[int]) -> VoterTracker:
+    """Return a tracker that has no reports, so that every node can vote."""
+    detector = FailureDetector(node, members, 800, 200)
+    return VoterTracker(detector, LinkMonitor(detector, 100), Settings())

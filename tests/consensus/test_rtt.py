@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.rtt import PROBES_MAX, WINDOW_SAMPLES, RttEstimator
+from tests.consensus.harness import make_voters
 
 PEERS = (2, 3, 4, 5)
 CALIFORNIA = {2: 72, 3: 150, 4: 22, 5: 112}
@@ -77,8 +77,8 @@ def test_epaxos_selects_responsive_peers_in_order(
     is_measured: bool, quorum: tuple[int, ...], fallback: tuple[int, ...]
 ) -> None:
     rtt, members = RttEstimator(PEERS), (1, *PEERS)
-    detector = FailureDetector(1, members, 800, 200)
-    selector = QuorumSelector(members, 0, detector, set(PEERS), is_thrifty=True, rtt=rtt if is_measured else None)
+    voters = make_voters(1, members)
+    selector = QuorumSelector(members, 0, voters, set(PEERS), is_thrifty=True, rtt=rtt if is_measured else None)
     probe(rtt, CALIFORNIA)
     assert selector.select_fast_quorum(0) == selector.select_slow_quorum(0) == quorum
     selector.on_timeout(2, 0)

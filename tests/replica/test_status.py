@@ -5,7 +5,8 @@ import pytest
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.replica import status
-from paxos_twisted.replica.status import STALL_TIMEOUT_MS, StallTimer
+from paxos_twisted.replica.stall_timer import StallTimer
+from paxos_twisted.replica.status import STALL_TIMEOUT_MS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.spec import ClusterSpec
@@ -82,6 +83,6 @@ def test_idle_or_busy_nodes_stay_ready(cluster: SimCluster, clients: int) -> Non
 
 def test_pause_of_the_process_is_not_a_stall() -> None:
     timer = StallTimer()
-    timer.on_tick(0, 1)
-    timer.on_tick(10 * STALL_TIMEOUT_MS, 1)
-    assert not timer.is_stalled
+    timer.on_tick(0, 0, is_waiting=True)
+    timer.on_tick(10 * STALL_TIMEOUT_MS, 0, is_waiting=True)
+    assert 0 < timer.waited_ms < STALL_TIMEOUT_MS

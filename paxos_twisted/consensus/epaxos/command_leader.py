@@ -301,9 +301,10 @@ class CommandLeader:
             self.outbox.output.returned.append(ReturnedBatch(Batch(body, count), True, ReturnCause.NOT_LEADER))
             self.release(slot)
 
-    def return_pending(self, reason: ReturnCause) -> None:
+    def return_pending(self) -> None:
         """Return all pending commands so that clients can retry elsewhere. In-flight instances continue."""
         returned = self.outbox.output.returned
+        reason = ReturnCause.NOT_LEADER
         # Queued commands were never sent, so they can be rejected. Those in flight have an unknown outcome, because
         # they can still commit. A client that was told that such a command had failed could submit it as a new request,
         # and it would be executed twice.

@@ -185,9 +185,12 @@ class Heartbeat(msgspec.Struct, array_like=True, tag=51, frozen=True, gc=False):
     highest: Deps
     """The highest slot that the sender has seen in each log."""
     lag_ms: int
-    """Age of the sender's oldest pending write, or 0 if there is none."""
+    """With `is_eligible`, `write_ms` and `quorum_ms`, this is the sender's `Health`."""
     is_congested: bool = False
-    """Whether bulk data is queued on any of the sender's links, which may delay its instances."""
+    """Whether bulk data is queued on the sender's link to any voter, which may delay its instances."""
+    is_eligible: bool = True
+    write_ms: int = 0
+    quorum_ms: int | None = None
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, tag=52, frozen=True, gc=False):

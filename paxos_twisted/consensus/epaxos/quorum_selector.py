@@ -3,17 +3,17 @@
 Any choice is safe, and it may differ for each message, because recovery makes no assumption about the members of a fast
 quorum. See `paxos_twisted.consensus.epaxos.recovery`.
 
-A failed replica must not cost every command a timeout. Suspected and disconnected peers are excluded. A peer that times
-out for another reason, such as a pause, power loss or slow disk, is deprioritized for long enough that the failure
-detector can react.
+A failed replica must not cost every command a timeout. Peers that are disconnected or cannot vote are excluded. A peer
+that times out for another reason, such as a pause, power loss or slow disk, is deprioritized for long enough that the
+failure detector can react.
 """
 
 from collections.abc import Set
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum, next_replicas, slow_quorum
 from paxos_twisted.consensus.rtt import RttEstimator
+from paxos_twisted.consensus.voters import VoterTracker
 
 TIMEOUT_PENALTY_MS = 5000
 """Time for which a peer is deprioritized after a timeout.
@@ -29,7 +29,7 @@ class QuorumSelector:
     Args:
         members: Node IDs by replica index.
         replica_index: This replica's index.
-        detector: The failure detector.
+        voters: Knows which nodes can vote.
         links_up: A live view of the connected peers.
         is_thrifty: Whether to select only as many peers as a quorum requires.
         rtt: The estimator that ranks the peers, or None to use ring order.
@@ -39,7 +39,7 @@ class QuorumSelector:
         self,
         members: tuple[NodeId, ...],
         replica_index: int,
-        detector: FailureDetector,
+        voters: VoterTracker,
         links_up: Set[NodeId],
         *,
         is_thrifty: bool,
@@ -49,7 +49,7 @@ class QuorumSelector:
         self._n = len(members)
         self._peers = tuple(members[replica] for replica in next_replicas(replica_index, self._n))
         self._rtt = rtt
-        self._detector = detector
+        self._voters = voters
         self._is_thrifty = is_thrifty
         self._penalized_until_ms: dict[NodeId, int] = {}
 
@@ -84,4 +84,4 @@ class QuorumSelector:
 
     def _reachable_peers(self) -> list[NodeId]:
         peers = self._peers if self._rtt is None else self._rtt.ranking
-        return [node for node in peers if node in self._links_up and node not in self._detector.suspected]
+        return [node for node in peers if node in self._links_up and self._voters.can_vote(node)]

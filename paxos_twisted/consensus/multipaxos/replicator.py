@@ -23,7 +23,6 @@ from collections import deque
 from dataclasses import dataclass
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.link_monitor import LinkMonitor
 from paxos_twisted.consensus.multipaxos.learner import Learner
 from paxos_twisted.consensus.multipaxos.messages import Accept, Decided, Learn
@@ -32,6 +31,7 @@ from paxos_twisted.consensus.multipaxos.thrifty import ThriftySender
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.rtt import RttEstimator
 from paxos_twisted.consensus.settings import ElectionMode, Settings
+from paxos_twisted.consensus.voters import VoterTracker
 
 
 @dataclass(slots=True)
@@ -46,8 +46,6 @@ class Progress:
     """The time of the last retransmission to the member."""
     is_skipped: bool = False
     """Whether the member receives no Accepts, because its link cannot keep up."""
-    is_abstaining: bool = False
-    """Whether the member has reported that it takes no part in elections."""
 
 
 class Replicator:
@@ -61,7 +59,7 @@ class Replicator:
         outbox: The buffer for the engine's output.
         links: Provides the engine time and the delay on each link.
         rtt: Ranks the peers for thrifty sending.
-        detector: The failure detector.
+        voters: Knows which nodes can vote.
     """
 
     def __init__(
@@ -74,21 +72,20 @@ class Replicator:
         outbox: Outbox,
         links: LinkMonitor,
         rtt: RttEstimator,
-        detector: FailureDetector,
+        voters: VoterTracker,
     ) -> None:
         self._node = proposer.node
         self._peers = peers
-        self._quorum_size = (len(peers) + 1) // 2 + 1
         self._settings = settings
         self._proposer = proposer
         self._learner = learner
         self._outbox = outbox
         self._links = links
-        self._detector = detector
+        self._voters = voters
         self.progress = {node: Progress() for node in sorted((self._node, *peers))}
         """The record of each member. The leader has one too, because its own vote can also be overdue."""
         is_thrifty = settings.thrifty and settings.policy == ElectionMode.STICKY
-        required_peers = self._quorum_size - 1 if is_thrifty else len(peers)
+        required_peers = voters.quorum_size - 1 if is_thrifty else len(peers)
         self.thrifty_sender = ThriftySender(peers, required_peers, settings.limits.run_bytes, rtt)
         self.is_stalled = False
         """Whether the leader has retransmitted since its last decision."""
@@ -147,11 +144,13 @@ class Replicator:
                 self._send_accept(deferred_peers, accept)
 
     def skip_slow_peers(self) -> None:
-        """Stop sending Accepts to the peers whose links cannot keep up, if the other nodes form a quorum."""
+        """Stop sending Accepts to the peers whose links cannot keep up, unless their votes are needed."""
         links = self._links
         slow_peers = {peer for peer in links.list_congested() if links.queue_ms(peer) > self._settings.delay_ms}
-        if slow_peers and len(self._detector.connected() - slow_peers) < self._quorum_size:
-            slow_peers.clear()  # Without their votes, nothing could be decided.
+        # Only nodes that can vote count. Otherwise, the leader would send its Accepts to a nearby follower whose disk
+        # is full, and none to the slow one, which is the only one that can complete a quorum.
+        if slow_peers and not self._voters.has_quorum(without=slow_peers):
+            slow_peers.clear()
         for node, progress in self.progress.items():
             progress.is_skipped = node in slow_peers
 
@@ -233,7 +232,7 @@ class Replicator:
         lose it in a crash, and the leader and the third node could then decide a different command for the slot.
         """
         stop = learn.slot + learn.count
-        if self._quorum_size != 2 or stop <= self.own_votes.stop:
+        if self._voters.quorum_size != 2 or stop <= self.own_votes.stop:
             return
         # One Learn reports the whole range. The leader skips a vote when it has no room for it, and a range that
         # spanned that slot would let a follower decide it with a single real vote.
@@ -246,7 +245,7 @@ class Replicator:
         """Send the leader's votes to the followers whose clients are waiting."""
         # Reads wait until every shared vote is decided. If only one follower can vote and it fails too, that would
         # never happen, whereas reads need no disk at all as long as nothing is shared.
-        if any(progress.is_abstaining for progress in self.progress.values()):
+        if any(map(self._voters.is_impaired, self._peers)):
             return
         votes = self.own_votes
         for peer in self._vote_receivers:

@@ -134,13 +134,15 @@ class Heartbeat(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
     first: SlotNumber
     """The first slot that the sender can serve from its log."""
     lag_ms: int
-    """Age of the sender's oldest pending write, or 0 if there is none."""
+    """With `is_eligible`, `write_ms` and `quorum_ms`, this is the sender's `Health`."""
     proposal: View | None = None
     """In no-partitions mode, the view that the sender is about to store, or else the latest one that it knows of."""
     confirmed_view_number: WireViewNumber | None = None
     """In a reply, the number of the request's `proposal`, if it had one."""
     stamp: int = 0
     """The requester's engine time (ms), echoed in the reply."""
+    write_ms: int = 0
+    quorum_ms: int | None = None
 
 
 class Resign(msgspec.Struct, array_like=True, tag=81, frozen=True, gc=False):

@@ -1,84 +1,126 @@
-"""Peer status tracking and the selection of view members. Times are in engine time."""
+"""Peer status tracking and the selection of view members. Times are in engine time.
+
+A commit waits for every backup, so the slowest one sets the pace. A view therefore keeps only backups that can vote, as
+`paxos_twisted.consensus.voters` defines it, and that are not persistently slow. A disk on which every write takes half
+a second never counts as stalled, but makes every command a hundred times slower than a view without it would.
+
+Distance does not count as slowness, because an operator places a backup at another site on purpose.
+"""
+
+from typing import Final
 
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.link_monitor import LinkMonitor
 from paxos_twisted.consensus.primary_backup.progress import PrimaryState
+from paxos_twisted.consensus.primary_backup.settings import Settings
 from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
+from paxos_twisted.consensus.voters import SLOWDOWN_FACTOR, VoterTracker
+
+SLOW_WRITE_DIVISOR: Final = 10
+"""A write is slow if it takes more than `disk_slow_ms` divided by this, and much longer than the fastest quorum."""
+
+SLOW_TOTAL_FACTOR: Final = 3
+"""A peer is persistently slow once its consecutive slow writes have wasted this many times `disk_slow_ms`."""
+
+SLOW_MEMORY_MS: Final = 30_000
+"""Time after which slow writes are forgotten. In an idle cluster, a repaired disk cannot show that it is fast again."""
 
 
 class PeerStatus:
-    """The last status that a peer reported."""
+    """What this node has observed of one peer."""
 
-    __slots__ = ("is_eligible", "resigned_view_number")
+    __slots__ = ("last_slow_ms", "resigned_view_number", "wasted_ms")
 
     def __init__(self) -> None:
-        self.is_eligible = True
         self.resigned_view_number: ViewNumber = 0
         """The view in which the peer resigned as primary. It is passed over for the next one."""
+        self.wasted_ms = 0
+        """The total time by which the peer's writes have been slow, since they were last fast."""
+        self.last_slow_ms = 0
+        """The last time at which the peer was waiting for a slow write."""
 
 
 class PeerTracker:
-    """The status of all peers."""
+    """The status of all peers.
 
-    def __init__(self, node: NodeId, failure_detector: FailureDetector, links: LinkMonitor) -> None:
+    Args:
+        node: This node's ID.
+        voters: Knows which nodes can vote, and how long their disks take.
+        links: Provides the engine time and the delay on each link.
+        settings: The cluster's engine settings.
+    """
+
+    def __init__(self, node: NodeId, voters: VoterTracker, links: LinkMonitor, settings: Settings) -> None:
         self.node = node
-        self.by_id = {peer: PeerStatus() for peer in failure_detector.peers}
+        self.by_id = {peer: PeerStatus() for peer in sorted(links.peers)}
+        self._voters = voters
         self._links = links
-        self.failure_detector = failure_detector
+        self._settings = settings
+        self._last_tick_ms = 0
 
-    def is_available(self, node: NodeId) -> bool:
-        """Return whether `node` is unsuspected and eligible to be in a view."""
-        return node in self.failure_detector.connected() and self.by_id[node].is_eligible
+    def on_tick(self) -> None:
+        """Add up the time that each peer spends on slow writes [rule 86]."""
+        now_ms = self._links.now_ms
+        slow_ms = max(
+            self._settings.disk_slow_ms // SLOW_WRITE_DIVISOR, SLOWDOWN_FACTOR * self._voters.fastest_quorum_ms
+        )
+        for peer, status in self.by_id.items():
+            health = self._voters.get_health(peer)
+            if health.lag_ms > slow_ms:
+                status.last_slow_ms = now_ms
+                # A stalled peer is out of the view anyway. One long stall must not keep it out after it has recovered.
+                if self._voters.can_vote(peer):
+                    status.wasted_ms += now_ms - self._last_tick_ms
+            elif health.disk_ms <= slow_ms or now_ms - status.last_slow_ms > SLOW_MEMORY_MS:
+                status.wasted_ms = 0
+        self._last_tick_ms = now_ms
 
     # Succession
 
     def rank(self, view: View) -> int:
-        """Count the members ahead of this node in `view` that are available and have not resigned."""
+        """Count the members ahead of this node in `view` that can vote and have not resigned."""
         rank = 0
         for node in view.members:
             if node == self.node:
                 break
-            rank += self.is_available(node) and self.by_id[node].resigned_view_number < view.number
+            rank += self._voters.can_vote(node) and self.by_id[node].resigned_view_number < view.number
         return rank
 
     def takeover_members(self, view: View) -> tuple[NodeId, ...]:
-        """Return the members for a takeover: this node, then the available members, with a resigned primary last."""
-        available = [node for node in view.members if node != self.node and self.is_available(node)]
+        """Return the members for a takeover: this node, then those that can vote, with a resigned primary last."""
+        available = [node for node in view.members if node != self.node and self._voters.can_vote(node)]
         available.sort(key=lambda node: self.by_id[node].resigned_view_number >= view.number)
         return (self.node, *available)
 
     # Backup selection
 
-    def select_members(
-        self, primary: PrimaryState, committed: Slot, now_ms: int, timeout_ms: int
-    ) -> tuple[NodeId, ...]:
+    def select_members(self, primary: PrimaryState, committed: Slot) -> tuple[NodeId, ...]:
         """Return the desired view members: this node, its healthy backups, then the nodes ready to join.
 
         Args:
             primary: The primary's replication state.
             committed: The slot that a joining node must have acknowledged.
-            now_ms: The engine time.
-            timeout_ms: The time for which the slowest node may delay commits.
         """
-        retained = [node for node in primary.view.backups if self.is_keeping_up(primary, node, now_ms, timeout_ms)]
+        retained = [node for node in primary.view.backups if self.is_keeping_up(primary, node)]
         joining = [
             node
             for node in sorted(primary.joining)
             if node not in primary.view.members
             and primary.followers[node].acked >= committed
-            and self.is_keeping_up(primary, node, now_ms, timeout_ms)
+            and self.is_keeping_up(primary, node)
         ]
         return (self.node, *retained, *joining)
 
-    def is_keeping_up(self, primary: PrimaryState, node: NodeId, now_ms: int, timeout_ms: int) -> bool:
-        """Return whether `node` is available and has not been delaying commits for longer than `timeout_ms`.
-
-        The delay of its link does not count.
-        """
-        if not self.is_available(node):
+    def is_keeping_up(self, primary: PrimaryState, node: NodeId) -> bool:
+        """Return whether `node` can vote, is not persistently slow, and acknowledges the entries that it is sent."""
+        if not self._voters.can_vote(node):
+            return False
+        if self.by_id[node].wasted_ms >= SLOW_TOTAL_FACTOR * self._settings.disk_slow_ms:
             return False
         unacked_since_ms = primary.followers[node].unacked_since_ms
-        if unacked_since_ms is None or not self._links.is_overdue((node,), now_ms - unacked_since_ms, timeout_ms + 1):
+        if unacked_since_ms is None:
             return True
-        return primary.slowest_node() != node  # Only the slowest node is blamed.
+        # The reports can be fine although the entries never arrive. The delay of the link does not count.
+        timeout_ms = max(self._voters.stall_limit_ms, self._settings.delay_ms)
+        is_overdue = self._links.is_overdue((node,), self._links.now_ms - unacked_since_ms, timeout_ms + 1)
+        return not is_overdue or primary.slowest_node() != node  # Only the slowest node is blamed.

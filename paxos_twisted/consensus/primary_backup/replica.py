@@ -109,7 +109,7 @@ class PrimaryBackup(LogReplica):
         self.log: ReplicaLog = restored.log
         self.runs = self.log.entries
         self.recorded_adu = self.log.adu
-        self.peer_tracker = PeerTracker(node, self.failure_detector, self.links)
+        self.peer_tracker = PeerTracker(node, self.voters, self.links, settings)
         self.primary_tracker = PrimaryTracker(node)
         self.view_service: ViewService
         if settings.mode == Mode.NO_PARTITIONS:
@@ -123,6 +123,7 @@ class PrimaryBackup(LogReplica):
                 node, self.members, settings, inner_rng, self.outbox, restored, stored.member_order
             )
         self.quorum_size = self.view_service.quorum_size
+        self.voters.quorum_size = self.quorum_size
         self.nonce = rng.getrandbits(62) or 1
         """The ID of this incarnation in the views that it requests."""
         self.entered_view: View = restored.entered_view or NO_VIEW
@@ -141,7 +142,6 @@ class PrimaryBackup(LogReplica):
         self._first_client_slot: Slot = 0  # Earlier slots were inherited from a previous primary.
         self._in_flight: deque[tuple[Slot, int]] = deque()  # The (stop slot, size) of each uncommitted entry.
         self._in_flight_bytes = 0
-        self._disk_full_grace_until_ms = 0
 
         self.pre_vote_tracker = PreVoteTracker(self.node, self.quorum_size, settings.phase1_ms, rng, self.links)
         self.rejoin_backoff = RejoinBackoff(self.settings.delay_ms)
@@ -198,6 +198,11 @@ class PrimaryBackup(LogReplica):
         return self.primary is not None
 
     @property
+    def awaits_decision(self) -> bool:
+        """Whether this node is the primary and has uncommitted entries."""
+        return bool(self._in_flight)
+
+    @property
     def pending_count(self) -> int:
         """The number of client commands that are queued or in flight."""
         if self.primary is None:
@@ -224,7 +229,7 @@ class PrimaryBackup(LogReplica):
     @property
     def is_eligible(self) -> bool:
         """Whether this node can be in a view: it is not stopping, out of disk space or diverged."""
-        return not (self.is_leaving or self.disk is DiskState.FULL or self.is_diverged)
+        return super().is_eligible and not (self.is_leaving or self.is_diverged)
 
     @property
     def not_ready_reason(self) -> str:
@@ -316,10 +321,13 @@ class PrimaryBackup(LogReplica):
         self.disk = state
         self.view_service.on_disk(state)
         if state is DiskState.FULL:
-            # Allow time to learn whether the backups have free space.
-            self._disk_full_grace_until_ms = self.now_ms + 2 * self.settings.heartbeat_ms
             self.schedule_heartbeat()
         self._process_new_views()
+
+    def on_disk_latency(self, lag_ms: int, write_ms: int) -> None:
+        """Record how long the disk takes, in both this engine and the view service."""
+        super().on_disk_latency(lag_ms, write_ms)
+        self.view_service.on_disk_latency(lag_ms, write_ms)
 
     def set_initial_leader(self, leader: NodeId) -> None:
         """Designate the primary of a new log's first view."""
@@ -377,12 +385,14 @@ class PrimaryBackup(LogReplica):
     def on_tick(self, now_ms: int) -> None:
         """Advance the clock and run the heartbeat, view change and catch-up timers."""
         self.view_service.on_tick(now_ms, self.now_ms)
+        self.voters.successors = self.view.members  # No other node is sure to have all committed slots.
         self.advance_time(now_ms)
+        self.peer_tracker.on_tick()
         if self.poll_heartbeat_timer():
             self.outbox.send(self.peers, self.make_heartbeat())
         if self.primary is not None:
             self._tick_primary(self.primary)
-        elif self.primary_tracker.is_timed_out(self.now_ms, self.failure_detector.timeout_ms(self.leader)):
+        elif self._has_primary_failed():
             self._clear_primary(LeaderChangeCause.SUSPECT)
         self._process_new_views()
         self._poll_view_change()
@@ -424,7 +434,7 @@ class PrimaryBackup(LogReplica):
         """Return the `/status` fields for one peer, including its role and acknowledged slot."""
         backups = {} if self.primary is None else self.primary.followers
         return super().peer_status(node) | {
-            "eligible": self.peer_tracker.by_id[node].is_eligible,
+            "eligible": self.voters.get_health(node).is_eligible,
             "view_role": self._peer_role(node),
             "acked": backups[node].acked if node in backups else NO_SLOT,
         }
@@ -506,9 +516,22 @@ class PrimaryBackup(LogReplica):
     # Primary tracking
 
     def _follow(self, leader: NodeId, view_number: ViewNumber) -> None:
-        """Record that `leader` is the active primary of `view_number`."""
-        if not self.is_diverged:
+        """Record that `leader` is the active primary of `view_number`.
+
+        An impaired primary keeps sending heartbeats. If those counted, its backups would deny each other's pre-votes
+        for as long as it runs. They still store its updates, so ignoring it costs no progress.
+        """
+        if not self.is_diverged and not self._should_depose(leader):
             self._emit(self.primary_tracker.follow(leader, view_number, self.now_ms))
+
+    def _has_primary_failed(self) -> bool:
+        """Return whether the primary that this node follows is silent or impaired."""
+        timeout_ms = self.failure_detector.timeout_ms(self.leader)
+        return self.primary_tracker.is_timed_out(self.now_ms, timeout_ms) or self._should_depose(self.leader)
+
+    def _should_depose(self, primary: NodeId) -> bool:
+        """Return whether a peer that is still running should be replaced as the primary [rule 85]."""
+        return primary != self.node and self.view_service.can_depose_primary and self.voters.should_replace(primary)
 
     def _clear_primary(self, cause: LeaderChangeCause) -> None:
         """Record that there is no longer an active primary."""
@@ -539,18 +562,17 @@ class PrimaryBackup(LogReplica):
 
     def _make_heartbeat(self, stamp: int, confirmed: View | None = None, *, is_reply: bool) -> Heartbeat:
         return Heartbeat(
-            self.node,
-            is_reply,
-            self.round,
-            self.entered_view.number,
-            self.primary is not None,
-            self.is_eligible,
-            self.log.adu,
-            self.log.first,
-            self.disk_lag_ms,
-            self.view_service.proposal,
-            confirmed.number if confirmed else None,
-            stamp,
+            sender=self.node,
+            is_reply=is_reply,
+            view_number=self.round,
+            entered_view_number=self.entered_view.number,
+            is_serving=self.primary is not None,
+            adu=self.log.adu,
+            first=self.log.first,
+            proposal=self.view_service.proposal,
+            confirmed_view_number=confirmed.number if confirmed else None,
+            stamp=stamp,
+            **self.health._asdict(),
         )
 
     def on_received(self, node: NodeId, total_bytes: int) -> None:
@@ -566,9 +588,8 @@ class PrimaryBackup(LogReplica):
     def _on_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Record a peer's status, reply if it is a request, and reconcile any difference in views."""
         sender = heartbeat.sender
-        self.peer_tracker.by_id[sender].is_eligible = heartbeat.is_eligible
+        self.voters.on_heartbeat(heartbeat)
         self.view_service.on_heartbeat(heartbeat)
-        self.peer_lag_ms[sender] = heartbeat.lag_ms
         if not self.is_diverged:
             self.catch_up.record_peer_progress(sender, heartbeat.adu, heartbeat.first)
         if heartbeat.is_reply:
@@ -600,10 +621,9 @@ class PrimaryBackup(LogReplica):
 
     def _on_resign(self, resign: Resign) -> None:
         """Record a primary's resignation, and take over if this node is next."""
-        peer = self.peer_tracker.by_id[resign.sender]
-        peer.resigned_view_number = resign.view_number
+        self.peer_tracker.by_id[resign.sender].resigned_view_number = resign.view_number
         if resign.is_leaving:
-            peer.is_eligible = False
+            self.voters.on_leaving(resign.sender)
         if resign.sender == self.leader and resign.view_number >= self.primary_tracker.view_number:
             self._clear_primary(LeaderChangeCause.HANDOVER)
         self._poll_view_change()
@@ -909,9 +929,9 @@ class PrimaryBackup(LogReplica):
 
     def _tick_primary(self, primary: PrimaryState) -> None:
         """Step down if necessary. Otherwise, retransmit overdue entries and announce the commit point."""
-        cause = self._step_down_cause(primary)
-        if cause is not None:
-            if cause == StepDownCause.DISK_SLOW:
+        if (cause := self.check_quorum()) is not None:
+            if self.voters.should_replace(self.node):
+                # A slow disk seems healthy between its writes, so this node could otherwise take over again at once.
                 self._pause_takeovers(4 * self.failover_ms)
             self._step_down(cause)
             return
@@ -935,34 +955,20 @@ class PrimaryBackup(LogReplica):
         for entry in self.log.iter_entries(follower.acked + 1, stop, self.limits.catch_up_bytes):
             self.outbox.send((node,), self._make_update(primary, entry))
 
-    def _step_down_cause(self, primary: PrimaryState) -> StepDownCause | None:
-        if not self.is_quorum_active() and primary.required - self.failure_detector.connected():
-            return StepDownCause.QUORUM  # This node can neither commit nor change the view, but another node might.
-        if (
-            self.disk is DiskState.FULL
-            and self.now_ms >= self._disk_full_grace_until_ms
-            and len(self.peer_tracker.takeover_members(self.view)) > 1
-        ):
-            return StepDownCause.DISK_FULL
-        if self.disk_lag_ms > self.settings.disk_slow_ms and self.count_fast_disks(primary.view.backups):
-            return StepDownCause.DISK_SLOW  # The local disk is the bottleneck, and a backup has a faster one.
-        return None
-
     def _step_down(self, cause: StepDownCause) -> None:
         """Stop serving. This is always safe, because clients only receive results from committed slots."""
         primary = self.primary
         if primary is None:
             return
         self.primary = None
-        reason = ReturnCause.DISK_FULL if cause == StepDownCause.DISK_FULL else ReturnCause.NOT_LEADER
         returned = self.outbox.output.returned
         # Queued commands were never sent, so they can be rejected. Those in the log have an unknown outcome, because a
         # backup may take over and commit them. A client that was told that such a command had failed could submit it as
         # a new request, and it would be executed twice.
-        returned.extend(ReturnedBatch(batch, False, reason) for batch in self.queue.drain())
+        returned.extend(ReturnedBatch(batch, False, ReturnCause.NOT_LEADER) for batch in self.queue.drain())
         start = max(self._first_client_slot, self.log.adu + 1)
         for entry in list(self.log.iter_entries(start, primary.end + 1, 2**62)):
-            returned.append(ReturnedBatch(Batch(entry.body, entry.count), True, reason))
+            returned.append(ReturnedBatch(Batch(entry.body, entry.count), True, ReturnCause.NOT_LEADER))
         self._in_flight.clear()
         self._in_flight_bytes = 0
         self._cancel_view_change()
@@ -1032,6 +1038,7 @@ class PrimaryBackup(LogReplica):
         if (
             self.leader != NO_NODE
             or not self.is_eligible
+            or self.voters.should_replace(self.node)
             or self.node not in view.members
             or self.now_ms < max(self._electable_from_ms, self.pre_vote_tracker.next_attempt_ms)
             or self._is_changing_view
@@ -1123,11 +1130,7 @@ class PrimaryBackup(LogReplica):
         # includes the inherited slots, which may have been committed without this node's knowledge. If node 3 joined
         # without slot 5 and this node crashed, node 3 could take over and replace an acknowledged write there.
         committed = max(self.log.adu, primary.stop - 1)
-        return self.peer_tracker.select_members(primary, committed, self.now_ms, self._slow_member_timeout_ms)
-
-    @property
-    def _slow_member_timeout_ms(self) -> int:
-        return max(self.settings.disk_slow_ms, self.failure_detector.delay_ms)
+        return self.peer_tracker.select_members(primary, committed)
 
     def _matches_current_view(self, primary: PrimaryState, members: tuple[NodeId, ...]) -> bool:
         return members == primary.view.members and not primary.requested - set(members)
@@ -1138,9 +1141,7 @@ class PrimaryBackup(LogReplica):
         for node, follower in primary.followers.items():
             if node in primary.view.members:
                 continue
-            if not follower.has_entered or not self.peer_tracker.is_keeping_up(
-                primary, node, self.now_ms, self._slow_member_timeout_ms
-            ):
+            if not follower.has_entered or not self.peer_tracker.is_keeping_up(primary, node):
                 if follower.is_streaming:
                     primary.cancel_join(node)
                     self._advance_commit(primary)

@@ -21,8 +21,8 @@ class Mode(Label):
 class Settings(ViewSettings, frozen=True, kw_only=True):
     """Primary-backup settings. Only `mode` must be the same on all nodes.
 
-    Among the inherited settings, `phase2_ms` is the retransmission timeout for updates, and `disk_slow_ms` limits how
-    long a slow member may delay commits. `policy` is ignored, because the view log always uses sticky elections.
+    Among the inherited settings, `phase2_ms` is the retransmission timeout for updates. `policy` is ignored, because
+    the view log always uses sticky elections.
 
     Raises:
         ValueError: `mode` is neither a `Mode` nor the value of one.

@@ -76,6 +76,8 @@ class ViewService(ABC):
 
     quorum_size: int
     """The number of nodes that must support a view change, which is also the minimum size of a view."""
+    can_depose_primary: bool
+    """Whether a backup may take over from a primary that is still running, because a quorum fences the old view."""
     pending_change: ViewChange | None = None
     """The view change being requested, if any."""
 
@@ -148,6 +150,9 @@ class ViewService(ABC):
     def on_stopping(self) -> None:
         """Prepare for a graceful shutdown."""
 
+    def on_disk_latency(self, lag_ms: int, write_ms: int) -> None:  # noqa: B027 - optional
+        """Record how long the disk takes. See `Engine.on_disk_latency`."""
+
     def adopt(self, view: View) -> None:  # noqa: B027 - optional
         """Record a view that the engine has learned from another source."""
 
@@ -181,6 +186,8 @@ class ViewService(ABC):
 
 class PaxosViewService(ViewService):
     """The policy of safe mode, in which a majority of the cluster orders view changes in a Multi-Paxos log."""
+
+    can_depose_primary = True
 
     def __init__(
         self,
@@ -376,6 +383,10 @@ class PaxosViewService(ViewService):
         """Forward a disk state change to the embedded engine."""
         self.paxos.on_disk(state)
 
+    def on_disk_latency(self, lag_ms: int, write_ms: int) -> None:
+        """Report the disk's latency to the embedded engine, whose leader may be a node that the view must drop."""
+        self.paxos.on_disk_latency(lag_ms, write_ms)
+
     def on_designated(self, leader: NodeId) -> bool:
         """Make the first primary the leader of the view log as well."""
         self.paxos.set_initial_leader(leader)
@@ -414,6 +425,7 @@ class LocalViewService(ViewService):
     """
 
     quorum_size = 1
+    can_depose_primary = False  # Both would commit, each in a view of its own. The primary has to resign first.
 
     def __init__(
         self,

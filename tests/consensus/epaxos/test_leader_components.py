@@ -8,7 +8,6 @@ import pytest
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp
 from paxos_twisted.common.types import NO_SLOT
-from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.command_leader import CommandLeader
@@ -26,7 +25,7 @@ from paxos_twisted.consensus.epaxos.recovery_manager import RecoveryManager
 from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.consensus.epaxos.snapshot_state import empty_executed_set
 from paxos_twisted.protocol.command import NOOP, Command
-from tests.consensus.harness import make_idle_links
+from tests.consensus.harness import make_idle_links, make_voters
 
 MEMBERS = (1, 2, 3)
 SETTINGS = Settings()
@@ -49,7 +48,7 @@ class Harness:
             acceptor=self.acceptor,
             journal=journal,
             queue=ProposalQueue(FOOTPRINTS, SETTINGS.limits),
-            quorum_selector=QuorumSelector(MEMBERS, 0, FailureDetector(1, MEMBERS, 800, 200), {2, 3}, is_thrifty=True),
+            quorum_selector=QuorumSelector(MEMBERS, 0, make_voters(1, MEMBERS), {2, 3}, is_thrifty=True),
             links=links,
             settings=SETTINGS,
             on_decided=lambda instance, _: self.decided.append(instance),

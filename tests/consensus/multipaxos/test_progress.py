@@ -545,7 +545,7 @@ def test_full_disk_is_not_reported_as_lag() -> None:
     engine = make_engine(FOLLOWER)
     engine.on_disk(DiskState.FULL)
     heartbeat = engine.make_heartbeat()
-    assert (heartbeat.lag_ms, heartbeat.can_elect) == (0, False)
+    assert (heartbeat.lag_ms, heartbeat.is_eligible) == (0, False)
 
 
 @pytest.mark.parametrize("policy", ["Sticky", "leaderless"])

@@ -20,6 +20,7 @@ from paxos_twisted.consensus.multipaxos.restore import restore
 from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.readiness import ReadinessTracker
 from paxos_twisted.consensus.records import PromiseRecord, VoteRecord
+from paxos_twisted.consensus.voters import VoterTracker
 from paxos_twisted.protocol.client import OpReply
 from paxos_twisted.protocol.command import NOOP, Command, split_run, wrap_in_array
 from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
@@ -821,4 +822,4 @@ def _candidate_waits_for_compacted_slots(patch: Any) -> None:
 )
 def _monarch_never_passed_over(patch: Any) -> None:
     """Hide from the peers that a node takes no part in elections."""
-    patch(MultiPaxos, "_record_disk", lambda self, heartbeat: None)
+    patch(VoterTracker, "on_heartbeat", lambda self, heartbeat: None)
