@@ -6,6 +6,7 @@ import pytest
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.consensus.engine import LinkState
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.protocol.client import NoLeader, OpReply, Redirect, RequestRejected
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.sessions import PackedSession, SessionManager
@@ -50,6 +51,26 @@ def test_held_commands_use_the_budget_until_the_candidate_gives_up() -> None:
     (reply,) = cluster.hosts[2].replies
     assert isinstance(reply, NoLeader | Redirect)
     assert candidate.admission_budget == LIMITS.inflight_cost
+
+
+def test_command_that_was_held_in_an_earlier_campaign_is_not_dropped_as_a_repeat() -> None:
+    cluster = crash_leader(READ, "lost")
+    candidate = cluster.drivers[2]
+    host = cluster.hosts[2]
+    candidate.on_requests(*make_run(1))
+    candidate.resign()
+    cluster.settle()
+    assert isinstance(host.replies.pop(), NoLeader | Redirect)
+
+    host.is_disk_stalled = True  # The next campaign stays in phase 1, because the candidate cannot store its promise.
+    while not candidate.accepts_commands:
+        assert cluster.now_ms < 10_000, "the node does not campaign again"
+        cluster.run(TICK_MS)
+    candidate.on_requests(*make_run(1))
+    assert candidate.engine.leader_claim is None
+    host.is_disk_stalled = False
+    cluster.run(100)
+    assert [(type(reply), reply.seq) for reply in host.replies] == [(OpReply, 1)]
 
 
 def test_reused_sequence_number_does_not_get_the_cached_result() -> None:

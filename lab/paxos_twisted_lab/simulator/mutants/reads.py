@@ -4,7 +4,14 @@ from typing import Any
 
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
-from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply, LeaderClaim, ReadIndexMessage
+from paxos_twisted.consensus.read_index import (
+    ConfirmLeader,
+    ConfirmLeaderReply,
+    LeaderClaim,
+    ReadIndex,
+    ReadIndexMessage,
+    ReadIndexReply,
+)
 from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
@@ -124,6 +131,45 @@ def _read_below_shared_vote(patch: Any) -> None:
         return None if claim is None else claim._replace(slot=max(self.adu, self.proposer.bound_to))
 
     patch(MultiPaxos, "leader_claim", property(mutated))
+
+
+@mutant(
+    "read-follower-gets-adu",
+    "A follower gets the same read index as the leader's own reads, including slots that the leader has not applied.",
+    scenario="read-at-other-follower",
+    caught_by={"linearizability"},
+)
+def _read_follower_gets_adu(patch: Any) -> None:
+    """Answer a follower's ReadIndex request with the leader's last decided slot, if it needs no other confirmation."""
+    on_read_index = ReadCoordinator._on_read_index
+
+    def mutated(self: ReadCoordinator, message: ReadIndex) -> None:
+        claim = self._engine.leader_claim
+        if claim is not None and claim.required_acks == 1 and message.rnd <= claim.rnd:
+            self._network.send((message.sender,), ReadIndexReply(self._node, message.request_id, self._engine.adu))
+        else:
+            on_read_index(self, message)
+
+    patch(ReadCoordinator, "_on_read_index", mutated)
+
+
+@mutant(
+    "read-peer-joins-earlier-request",
+    "A leader answers a follower's ReadIndex request only with a confirmation that started after the request arrived.",
+    scenario="read-during-confirmation",
+    caught_by={"linearizability"},
+)
+def _read_peer_joins_earlier_request(patch: Any) -> None:
+    """Attach a follower's ReadIndex request to a confirmation that is already in flight."""
+    on_read_index = ReadCoordinator._on_read_index
+
+    def mutated(self: ReadCoordinator, message: ReadIndex) -> None:
+        on_read_index(self, message)
+        if self._in_flight:
+            self._in_flight[-1].peer_requests |= self._next_request.peer_requests
+            self._next_request.peer_requests.clear()
+
+    patch(ReadCoordinator, "_on_read_index", mutated)
 
 
 @mutant(

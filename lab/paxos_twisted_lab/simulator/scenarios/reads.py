@@ -10,12 +10,13 @@ from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Learn, PreVote
 from paxos_twisted.consensus.primary_backup.messages import Ack
-from paxos_twisted.consensus.read_index import ReadIndexReply
+from paxos_twisted.consensus.read_index import ConfirmLeaderReply, ReadIndexReply
 from paxos_twisted.protocol.command import HashCheckpoint, MemberInfo
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.clients import SimClient
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
+from paxos_twisted_lab.simulator.scenarios.steps import DEPOSIT_100, READ_BALANCE, drop, execute, submit, wait
 
 
 def _send_request(cluster: SimCluster, node: NodeId, *, is_read: bool) -> SimClient:
@@ -79,6 +80,53 @@ def follower_acknowledges_first(harness: Harness) -> None:
     cluster.run(200)
     cluster.network.filter = None
     harness.wait_for_replies(cluster, 2 - cluster.count_replies())
+    cluster.finish()
+
+
+@scenario(38, "read-at-other-follower", "linearizability")
+def read_at_other_follower(harness: Harness) -> None:
+    """Read at one follower after the other has acknowledged a write, whose decision only that one knows."""
+    cluster = harness.start_cluster(3)
+    cluster.run(1000)
+    leader = cluster.wait_for_leader()
+    follower, bystander = cluster.followers()
+    drop(cluster, lambda src, dst, message: dst != follower and isinstance(message, Accept | Learn | CatchUpReply))
+    execute(cluster, DEPOSIT_100, follower)
+    harness.check(cluster.adu(leader) < cluster.adu(follower), "the leader does not know of the decision")
+    reader = submit(cluster, READ_BALANCE, bystander, reads=True)
+    cluster.run(200)
+    cluster.network.filter = None
+    wait(cluster, lambda: bool(reader.replies), "the read succeeds")
+    cluster.finish()
+
+
+@scenario(38, "read-during-confirmation", "linearizability")
+def read_during_confirmation(harness: Harness) -> None:
+    """Read at a lagging follower after a write, while the leader is still confirming a read index from before it.
+
+    This takes five nodes. With three, the follower's request is all the confirmation that the leader needs.
+    """
+    cluster = harness.start_cluster(5)
+    cluster.run(1000)
+    leader = cluster.wait_for_leader()
+    follower = cluster.followers()[0]
+
+    def delay_confirmations(src: NodeId, dst: NodeId, message: Any) -> int | None:
+        del src
+        if dst == follower and isinstance(message, Accept | CatchUpReply):
+            return None
+        return 300 if isinstance(message, ConfirmLeaderReply) else 0
+
+    cluster.network.filter = delay_confirmations
+    earlier_reader = submit(cluster, READ_BALANCE, leader, reads=True)
+    cluster.run(60)
+    execute(cluster, DEPOSIT_100, leader)
+    reader = submit(cluster, READ_BALANCE, follower, reads=True)
+    cluster.run(60)
+    harness.check(earlier_reader.pending == reader.pending == 1, "both reads wait for a confirmation")
+    cluster.run(500)
+    cluster.network.filter = None
+    wait(cluster, lambda: bool(reader.replies), "the read succeeds")
     cluster.finish()
 
 

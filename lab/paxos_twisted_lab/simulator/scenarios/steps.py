@@ -19,9 +19,12 @@ def wait(cluster: SimCluster, condition: Callable[[], bool], description: str) -
     cluster.run_until(condition, cluster.liveness_timeout_ms(), description)
 
 
-def submit(cluster: SimCluster, op: BankOp, *nodes: NodeId, count: int = 1) -> SimClient:
-    """Start a client that requests `op` `count` times, and that can reach only `nodes` if any are given."""
-    profile = WorkloadProfile(requests=count, think_ms=1, restart_share=0, proxy_to=nodes)
+def submit(cluster: SimCluster, op: BankOp, *nodes: NodeId, count: int = 1, reads: bool | None = None) -> SimClient:
+    """Start a client that requests `op` `count` times, and that can reach only `nodes` if any are given.
+
+    With `reads`, the client is read-only, so a follower serves it from its own state instead of involving the leader's.
+    """
+    profile = WorkloadProfile(requests=count, think_ms=1, restart_share=0, reads=reads, proxy_to=nodes)
     (client,) = cluster.add_clients(1, profile)
     client.generate_keyed = lambda: (op, None)  # type: ignore[assignment]
     return client
