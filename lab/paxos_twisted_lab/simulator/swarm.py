@@ -32,6 +32,7 @@ from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
 from paxos_twisted_lab.simulator.linearizability import search_order
 from paxos_twisted_lab.simulator.majority import check_bare_majority
 from paxos_twisted_lab.simulator.nemesis import CRASH_MIX, MAINTENANCE_MIX, FaultMix, Nemesis
+from paxos_twisted_lab.simulator.pinned_clients import start_pinned_clients
 from paxos_twisted_lab.simulator.recorder import Recorder
 from paxos_twisted_lab.simulator.reduced_limits import SMALL_CONSTANTS, make_reduced_limits, override_constants
 from paxos_twisted_lab.simulator.spec import ClusterSpec
@@ -47,6 +48,10 @@ SEARCH_INTERVAL = 20
 
 WAN_INTERVAL = 8
 """On average, one in this many runs has slow or distant links. Such a run takes several times as long."""
+
+
+PINNED_INTERVAL = 5
+"""On average, one in this many runs has a reader and a writer pinned to every node."""
 
 
 SELF_CHECK_INTERVAL = 16
@@ -186,11 +191,16 @@ class RunPlan(msgspec.Struct, frozen=True):
     constants: dict[str, int] = {}
     """The entries of `SMALL_CONSTANTS` that are in effect."""
     wan: Wan | None = None
+    has_pinned_clients: bool = False
+    """Whether every node also has a reader and a writer of its own. See `start_pinned_clients`."""
 
 
 def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunPlan:
     """Derive the cluster, network, workload and faults from a seed."""
     plan, rng = generate_lan_plan(cluster_seed, config), make_rng(cluster_seed, "wan")
+    # The pinned clients come with message faults, which no-partitions mode does not survive.
+    if not make_rng(cluster_seed, "has pinned clients").randrange(PINNED_INTERVAL) and not config.no_partitions:
+        plan = msgspec.structs.replace(plan, has_pinned_clients=True, reads_use_log=False)
     is_wan = not rng.randrange(WAN_INTERVAL) or config.slow_links
     return _adapt_to_wan(plan, Wan.generate(rng, plan.nodes)) if is_wan and not config.no_partitions else plan
 
@@ -342,6 +352,8 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
         if cluster.make_rng("beginning").random() < 0.8:  # Otherwise clients and faults overlap with the bootstrap.
             cluster.run_until(cluster.is_serving, 2000 + cluster.wan_allowance_ms(), "the cluster bootstraps")
         cluster.add_clients(plan.clients, plan.profile)
+        if plan.has_pinned_clients:
+            start_pinned_clients(cluster, plan.profile, plan.duration_ms)
         for rule in plan.rules:
             cluster.add_rule(rule)
         until_ms = cluster.scheduler.now_ms + plan.duration_ms

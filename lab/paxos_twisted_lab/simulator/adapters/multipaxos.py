@@ -350,6 +350,7 @@ class MultiPaxosAdapter(EngineAdapter[MultiPaxos, Settings]):
     settings = SETTINGS
     message_kinds = (("Prepare",), ("Promise",), ("Accept",), ("Learn",), ("HeartbeatRequest",), ("CatchUpReply",))
     proposal_kinds = ("Accept",)
+    vote_kinds = ("Learn",)
 
     def make_invariants(
         self, nodes: Sequence[NodeId], model: ReferenceModel, application: StateMachine, settings: Settings

@@ -438,6 +438,7 @@ class PrimaryBackupAdapter(EngineAdapter[PrimaryBackup, Settings]):
         ("CatchUpReply",),
     )
     proposal_kinds = ("Update",)
+    vote_kinds = ("Ack",)
 
     def make_invariants(
         self, nodes: Sequence[NodeId], model: ReferenceModel, application: StateMachine, settings: Settings
