@@ -312,7 +312,7 @@ class LogReplica(BaseReplica):
         return self.links.is_overdue(self.peers, self.now_ms - self._awaited_since_ms, timeout_ms)
 
     def check_quorum(self) -> StepDownCause | None:
-        """Return the reason that this node should stop leading, or None if it should continue [rules 44, 85]."""
+        """Return the reason that this node should stop leading, or None if it should continue [rules 44, 86]."""
         if not self.voters.is_quorum_responsive():
             return StepDownCause.QUORUM  # It cannot hear whether another node could lead, so it must assume so.
         if not self.voters.should_replace(self.node):

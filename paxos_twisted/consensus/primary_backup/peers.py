@@ -59,7 +59,7 @@ class PeerTracker:
         self._last_tick_ms = 0
 
     def on_tick(self) -> None:
-        """Add up the time that each peer spends on slow writes [rule 86]."""
+        """Add up the time that each peer spends on slow writes [rule 87]."""
         now_ms = self._links.now_ms
         slow_ms = max(
             self._settings.disk_slow_ms // SLOW_WRITE_DIVISOR, SLOWDOWN_FACTOR * self._voters.fastest_quorum_ms

@@ -530,7 +530,7 @@ class PrimaryBackup(LogReplica):
         return self.primary_tracker.is_timed_out(self.now_ms, timeout_ms) or self._should_depose(self.leader)
 
     def _should_depose(self, primary: NodeId) -> bool:
-        """Return whether a peer that is still running should be replaced as the primary [rule 85]."""
+        """Return whether a peer that is still running should be replaced as the primary [rule 86]."""
         return primary != self.node and self.view_service.can_depose_primary and self.voters.should_replace(primary)
 
     def _clear_primary(self, cause: LeaderChangeCause) -> None:
