@@ -327,6 +327,11 @@ class SimCluster:
             FaultLayer(self._rules, self.make_rng(f"faults {now_ms}"), now_ms) if self._rules else None
         )
 
+    def set_clock_skew(self, node: NodeId, skew_ms: int) -> None:
+        """Set the node's wall clock `skew_ms` ahead of the true time."""
+        self.tracer.log(lambda: f"wall clock of node {node} is off by {skew_ms} ms")
+        self.nodes[node].clock.wall_skew_ms = skew_ms
+
     def set_clock_rate(self, node: NodeId, rate: float) -> None:
         """Make the node's clock run at `rate` times the speed of virtual time."""
         self.tracer.log(lambda: f"clock of node {node} runs at {rate:.2f}")

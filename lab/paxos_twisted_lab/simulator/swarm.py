@@ -25,6 +25,7 @@ from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.catch_up import check_catch_up
+from paxos_twisted_lab.simulator.clock_skew import ClockStep, generate_clock_steps, schedule_clock_steps
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.environment import make_rng
 from paxos_twisted_lab.simulator.inspection import get_primary_backup_invariants
@@ -193,6 +194,8 @@ class RunPlan(msgspec.Struct, frozen=True):
     wan: Wan | None = None
     has_pinned_clients: bool = False
     """Whether every node also has a reader and a writer of its own. See `start_pinned_clients`."""
+    clock_steps: tuple[ClockStep, ...] = ()
+    """The changes of the hosts' wall clocks."""
 
 
 def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunPlan:
@@ -283,11 +286,19 @@ def generate_lan_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> 
         plan = msgspec.structs.replace(plan, profile=profile)
     if config.no_partitions:
         plan = _adapt_to_no_partitions(plan, cluster_seed)
+    elif _uses_cluster_time(config.application):  # In no-partitions mode, a node may serve alone with a wrong clock.
+        steps = generate_clock_steps(make_rng(cluster_seed, "clock steps"), nodes, plan.duration_ms)
+        plan = msgspec.structs.replace(plan, clock_steps=steps)
     rng = make_rng(cluster_seed, "small limits")
     share = rng.choice((0.0, 0.2, 0.6))
     limits = {name: value for name, value in SMALL_LIMITS.items() if rng.random() < share}
     constants = {name: value for name, value in SMALL_CONSTANTS.items() if rng.random() < share}
     return msgspec.structs.replace(plan, limits=msgspec.structs.replace(plan.limits, **limits), constants=constants)
+
+
+def _uses_cluster_time(application: str) -> bool:
+    state_machine = APPLICATIONS[application].state_machine()
+    return state_machine.uses_time or state_machine.has_deadlines
 
 
 def _adapt_to_wan(plan: RunPlan, wan: Wan) -> RunPlan:
@@ -348,6 +359,7 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
         get_primary_backup_invariants(cluster).is_safe = True
     initial_members = {cluster.disk(node).storage_id for node in cluster.ids}
     try:
+        schedule_clock_steps(cluster, plan.clock_steps)
         cluster.start()
         if cluster.make_rng("beginning").random() < 0.8:  # Otherwise clients and faults overlap with the bootstrap.
             cluster.run_until(cluster.is_serving, 2000 + cluster.wan_allowance_ms(), "the cluster bootstraps")
