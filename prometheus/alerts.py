@@ -260,8 +260,9 @@ abs(
         for_duration="1m",
         summary=f"The clock of node {{{{ $labels.node }}}} of cluster {{{{ $labels.cluster }}}} is off by {SECONDS}",
         description=(
-            "The host's clock differs from the cluster median. Consistency is unaffected, but timestamps in "
-            "logs, reports and annotations are not comparable. This alert requires node-exporter."
+            "The host's clock differs from the cluster median. Timers and deadlines are correct only while the "
+            "clocks of a majority are, and timestamps in logs, reports and annotations are not comparable. "
+            "This alert requires node-exporter."
         ),
     ),
     AlertRule(

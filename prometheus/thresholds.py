@@ -73,7 +73,7 @@ VERIFICATION_AGE_S: Final = 8 * 86_400
 """The maximum age of the last successful test restore, which runs weekly."""
 
 CLOCK_SKEW_S: Final = 0.5
-"""The maximum offset from the cluster's median clock. Skew affects timestamps, not safety or timers."""
+"""The maximum offset from the cluster's median clock. It warns well before clocks stop agreeing on the time."""
 
 FAILOVER_CRASH_S: Final = PROCESSING_MS / 1000
 """The failover time target for a process crash, which peers detect at once from closed sockets."""

@@ -198,7 +198,7 @@ REVOKED_ISSUE_TIMES_MAX: Final = 32
 """Maximum number of postdated certificates revoked individually per user. The latest are kept."""
 
 CLOCK_SKEW_TOLERANCE_MS: Final = 5000
-"""Clock skew beyond which a clock is not trusted to decide which certificates are revoked.
+"""Clock skew beyond which two clocks disagree, and a clock is not trusted to decide which certificates are revoked.
 
 Some tolerance is needed because peers' clock readings arrive late and a certificate may have just been issued.
 """

@@ -57,6 +57,8 @@ def build_replica(
     time = io.time
     is_ordered = recovered.partial_order_engine is None
     cluster_clock = None if time is None else time.cluster_clock
+    if cluster_clock is not None:
+        cluster_clock.start_epoch(len(config.peers) + 1, engine.quorum_size)
     state.application.local_clock = clock
     writes = WriteBarrier(io.disk, recovered.last_record, io.host.flush_soon, limits)
     # All other components send through the join guard, so that they reach only accepted peers.
@@ -102,7 +104,7 @@ def build_replica(
     access = StateAccess(
         node, recovered, state, join_guard=join_guard, verifier=verifier, snapshots=store, divergence=divergence
     )
-    progress = PeerProgress(config, join_guard, divergence, cluster_clock)
+    progress = PeerProgress(config, join_guard, divergence, cluster_clock, join_guard.is_established)
     status_reader = StatusReader(
         config,
         recovered,
@@ -121,6 +123,7 @@ def build_replica(
         network=join_guard,
         clock=lambda: int(clock() * 1000),
         wall_time_ms=(lambda: 0) if cluster_clock is None else cluster_clock,
+        knows_time=lambda: time is None or not time.uses_time or time.cluster_clock.is_ready,
         read_status=status_reader.read,
         last_request_id=int(io.make_nonce(), 16) << 20 if is_ordered else 0,
     )

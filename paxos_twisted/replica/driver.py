@@ -339,8 +339,7 @@ class Driver:
         """Handle a state change of the connection to `node`."""
         self.join_guard.on_link(node, state)
         self.forwarder.on_link(node, state)
-        if state is LinkState.UP:
-            self._progress.send_soon()  # A newly connected peer needs this node's clock reading.
+        self._progress.on_link(node, state)
         self.host.flush_soon()
 
     def on_disk(self, state: DiskState) -> None:

@@ -4,7 +4,7 @@ import os
 import random
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -72,6 +72,10 @@ class NodeNetwork(NamedTuple):
     connections: ConnectionRegistry
 
 
+def _make_cluster_clock() -> ClusterClock:
+    return ClusterClock(lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000)
+
+
 @dataclass(frozen=True)
 class ComponentFactory:
     """Factory that builds the components of each epoch from the resources that outlive it."""
@@ -86,6 +90,8 @@ class ComponentFactory:
     metrics: Metrics
     events: EventReporter
     runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
+    cluster_clock: ClusterClock = field(default_factory=_make_cluster_clock)
+    """The clock of all epochs, so that a membership change keeps the agreed time."""
 
     def make_empty_state(self) -> ReplicatedState:
         """Create the state into which the first log is recovered."""
@@ -153,13 +159,10 @@ class ComponentFactory:
             rng=random.Random(os.urandom(16)),
         )
         _apply_test_settings(self.runtime_options, engine, links, recovered)
-        cluster_clock = ClusterClock(
-            lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000, len(config.members)
-        )
 
         def assemble(driver: Driver, clients: ClientPort) -> None:
             hasher = StateHasher(connections.clock, state, driver.executed_set_hash)
-            on_built(NodeComponents(config, driver, links, clients, hasher, cluster_clock))
+            on_built(NodeComponents(config, driver, links, clients, hasher, self.cluster_clock))
 
         return EpochResources(
             config=ReplicaConfig(
@@ -181,7 +184,7 @@ class ComponentFactory:
                 disk=store,
                 network=links,
                 clock=time.perf_counter,
-                time=ProposerTimeSource(application, cluster_clock, random.Random(os.urandom(16))),
+                time=ProposerTimeSource(application, self.cluster_clock, random.Random(os.urandom(16))),
                 bootstrap_blocker=links.bootstrap_blocker,
                 bytes_received=links.bytes_admitted,
             ),

@@ -208,7 +208,7 @@ groups:
           severity: info
         annotations:
           summary: "The clock of node {{ $labels.node }} of cluster {{ $labels.cluster }} is off by {{ $value | humanizeDuration }}"
-          description: "The host's clock differs from the cluster median. Consistency is unaffected, but timestamps in logs, reports and annotations are not comparable. This alert requires node-exporter."
+          description: "The host's clock differs from the cluster median. Timers and deadlines are correct only while the clocks of a majority are, and timestamps in logs, reports and annotations are not comparable. This alert requires node-exporter."
           runbook_url: "docs/runbooks.md#paxosclockskew"
       - alert: PaxosMetricsMissing
         expr: |-

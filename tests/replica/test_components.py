@@ -86,9 +86,8 @@ class SnapshotNode:
 
 
 def make_progress(io: RecordingIO) -> PeerProgress:
-    return PeerProgress(
-        make_config(), io, DivergenceDetector(make_config(), ReplicatedState(Bank(), 1000), lambda: ""), None
-    )
+    divergence = DivergenceDetector(make_config(), ReplicatedState(Bank(), 1000), lambda: "")
+    return PeerProgress(make_config(), io, divergence, None, is_established=lambda node: True)
 
 
 def read_new_node_status() -> ReplicaStatus:

@@ -30,7 +30,8 @@ DAY_MS = 86_400_000
 )
 def test_revocation_time_follows_cluster_clock(monkeypatch: pytest.MonkeyPatch, wall_ms: int, expected_ms: int) -> None:
     monkeypatch.setattr(time, "time_ns", lambda: wall_ms * 1_000_000)
-    components, inputs = Mock(cluster_clock=ClusterClock(lambda: wall_ms, lambda: 0, 3)), Mock(is_stopped=False)
+    components, inputs = Mock(cluster_clock=ClusterClock(lambda: wall_ms, lambda: 0)), Mock(is_stopped=False)
+    components.cluster_clock.start_epoch(member_count=3, quorum_size=2)
     components.clients.availability.cluster_conflict = ""
     components.driver.state.application.format = LATEST_FORMAT
     inputs.driver.engine.links.quorum_round_trip_ms.return_value = 0

@@ -15,9 +15,11 @@ from typing import Any
 
 import msgspec
 
+from paxos_twisted.common.limits import CLOCK_SKEW_TOLERANCE_MS
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.observability.trace_types import Transition
+from paxos_twisted.replica.cluster_clock import SYNC_TIMEOUT_MS
 from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
 from paxos_twisted.statemachine.table import ShardedTable
@@ -358,8 +360,10 @@ class SimCluster:
         """Return the time after the last fault within which all requests must complete and all nodes converge.
 
         It allows for an election, a connection timeout and two client timeouts, plus one second for state transfer and
-        round trips on a local network. Slow links add `wan_allowance_ms`.
+        round trips on a local network. Slow links add `wan_allowance_ms`. A wrong wall clock adds the time for which
+        a restarted quorum whose clocks disagree waits for the other members' readings [rule 85].
         """
+        has_wrong_clock = any(abs(host.clock.wall_skew_ms) > CLOCK_SKEW_TOLERANCE_MS for host in self.nodes.values())
         timeouts = [client.profile.timeout_ms for client in self.clients]
         return (
             self.adapter.recovery_bound_ms(self.settings) * (TIMEOUT_FACTOR_MAX if self.spec.has_mixed_tuning else 1)
@@ -367,6 +371,7 @@ class SimCluster:
             + 2 * max(timeouts, default=0)
             + 1000
             + self.wan_allowance_ms()
+            + (SYNC_TIMEOUT_MS if has_wrong_clock else 0)
         )
 
     def wan_allowance_ms(self) -> int:

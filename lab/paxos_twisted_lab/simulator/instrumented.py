@@ -156,7 +156,9 @@ class InstrumentedProposerTime(ProposerTimeSource):
 
     def stamp(self, raw: bytes, command: Command[Any]) -> Proposal:
         error_ms = self.cluster_clock() - self._true_ms()
-        if abs(error_ms) > TIMESTAMP_ERROR_MS_MAX:
+        # A node that knows no agreed time uses the earliest reading, which may be behind but never ahead [rule 85].
+        may_be_behind = self.cluster_clock.get_agreed_time_ms() is None
+        if error_ms > TIMESTAMP_ERROR_MS_MAX or (error_ms < -TIMESTAMP_ERROR_MS_MAX and not may_be_behind):
             raise InvariantError("timestamp-accuracy", f"the timestamp of {command!r} is off by {error_ms} ms")
         return super().stamp(raw, command)
 

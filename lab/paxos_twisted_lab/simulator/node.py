@@ -91,6 +91,7 @@ class SimNode:
     `driver` is None while the process is down or switching epochs.
     """
 
+    _cluster_clock: SkippingClusterClock
     _connections: ConnectionRegistry
     _host: EpochHost
     _links: _EpochLinks
@@ -177,6 +178,7 @@ class SimNode:
         self.version = max(self.version, self.disk.format_version)  # An older release would refuse to start.
         self._tuning = env.get_tuning(self.node, self.incarnation + 1)
         self._process_clock = ProcessClock(self._scheduler, self.dispatch)
+        self._cluster_clock = SkippingClusterClock(self._scheduler, self.clock.wall_ms, self.monotonic_ms)
         clock = cast("IReactorTime", self._process_clock)
         self._connections = ConnectionRegistry(clock, TurnScheduler(clock), {})
         self._host = host = EpochHost(self, FailStopDriver(_reraise), self._connections)
@@ -241,11 +243,9 @@ class SimNode:
         if application.uses_time or application.has_deadlines:
             rng = env.make_rng(f"time {self.node} {self.incarnation}")
             clock, scheduler = self.clock, env.scheduler
-            self.cluster_time = cluster_time = SkippingClusterClock(
-                scheduler, clock.wall_ms, self.monotonic_ms, len(members)
-            )
+            self.cluster_time = self._cluster_clock
             time = InstrumentedProposerTime(
-                application, cluster_time, rng, self.invariants, lambda: clock.true_ms() + scheduler.skipped_ms
+                application, self._cluster_clock, rng, self.invariants, lambda: clock.true_ms() + scheduler.skipped_ms
             )
         self.local_node = self._make_local_node(members, application.format)
         self._links = _EpochLinks(self.send)
@@ -266,7 +266,7 @@ class SimNode:
                 self.node,
                 state,
                 self._connections.turn,
-                lambda: self.cluster_time(),  # noqa: PLW0108 - each epoch replaces the clock
+                lambda: self.cluster_time(),  # noqa: PLW0108 - each epoch sets the attribute
                 trace.on_read if trace else None,
             ),
             make_io=partial(

@@ -138,6 +138,7 @@ def test_expensive_reads_take_a_turn_each_and_let_others_pass() -> None:
         network=unused,
         clock=unused,
         wall_time_ms=unused,
+        knows_time=unused,
         read_status=unused,
         last_request_id=0,
     )

@@ -336,7 +336,7 @@ def reconfigure_to(node: int) -> Callable[[SimCluster], None]:
 
 
 def stamp_with_wrong_clock(cluster: SimCluster) -> None:
-    clock = ClusterClock(lambda: 10**9, lambda: 0, 1)
+    clock = ClusterClock(lambda: 10**9, lambda: 0)
     InstrumentedProposerTime(Bank(), clock, Random(0), cluster.invariants, lambda: 0).stamp(b"", make_command(1))
 
 

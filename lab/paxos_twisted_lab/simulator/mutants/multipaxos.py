@@ -23,6 +23,7 @@ from paxos_twisted.consensus.records import PromiseRecord, VoteRecord
 from paxos_twisted.consensus.voters import VoterTracker
 from paxos_twisted.protocol.client import OpReply
 from paxos_twisted.protocol.command import NOOP, Command, split_run, wrap_in_array
+from paxos_twisted.replica import cluster_clock
 from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
 from paxos_twisted.replica.cluster_clock import ClusterClock
 from paxos_twisted.replica.request_handler import RequestHandler
@@ -664,7 +665,20 @@ def _unknown_reported_as_rejected(patch: Any) -> None:
 )
 def _local_clock_trusted(patch: Any) -> None:
     """Make the leader timestamp commands with its own clock, ignoring its peers' clocks."""
-    patch(ClusterClock, "on_peer_time", lambda self, node, wall_ms: None)
+    patch(ClusterClock, "__call__", lambda self: self._monotonic_ms() + self._local_offset_ms)
+
+
+@mutant(
+    "clock-minority-trusted",
+    "Only the clocks of a majority of the members can change the agreed time.",
+    application="auction",
+    nodes=3,
+    consequence="A node takes the time from one wrong clock. An auction would close immediately, or never.",
+    caught_by={"timestamp-accuracy"},
+)
+def _clock_minority_trusted(patch: Any) -> None:
+    """Take the median of the clocks that have reported, even if no majority agrees."""
+    patch(ClusterClock, "_select_agreeing", lambda self, offsets_ms: sorted(offsets_ms))
 
 
 @mutant(
@@ -676,7 +690,7 @@ def _local_clock_trusted(patch: Any) -> None:
 )
 def _clock_jump_trusted(patch: Any) -> None:
     """Trust the wall clock immediately after it jumps."""
-    patch(ClusterClock, "local_time_ms", property(lambda self: self._wall_ms()))
+    patch(cluster_clock, "SETTLE_TIME_MS", 0)
 
 
 @mutant(
