@@ -4,7 +4,7 @@ Applications observe time only through the log, which keeps them deterministic.
 """
 
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -28,6 +28,15 @@ Proposal = tuple[bytes, Command[Any]]
 """A command in encoded and decoded form."""
 
 
+class _Attempt(NamedTuple):
+    """The latest proposal of a due operation."""
+
+    time_ms: int
+    """The monotonic time of the proposal."""
+    expected_slot: int
+    """The slot by which it is applied, unless it is lost."""
+
+
 class ProposerTimeSource:
     """Source of timestamps and due operations for one node's application.
 
@@ -49,10 +58,10 @@ class ProposerTimeSource:
         self._session_start = -1
         self._seq = 0
         self._next_poll_ms = 0
-        self._in_flight: dict[Any, tuple[int, int]] = {}  # Due operation -> time and expected slot of its proposal.
+        self._in_flight: dict[Any, _Attempt] = {}  # The operations that were proposed and are still due.
 
     def stamp(self, raw: bytes, command: Command[Any]) -> Proposal:
-        """Return a request with the current cluster time added."""
+        """Return a request with the current cluster time added. The cluster clock must be ready."""
         return add_time(raw, command, self.cluster_clock())
 
     def poll_due(self, now_ms: int, session_start: Slot, applied: int = 0, pending_count: int = 0) -> list[Proposal]:
@@ -64,6 +73,7 @@ class ProposerTimeSource:
             applied: The last applied slot.
             pending_count: The number of this node's undecided commands. On a slow link, they can take many seconds.
         """
+        # Until the clock is ready, it may show the local time. If that is a day ahead, a day's timers would look due.
         if now_ms < self._next_poll_ms or not self.cluster_clock.is_ready:
             return []
         self._next_poll_ms = now_ms + DUE_POLL_INTERVAL_MS
@@ -71,17 +81,27 @@ class ProposerTimeSource:
         if not ops and not self._in_flight:
             return []
         in_flight = {op: self._in_flight[op] for op in ops if op in self._in_flight}
+        # An operation stays due until it is applied. Behind a long queue, that can take more than the retry interval,
+        # and proposing it again would only lengthen the queue.
         waiting = {
             op
-            for op, (time_ms, slot) in in_flight.items()
-            if now_ms - time_ms < DUE_RETRY_INTERVAL_MS or (pending_count and applied < slot)
+            for op, attempt in in_flight.items()
+            if now_ms - attempt.time_ms < DUE_RETRY_INTERVAL_MS or (pending_count and applied < attempt.expected_slot)
         }
         to_propose = [op for op in ops if op not in waiting]
-        if any(op in in_flight for op in to_propose) or not self._seq:
-            self._client = ClientId(self._rng.randint(1, CLIENT_ID_MAX))
-            self._session_start, self._seq = session_start, 0
-        self._in_flight = in_flight | dict.fromkeys(to_propose, (now_ms, applied + pending_count + len(to_propose)))
+        # The earlier attempt may have been rejected because its session had expired. In that session, every retry would
+        # be rejected too, and the timer would never fire.
+        is_retry = any(op in in_flight for op in to_propose)
+        if is_retry or not self._seq:
+            self._start_session(session_start)
+        attempt = _Attempt(now_ms, applied + pending_count + len(to_propose))
+        self._in_flight = in_flight | dict.fromkeys(to_propose, attempt)
         return [self._make_proposal(op) for op in to_propose]
+
+    def _start_session(self, session_start: Slot) -> None:
+        self._client = ClientId(self._rng.randint(1, CLIENT_ID_MAX))
+        self._session_start = session_start
+        self._seq = 0
 
     def _make_proposal(self, op: Any) -> Proposal:
         self._seq += 1
