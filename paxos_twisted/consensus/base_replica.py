@@ -62,6 +62,8 @@ class BaseReplica:
         self.links_up: set[NodeId] = set()
         self._disk_lag_ms = 0
         self._disk_write_ms = 0
+        self._awaited_position: int | None = None  # See `_poll_log_stall`.
+        self._awaited_since_ms = 0
         self._clock_ms: int | None = None
         self._next_heartbeat_ms = 0
 
@@ -82,9 +84,14 @@ class BaseReplica:
         """Whether nothing bars this node from voting."""
         return self.disk is not DiskState.FULL
 
-    def poll_log_stall(self) -> bool:
-        """Return whether this node leads, and gets nothing decided although a quorum can vote. Called every tick."""
-        return False
+    @property
+    def awaited_position(self) -> int | None:
+        """A number that changes whenever this node's proposals make progress, or None if it is waiting for none."""
+        raise NotImplementedError
+
+    def list_lagging_peers(self) -> Collection[NodeId]:
+        """Return the peers that may have to catch up before they can vote for this node's proposals."""
+        return ()
 
     def make_heartbeat(self) -> Any:
         """Build the engine's heartbeat message."""
@@ -119,8 +126,24 @@ class BaseReplica:
             is_eligible=self.is_eligible,
             lag_ms=self._disk_lag_ms,
             write_ms=self._disk_write_ms,
-            is_log_stalled=self.poll_log_stall(),
+            is_log_stalled=self._poll_log_stall(),
         )
+
+    def _poll_log_stall(self) -> bool:
+        """Return whether this node's proposals have waited much longer than the disks and links can explain.
+
+        The reports cover the faults that a node can see. This covers the rest, such as proposals that never arrive
+        although the heartbeats do. The time counts only while a quorum can vote and has caught up. A leader that waits
+        for its only follower to fetch a snapshot is not at fault, and no election would help.
+        """
+        position = self.awaited_position
+        is_waiting = position is not None and position == self._awaited_position
+        if not is_waiting or not self.voters.has_quorum(without=self.list_lagging_peers()):
+            self._awaited_position = position
+            self._awaited_since_ms = self.now_ms
+            return False
+        timeout_ms = SLOWDOWN_FACTOR * max(self.voters.stall_limit_ms, self.settings.delay_ms, self.settings.phase2_ms)
+        return self.links.is_overdue(self.peers, self.now_ms - self._awaited_since_ms, timeout_ms)
 
     def poll_heartbeat_timer(self) -> bool:
         """Return whether a heartbeat is due, and restart the timer if it is."""
@@ -196,6 +219,15 @@ class BaseReplica:
         """The failure detector's timeout with the round trips to a quorum, as a unit for the time of a takeover."""
         return self.failure_detector.delay_ms + 2 * self.links.quorum_round_trip_ms()
 
+    @property
+    def demotion_ms(self) -> int:
+        """The time for which a node holds back after it was replaced.
+
+        A slow disk seems healthy between its writes, and a stalled log once it has nothing to propose. The node would
+        otherwise take over again at once.
+        """
+        return 4 * self.failover_ms
+
     # Proposals
 
     def prefer_receivers(self, peers: tuple[NodeId, ...], *, may_share_votes: bool) -> None:
@@ -261,8 +293,6 @@ class LogReplica(BaseReplica):
         self.catch_up = CatchUpScheduler(settings.catch_up_ms, self.links)
         self.recorded_adu = NO_SLOT
         """The highest `adu` written to the log, from which a restart resumes."""
-        self._awaited_slot: Slot | None = None  # See `poll_log_stall`.
-        self._awaited_since_ms = 0
 
     # Subclass hooks
 
@@ -287,29 +317,9 @@ class LogReplica(BaseReplica):
 
     # Leadership
 
-    @property
-    def awaits_decision(self) -> bool:
-        """Whether this node leads, and has slots in flight that it expects its followers to decide."""
-        raise NotImplementedError
-
-    def poll_log_stall(self) -> bool:
-        """Return whether the next slot has waited much longer than the disks and links can explain.
-
-        The reports cover the faults that a node can see. This covers the rest, such as proposals that never arrive
-        although the heartbeats do. The time counts only while a quorum can vote and has all earlier slots. A leader
-        that waits for its only follower to catch up is not at fault, and no election would help.
-        """
-        slot = self.adu + 1 if self.awaits_decision else None
-        if slot is None or slot != self._awaited_slot:
-            self._awaited_slot = slot
-            self._awaited_since_ms = self.now_ms
-            return False
-        lagging_peers = [peer for peer in self.peers if self.catch_up.peer_adus.get(peer, NO_SLOT) < self.adu]
-        if not self.voters.has_quorum(without=lagging_peers):
-            self._awaited_since_ms = self.now_ms
-            return False
-        timeout_ms = SLOWDOWN_FACTOR * max(self.voters.stall_limit_ms, self.settings.delay_ms, self.settings.phase2_ms)
-        return self.links.is_overdue(self.peers, self.now_ms - self._awaited_since_ms, timeout_ms)
+    def list_lagging_peers(self) -> Collection[NodeId]:
+        """Return the peers that lack some decided slots."""
+        return [peer for peer in self.peers if self.catch_up.peer_adus.get(peer, NO_SLOT) < self.adu]
 
     def check_quorum(self) -> StepDownCause | None:
         """Return the reason that this node should stop leading, or None if it should continue [rules 44, 86]."""

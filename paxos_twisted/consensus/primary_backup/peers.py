@@ -61,9 +61,8 @@ class PeerTracker:
     def on_tick(self) -> None:
         """Add up the time that each peer spends on slow writes [rule 87]."""
         now_ms = self._links.now_ms
-        slow_ms = max(
-            self._settings.disk_slow_ms // SLOW_WRITE_DIVISOR, SLOWDOWN_FACTOR * self._voters.fastest_quorum_ms
-        )
+        floor_ms = self._settings.disk_slow_ms // SLOW_WRITE_DIVISOR
+        slow_ms = max(floor_ms, SLOWDOWN_FACTOR * self._voters.fastest_quorum_ms)
         for peer, status in self.by_id.items():
             health = self._voters.get_health(peer)
             if health.lag_ms > slow_ms:

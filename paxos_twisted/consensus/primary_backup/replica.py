@@ -198,9 +198,9 @@ class PrimaryBackup(LogReplica):
         return self.primary is not None
 
     @property
-    def awaits_decision(self) -> bool:
-        """Whether this node is the primary and has uncommitted entries."""
-        return bool(self._in_flight)
+    def awaited_position(self) -> int | None:
+        """The next slot, if this node is the primary and has uncommitted entries."""
+        return self.log.adu + 1 if self._in_flight else None
 
     @property
     def pending_count(self) -> int:
@@ -931,8 +931,7 @@ class PrimaryBackup(LogReplica):
         """Step down if necessary. Otherwise, retransmit overdue entries and announce the commit point."""
         if (cause := self.check_quorum()) is not None:
             if self.voters.should_replace(self.node):
-                # A slow disk seems healthy between its writes, so this node could otherwise take over again at once.
-                self._pause_takeovers(4 * self.failover_ms)
+                self._pause_takeovers(self.demotion_ms)
             self._step_down(cause)
             return
         for node, follower in primary.followers.items():

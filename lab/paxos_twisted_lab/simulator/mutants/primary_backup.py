@@ -84,7 +84,7 @@ def _one_backup_enough(patch: Any) -> None:
 )
 def _joins_too_early(patch: Any) -> None:
     def mutated(self: PrimaryBackup, primary: PrimaryState) -> tuple[NodeId, ...]:
-        available = [node for node in self.peers if self.peer_tracker.is_available(node)]
+        available = [node for node in self.peers if self.voters.can_vote(node)]
         primary.joining |= set(available) - set(primary.view.members)
         return (self.node, *available)
 

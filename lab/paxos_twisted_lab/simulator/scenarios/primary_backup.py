@@ -757,8 +757,8 @@ def no_partitions_full_disk(harness: Harness) -> None:
     engine = get_primary_backup_engine(cluster, primary)
     cluster.disk(backup).is_full = True
     client = submit(cluster, DEPOSIT_100, primary)
-    drop(cluster, lambda src, dst, message: src == primary and not engine.peer_tracker.is_available(backup))
-    wait(cluster, lambda: not engine.peer_tracker.is_available(backup), "the primary learns of the full disk")
+    drop(cluster, lambda src, dst, message: src == primary and not engine.voters.can_vote(backup))
+    wait(cluster, lambda: not engine.voters.can_vote(backup), "the primary learns of the full disk")
     cluster.run(cluster.settings.delay_ms // 3)
     harness.check(not client.replies, "nothing commits while the backup would take over")
     cluster.network.filter = None
