@@ -228,6 +228,17 @@ class BaseReplica:
         """
         return 4 * self.failover_ms
 
+    def check_successor(self, node: NodeId) -> str:
+        """Return the reason that `node` cannot take over from this leader, or "" if it can."""
+        return self.voters.describe_problem(node)
+
+    def compute_head_start_ms(self, successor: NodeId) -> int:
+        """Return the time for which a node holds back, so that the successor that a leader has named can take over.
+
+        The successor needs the notice, a pre-vote and phase 1, and may be much farther away than the nearest quorum.
+        """
+        return self.failover_ms + 3 * self.links.round_trip_ms((successor,))
+
     # Proposals
 
     def prefer_receivers(self, peers: tuple[NodeId, ...], *, may_share_votes: bool) -> None:

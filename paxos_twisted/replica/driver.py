@@ -14,7 +14,7 @@ from typing import Any, get_args
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.types import NO_SLOT, NodeId, Role, StateStatus
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Role, StateStatus
 from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, LinkState, Output
 from paxos_twisted.consensus.events import (
     StateDiverged,
@@ -482,9 +482,9 @@ class Driver:
         self._recorder.on_stopping()
         self.host.flush_soon()
 
-    def resign(self) -> None:
-        """Give up leadership at the operator's request."""
-        self.engine.resign(StepDownCause.REQUESTED)
+    def resign(self, successor: NodeId = NO_NODE) -> None:
+        """Give up leadership at the operator's request, in favor of `successor` if one is given."""
+        self.engine.resign(StepDownCause.REQUESTED, successor)
         self.host.flush_soon()
 
     def request_snapshot(self) -> None:

@@ -34,7 +34,7 @@ GOLDEN = [
     (multipaxos.HeartbeatReply(NODE_3, 90, 4, 0, 0), "99 09 03 5a 04 00 00 c3 00 c0"),
     (multipaxos.CatchUpRequest(NODE_3, 5), "93 0a 03 05"),
     (multipaxos.CatchUpReply(NODE_2, 5, 1, b"\x01", 5), "96 0b 02 05 01 c4 01 01 05"),
-    (multipaxos.Resign(NODE_2, 1002), "93 0c 02 cd 03 ea"),
+    (multipaxos.Resign(NODE_2, 1002), "94 0c 02 cd 03 ea ff"),
     (multipaxos.Decided(NODE_2, 1002, 5), "94 0d 02 cd 03 ea 05"),
     (epaxos.PreAccept(NODE_1, 0, 4, DEPS, 2, b"\x01"), "98 28 01 00 04 93 03 ff 07 02 c4 01 01 01"),
     (epaxos.PreAcceptReply(NODE_2, 0, 4, DEPS, 3), "96 29 02 00 04 93 03 ff 07 03"),

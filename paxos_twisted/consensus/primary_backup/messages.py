@@ -5,7 +5,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, SlotNumber, SlotOrNoSlot
 from paxos_twisted.consensus.multipaxos.messages import Count
 from paxos_twisted.consensus.multipaxos.messages import Message as ViewMessage
@@ -152,6 +152,8 @@ class Resign(msgspec.Struct, array_like=True, tag=81, frozen=True, gc=False):
     view_number: WireViewNumber
     is_leaving: bool
     """Whether the sender is shutting down and should be left out of the next view."""
+    successor: NodeId = NO_NODE
+    """The backup that should take over, or `NO_NODE` for the first one."""
 
 
 Message = (

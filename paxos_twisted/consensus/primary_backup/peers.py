@@ -53,6 +53,8 @@ class PeerTracker:
     def __init__(self, node: NodeId, voters: VoterTracker, links: LinkMonitor, settings: Settings) -> None:
         self.node = node
         self.by_id = {peer: PeerStatus() for peer in sorted(links.peers)}
+        self.successor_view_number: ViewNumber = 0
+        """The view whose primary named this node as its successor when it resigned."""
         self._voters = voters
         self._links = links
         self._settings = settings
@@ -78,6 +80,8 @@ class PeerTracker:
 
     def rank(self, view: View) -> int:
         """Count the members ahead of this node in `view` that can vote and have not resigned."""
+        if self.successor_view_number == view.number:
+            return 0
         rank = 0
         for node in view.members:
             if node == self.node:

@@ -341,14 +341,20 @@ class PrimaryBackup(LogReplica):
             receivers = tuple(node for node, peer in primary.followers.items() if peer.has_entered and node in peers)
             self.outbox.send(receivers, Commit(self.node, primary.view.number, primary.committed))
 
-    def resign(self, cause: StepDownCause) -> None:
-        """Step down in favor of the first backup, and give the backups two failure detector timeouts to take over."""
+    def check_successor(self, node: NodeId) -> str:
+        """Return the reason that `node` cannot take over from this primary, or "" if it can."""
+        if problem := super().check_successor(node):
+            return problem
+        return "" if node in self.view.members else f"node {node} is not a backup in the current view"
+
+    def resign(self, cause: StepDownCause, successor: NodeId = NO_NODE) -> None:
+        """Step down in favor of `successor` or the first backup, and hold back for two failure detector timeouts."""
         cause = StepDownCause(cause)
         self._pause_takeovers(2 * self.failover_ms)
         if cause == StepDownCause.STOPPING:
             self.is_leaving = True
             self.view_service.on_stopping()
-        self._step_down(cause)
+        self._step_down(cause, successor)
         self._process_new_views()
 
     def on_snapshot(self, slot: Slot) -> None:
@@ -626,6 +632,11 @@ class PrimaryBackup(LogReplica):
             self.voters.on_leaving(resign.sender)
         if resign.sender == self.leader and resign.view_number >= self.primary_tracker.view_number:
             self._clear_primary(LeaderChangeCause.HANDOVER)
+            if resign.successor == self.node:
+                self.peer_tracker.successor_view_number = resign.view_number
+                self._pause_takeovers(0)  # This node may itself have resigned a moment ago.
+            elif resign.successor in self.peers:
+                self._pause_takeovers(self.compute_head_start_ms(resign.successor))
         self._poll_view_change()
         self._process_new_views()
 
@@ -954,7 +965,7 @@ class PrimaryBackup(LogReplica):
         for entry in self.log.iter_entries(follower.acked + 1, stop, self.limits.catch_up_bytes):
             self.outbox.send((node,), self._make_update(primary, entry))
 
-    def _step_down(self, cause: StepDownCause) -> None:
+    def _step_down(self, cause: StepDownCause, successor: NodeId = NO_NODE) -> None:
         """Stop serving. This is always safe, because clients only receive results from committed slots."""
         primary = self.primary
         if primary is None:
@@ -974,7 +985,7 @@ class PrimaryBackup(LogReplica):
         view_number = primary.view.number
         self.outbox.output.events.append(SteppedDown(view_number, cause))
         if cause not in (StepDownCause.ROUND, StepDownCause.RECONFIGURED):
-            self.outbox.send(self.peers, Resign(self.node, view_number, self.is_leaving))
+            self.outbox.send(self.peers, Resign(self.node, view_number, self.is_leaving, successor))
         failure = LeaderChangeCause.QUORUM if cause == StepDownCause.QUORUM else LeaderChangeCause.ROUND
         self._clear_primary(LeaderChangeCause.HANDOVER if cause.is_handover else failure)
 

@@ -74,7 +74,7 @@ MESSAGES = [
         "9f 50 02 c2 07 07 c3 c3 29 00 00 93 07 93 02 03 01 09 00 00 00 c0",
         id="Heartbeat",
     ),
-    pytest.param(Resign(NODE_2, 7, True), "94 51 02 07 c3", id="Resign"),
+    pytest.param(Resign(NODE_2, 7, True), "95 51 02 07 c3 ff", id="Resign"),
 ]
 
 
