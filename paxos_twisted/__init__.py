@@ -1,3 +1,3 @@
 """State machine replication on Twisted, with tools for observability and fault injection."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0.dev0"
