@@ -16,7 +16,6 @@ from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeRejecte
 from paxos_twisted.cli.backup_commands import choose_backup_source, discover_members, download_backup
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json
 from paxos_twisted.cli.point_in_time import RecoveryWindow, exit_with_os_error, format_time, verify_archive
-from paxos_twisted.common.format_version import OLDEST_FORMAT
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.storage.archive import (
@@ -31,7 +30,7 @@ from paxos_twisted.storage.archive import (
     list_logs,
     open_latest_log,
 )
-from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
+from paxos_twisted.storage.backup import BackupError, BackupFormatError, BackupHeader, BackupReader
 from paxos_twisted.storage.directory import DirectoryLock, make_directory
 from paxos_twisted.storage.errors import StoreLockedError
 
@@ -218,7 +217,10 @@ class Archiver:
         for path in list_logs(self._directory)[-1:]:
             # Skip the check if the backup is corrupt.
             with suppress(BackupError), gzip.open(path.with_suffix(BACKUP_SUFFIX)) as source:
-                previous = BackupReader(source, range(OLDEST_FORMAT)).header
+                try:
+                    previous = BackupReader(source).header
+                except BackupFormatError:  # Such a backup is not corrupt, and another version can still restore it.
+                    fail(f"{self._directory} is an archive in an unsupported format; use a new directory")
                 if header.incarnation != previous.incarnation:
                     fail(
                         f"{self._directory} is the archive of another cluster (a restore or forced recovery creates a "

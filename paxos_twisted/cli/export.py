@@ -18,7 +18,6 @@ import msgspec
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
-from paxos_twisted.cli.migration import advise_on_old_export, read_and_convert_backup
 from paxos_twisted.cli.point_in_time import (
     ArchiveReplayer,
     RecoveryTarget,
@@ -26,6 +25,7 @@ from paxos_twisted.cli.point_in_time import (
     RestoredState,
     exit_with_os_error,
     read_archive,
+    read_backup,
 )
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS
@@ -71,7 +71,7 @@ def export(options: GlobalOptions, file: Path, until: RecoveryTarget | None) -> 
     """  # noqa: D301 - Click interprets \b
     if until is not None and not file.is_dir():
         raise click.UsageError("--until requires an archive directory; a backup contains a single state.")
-    for line in export_rows(read_archive(file, until) if file.is_dir() else read_and_convert_backup(file)):
+    for line in export_rows(read_archive(file, until) if file.is_dir() else read_backup(file)):
         click.echo(line)
 
 
@@ -93,7 +93,7 @@ def import_rows(file: Path, config: Config) -> RestoredState:
     """Build a state from a JSON Lines file, or exit if a row is invalid."""
     shared = config.shared
     application = APPLICATIONS[shared.application].state_machine()
-    idempotency, advice = IdempotencyStore(LIMITS), advise_on_old_export(shared.application)
+    idempotency = IdempotencyStore(LIMITS)
     tables = {table.name: table for table in (*application.tables(), idempotency.records)}
     for table in tables.values():
         table.replace_contents(table.make_empty())  # `__init__` may have added rows.
@@ -107,9 +107,9 @@ def import_rows(file: Path, config: Config) -> RestoredState:
                     msgspec.msgpack.encode((key, row))  # Reject integers that are too large for a snapshot.
                 except KeyError:
                     problem = f"application {shared.application} has no table {raw.table!r}"
-                    fail(f"{file}, line {line_number}: {problem}{advice}")
+                    fail(f"{file}, line {line_number}: {problem}")
                 except (msgspec.DecodeError, UnicodeDecodeError, OverflowError, RecursionError) as error:
-                    fail(f"{file}, line {line_number}: {error}{advice}")
+                    fail(f"{file}, line {line_number}: {error}")
                 if key in table:
                     fail(f"{file}, line {line_number}: duplicate key")
                 table[key] = row
@@ -119,7 +119,7 @@ def import_rows(file: Path, config: Config) -> RestoredState:
         fail(f"{file} has no rows, so its export may have failed. An empty cluster needs no restore")
     if isinstance(application, RowValidator):
         for table, key, reason in application.find_invalid_rows():
-            fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}{advice}")
+            fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}")
     application.on_import()
     application.rebuild_indexes()
     idempotency.finish_import()

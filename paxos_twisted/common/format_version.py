@@ -20,7 +20,7 @@ from typing import Final
 from paxos_twisted import __version__
 
 OLDEST_FORMAT: Final = 8
-"""Oldest format that nodes can run. `paxos_twisted.cli.migration` converts older backups."""
+"""Oldest format that this version can read. Older data is refused and left unchanged."""
 
 LATEST_FORMAT: Final = 8
 """Format of newly created clusters."""
@@ -35,10 +35,7 @@ def describe_incompatibility(format_version: int) -> str:
         )
     if format_version < OLDEST_FORMAT:
         return (
-            f"has format {format_version}, which version {__version__} no longer supports. To migrate: (1) Run "
-            "`paxosctl backup` with the old version. If you have only an archive, first restore and start it with "
-            "that version. (2) For a custom application, use the output of the old version's `paxosctl export FILE > "
-            "FILE.jsonl`, and recreate the users afterward. (3) Stop all nodes, move their data directories away, and "
-            "load the file with this version's `paxosctl restore`. See docs/operations.md#migrate-from-040"
+            f"has format {format_version}, which version {__version__} no longer supports. Migrate it with version "
+            "0.5.0 first, as that version's docs/operations.md describes"
         )
     return ""

@@ -90,7 +90,6 @@ class PeerFetcher:
                 is_ready=status.ready,
                 is_leader=status.role == Role.LEADER,
                 settings_mismatch=self._describe_mismatch(status),
-                is_obsolete=status.format < OLDEST_FORMAT,
                 is_diverged=status.state_status is StateStatus.DIVERGED,
             )
             for peer in peers

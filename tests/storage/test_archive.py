@@ -501,7 +501,7 @@ def test_archive_of_another_cluster_is_rejected(
 def test_obsolete_archive_is_not_continued(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Its backups would be pruned."""
     with pytest.raises(SystemExit):
-        resume_archive(FakeNode(), shutil.copytree(HERE / "0.4.0/archive", tmp_path / "old"), tmp_path)
+        resume_archive(FakeNode(), shutil.copytree(HERE / "obsolete/archive", tmp_path / "old"), tmp_path)
     assert "use a new directory" in capsys.readouterr().err
 
 

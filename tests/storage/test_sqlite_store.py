@@ -185,7 +185,7 @@ def test_directory_must_be_initialized_exactly_once(tmp_path: Path) -> None:
     [
         (StoreHeader(LATEST_FORMAT, "production", NODE, "5eed"), "belongs to cluster 'production', not to 'demo'"),
         (StoreHeader(LATEST_FORMAT, CLUSTER, NodeId(2), "5eed"), "belongs to node 2 of cluster 'demo', not to node 1"),
-        (StoreHeader(1, CLUSTER, NODE, "5eed"), "has format 1, which .* no longer supports. To migrate"),
+        (StoreHeader(1, CLUSTER, NODE, "5eed"), "has format 1, which .* no longer supports. Migrate"),
         (StoreHeader(99, CLUSTER, NODE, "5eed"), "has format 99, which is too new .* use the version that"),
     ],
 )

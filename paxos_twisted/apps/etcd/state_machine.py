@@ -270,7 +270,7 @@ class Etcd(StateMachine):
         A fixed increment would repeat revisions if one backup were restored twice, so the revision follows the time.
         """
         store, time_revision = self.store, (time_ms - TIME_ORIGIN_MS) * REVISIONS_PER_MS
-        if store.revision >= REVISION_LIMIT:  # The revisions of migrated data can count Unix microseconds.
+        if store.revision >= REVISION_LIMIT:  # Data that predates 0.5.0 can count Unix microseconds.
             time_revision = time_ms * 1000
         self.leases.orphan_all()
         # If the clock is behind that of an earlier recovery, skip more revisions than a cluster issues in a year.
