@@ -20,6 +20,7 @@ from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from paxos_twisted.common.process import GC_THRESHOLD
 from tests.example_counts import DEFAULT_EXAMPLES, QUICK_EXAMPLES
+from tests.releases import Release
 
 gc.set_threshold(GC_THRESHOLD)  # Match the production programs.
 
@@ -42,8 +43,8 @@ MODULE_STAGE = re.compile(rf"^pytestmark = (\[\n)?.*mark\.(stage|{'|'.join(DEFAU
 SLOW_FUNCTION_S = 2.0
 """The quick stage lists the test functions whose cases take longer than this in total."""
 
-OLD_RELEASE_COMMIT = "624f905aa95ad0db26e5b606c3f7cd97cf9dfa11"
-"""Version 0.4.0, from which the `lab-upgrade` stage migrates."""
+OLD_RELEASE_COMMIT = "10d2954f57c7aadfa1bf58652b65190cbe065ed6"
+"""Version 0.5.0, from which the `lab-upgrade` stage upgrades."""
 
 RUN_ID_VARIABLE = "PAXOS_TEST_RUN"
 """The environment variable that identifies this run's descendants, even after they detach."""
@@ -186,8 +187,14 @@ def posix_only(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="session")
-def old_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Export the previous release from Git, install it with its own Makefile and lock files, and return its root."""
+def new_release() -> Release:
+    """Return the code under test."""
+    return Release(Path(__file__).parents[1], Path(sys.executable))
+
+
+@pytest.fixture(scope="session")
+def old_release(tmp_path_factory: pytest.TempPathFactory, new_release: Release) -> Release:
+    """Export the previous release from Git, and install it with its own Makefile and lock files."""
     root = tmp_path_factory.mktemp("release")
     git = ["git", "-C", Path(__file__).parents[1], "archive", OLD_RELEASE_COMMIT]
     archive = subprocess.run(git, capture_output=True, check=False)
@@ -195,9 +202,11 @@ def old_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
         advice = "in a shallow clone, run `git fetch --unshallow`"
         pytest.skip(f"requires commit {OLD_RELEASE_COMMIT}; {advice} ({archive.stderr.decode().strip()})")
     subprocess.run(["tar", "-x"], cwd=root, input=archive.stdout, check=True)
-    make = ["make", f"PYTHON={sys.executable}", ".venv/.ansible"]
+    make = ["make", f"PYTHON={sys.executable}", ".venv/.etcd", ".venv/.ansible"]
     subprocess.run(make, cwd=root, env=os.environ | {"MAKEFLAGS": "", "PIP_COMPILE": "false"}, check=True)
-    return root
+    release = Release(root, root / ".venv/bin/python")
+    assert release.version != new_release.version, "the tests tell the releases apart by their versions"
+    return release
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -1,0 +1,139 @@
+"""Upgrade and roll back local nodes of the previous release, while the clients of both releases write."""
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from paxos_twisted.common.types import NodeId
+from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.cluster_tools import run
+from tests.relaxed_timeouts import RELAXED_CONFIG
+from tests.releases import CountingLoad, Release
+
+pytestmark = [pytest.mark.integration, pytest.mark.stage("lab-upgrade")]
+
+WRITE_INTERVAL_S = 0.01
+"""This is short, so that writes are in flight when a node stops."""
+
+FREQUENT_SNAPSHOTS = "snapshot_interval_slots: 100\n"
+"""With this setting, a node restarts from a snapshot of the other release. Without it, it replays the whole log."""
+
+CLUSTERS = {
+    "multipaxos": {"engine": "multipaxos", "application": "etcd", "extra_config": FREQUENT_SNAPSHOTS},
+    "monarchical": {"engine": "multipaxos", "application": "bank", "profile": "lab"},
+    "epaxos": {"engine": "epaxos", "application": "kv", "extra_config": FREQUENT_SNAPSHOTS},
+    "primary-backup": {"engine": "primary-backup", "application": "auction", "extra_config": FREQUENT_SNAPSHOTS},
+    "no-partitions": {
+        "engine": "primary-backup",
+        "application": "chat",
+        "extra_config": "primary_backup: {mode: no-partitions}\n",
+    },
+}
+"""The options of `LocalCluster.create` for every engine and mode. Each has another application, to cover those too."""
+
+
+def create_cluster(release: Release, directory: Path, options: dict[str, str]) -> LocalCluster:
+    options = options | {"extra_config": RELAXED_CONFIG + options.get("extra_config", "")}
+    create = f"LocalCluster.create({str(directory)!r}, **{options!r})"
+    release.run("python", "-c", f"from paxos_twisted_lab.local.cluster import LocalCluster; {create}")
+    return LocalCluster(directory)
+
+
+def start_nodes(cluster: LocalCluster, release: Release, *nodes: NodeId) -> None:
+    """Start nodes (all by default) with the release's code, and wait until the whole cluster is ready."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "executable", str(release.python))
+        patch.chdir(release.root)  # `python -m` can prefer the packages in the working directory.
+        cluster.start(*nodes)
+    cluster.wait_ready()
+
+
+class MixedCluster:
+    """A loaded cluster of three old nodes, whose releases can be changed one node at a time.
+
+    Attributes:
+        releases: The release that each node runs.
+    """
+
+    def __init__(self, cluster: LocalCluster, load: CountingLoad, old_release: Release, case: str) -> None:
+        self.releases = dict.fromkeys(cluster.members, old_release)
+        self._cluster = cluster
+        self._load = load
+        self._format = old_release.format
+        self._case = case
+
+    def find_leader(self) -> NodeId:
+        """Return the leader. EPaxos has none, so its last node goes through the leader's steps."""
+        cluster = self._cluster
+        last = max(cluster.members)
+        if self._case == "epaxos":
+            return last
+        if self._case == "monarchical":  # Another node leads only until the last one has taken over again.
+            cluster.wait_until(lambda: cluster.leader() == last, 60, f"node {last} does not lead")
+        return cluster.leader()
+
+    def replace(self, node: NodeId, release: Release, stop: Callable[[NodeId], object]) -> None:
+        """Stop a node, check that the other two serve without it, and start it with the given release."""
+        previous_release = self.releases[node]
+        print(f"node {node}: {stop.__name__} {previous_release.version}, start {release.version}")
+        assert self._cluster.alive() == sorted(self.releases), "a node has exited"
+        stop(node)
+        self._load.check()
+        start_nodes(self._cluster, release, node)
+        self.releases[node] = release
+        with self._load.paused():
+            # The tools of one release must be able to query the nodes of the other.
+            previous_release.verify(self._cluster.config_path, self.releases, self._format)
+        assert self._cluster.take_failures() == []
+
+    def replace_followers(self, *releases: Release) -> None:
+        """Give the followers these releases, in the order of their IDs. This must not depose the leader."""
+        leader = self.find_leader()
+        followers = [node for node in sorted(self.releases) if node != leader]
+        for node, release in zip(followers, releases, strict=True):
+            if self.releases[node] is not release:
+                self.replace(node, release, self._cluster.stop)
+                assert self.find_leader() == leader
+
+
+@pytest.mark.parametrize("case", CLUSTERS)
+def test_rolling_upgrade_under_load(old_release: Release, new_release: Release, tmp_path: Path, case: str) -> None:
+    with create_cluster(old_release, tmp_path, CLUSTERS[case]) as cluster:
+        finalize = ("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
+        start_nodes(cluster, old_release)
+        with CountingLoad(cluster.config_path, [old_release, new_release], WRITE_INTERVAL_S) as load:
+            load.check()
+            mixed = MixedCluster(cluster, load, old_release, case)
+
+            # Upgrade as documented, and roll back in the same way. While the second follower is down, the leader's
+            # only quorum includes a node of the other release. The leader then hands over to such a node.
+            for release in new_release, old_release:
+                mixed.replace_followers(release, release)
+                if release is new_release:
+                    # While an old node remains, this may not change the format, as the next step verifies.
+                    result = run(*finalize)
+                    has_new_format = new_release.format > old_release.format
+                    assert ("does not support the new format" if has_new_format else "nothing to do") in result.stderr
+                mixed.replace(mixed.find_leader(), release, cluster.stop)
+
+            # Crash the leader, so that an old and a new node must agree on its successor. The election can
+            # favor a node for its ID, so try both orders.
+            for followers in (new_release, old_release), (old_release, new_release):
+                mixed.replace_followers(*followers)
+                mixed.replace(mixed.find_leader(), new_release, cluster.kill)
+
+            for node in cluster.members:
+                if mixed.releases[node] is old_release:
+                    mixed.replace(node, new_release, cluster.stop)
+            result = run(*finalize)
+            assert result.returncode == 0, result.stderr
+            load.check()
+
+            # The data that both releases wrote survives a crash of all nodes.
+            cluster.kill_all()
+            start_nodes(cluster, new_release)
+            with load.paused():
+                new_release.verify(cluster.config_path, mixed.releases, new_release.format)
+        assert cluster.take_failures() == []
