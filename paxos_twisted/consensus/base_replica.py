@@ -237,7 +237,7 @@ class BaseReplica:
 
         The successor needs the notice, a pre-vote and phase 1, and may be much farther away than the nearest quorum.
         """
-        return self.failover_ms + 3 * self.links.round_trip_ms((successor,))
+        return self.failover_ms + 3 * self.links.round_trip_ms(self.links.peers & {successor})
 
     # Proposals
 

@@ -123,7 +123,9 @@ class PeerTracker:
         unacked_since_ms = primary.followers[node].unacked_since_ms
         if unacked_since_ms is None:
             return True
-        # The reports can be fine although the entries never arrive. The delay of the link does not count.
-        timeout_ms = max(self._voters.stall_limit_ms, self._settings.delay_ms)
+        # The reports can be fine although the entries never arrive. Neither the link nor the disk counts here. An entry
+        # may have to wait for two writes: the one in progress, and its own.
+        disk_ms = self._voters.get_health(node).disk_ms
+        timeout_ms = max(self._voters.stall_limit_ms, self._settings.delay_ms) + 2 * disk_ms
         is_overdue = self._links.is_overdue((node,), self._links.now_ms - unacked_since_ms, timeout_ms + 1)
         return not is_overdue or primary.slowest_node() != node  # Only the slowest node is blamed.

@@ -348,9 +348,9 @@ class PrimaryBackup(LogReplica):
         return "" if node in self.view.members else f"node {node} is not a backup in the current view"
 
     def resign(self, cause: StepDownCause, successor: NodeId = NO_NODE) -> None:
-        """Step down in favor of `successor` or the first backup, and hold back for two failure detector timeouts."""
+        """Step down in favor of `successor` or the first backup, and hold back for longer than the backups do."""
         cause = StepDownCause(cause)
-        self._pause_takeovers(2 * self.failover_ms)
+        self._pause_takeovers(self.failover_ms + self.compute_head_start_ms(successor))
         if cause == StepDownCause.STOPPING:
             self.is_leaving = True
             self.view_service.on_stopping()

@@ -22,6 +22,10 @@ KNOWN_OUTAGES = (
     "3-nodes/full-*/no-cuts/slow-link-*/no-restart",
     # An isolated node with a full disk rejects every request, and its clients stay with it.
     "3-nodes/full-*/cut-?to?+?to?+?to?+?to?/no-slow-link/no-restart",
+    # An EPaxos replica keeps its clients, although a peer that it cannot reach recovers all its instances as no-ops.
+    "epaxos/3-nodes/slow-*/cut-?to?/slow-link-*/no-restart/idle",
+    # An EPaxos replica without a quorum keeps preempting the recoveries of a majority that has a slow link.
+    "epaxos/5-nodes/hung-*/cut-*/slow-link-*/no-restart",
 )
 """Patterns for the kinds of cases that have stopped a cluster in the past. The gate runs all cases that match."""
 

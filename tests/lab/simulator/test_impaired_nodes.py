@@ -1,0 +1,295 @@
+"""Tests of when a leader is replaced and a backup dropped, and when not. They use the production timeouts."""
+
+from functools import partial
+
+import msgspec
+import pytest
+
+from paxos_twisted.common.types import NodeId
+from paxos_twisted.config.config import ENGINE_SETTINGS
+from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply
+from paxos_twisted.consensus.primary_backup.messages import Update
+from paxos_twisted.replica.driver import Driver
+from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.inspection import get_primary_backup_engine
+from paxos_twisted_lab.simulator.scenarios.steps import DEPOSIT_100, READ_BALANCE, drop, execute, submit
+from paxos_twisted_lab.simulator.spec import ClusterSpec
+
+pytestmark = [pytest.mark.simulation, pytest.mark.stage("checks")]
+
+each_leader_engine = pytest.mark.parametrize("engine", ["multipaxos", "primary-backup"])
+
+HUNG = 10**8
+"""A latency factor with which no write completes. A commit normally takes 1 to 3 ms."""
+
+WRITES = WorkloadProfile(requests=10**6, reads=False, think_ms=20, timeout_ms=1000, restart_share=0)
+
+
+def start(engine: str, nodes: int = 3, **settings: object) -> SimCluster:
+    """Return an idle cluster that has finished all its writes."""
+    spec = ClusterSpec(nodes=nodes, engine=engine, settings=ENGINE_SETTINGS[engine](**settings), self_check_interval=64)
+    cluster = SimCluster(1, spec)
+    cluster.start()
+    cluster.run_until(cluster.is_serving, 8000, "the cluster bootstraps")
+    execute(cluster, DEPOSIT_100)
+    cluster.run(4000)
+    return cluster
+
+
+def wait_for_replies(cluster: SimCluster, count: int, timeout_ms: int) -> None:
+    target = cluster.count_replies() + count
+    cluster.run_until(lambda: cluster.count_replies() >= target, timeout_ms, f"{count} requests succeed")
+
+
+def list_rounds(cluster: SimCluster) -> list[int]:
+    """Return each node's round or view number, which every election and view change raises."""
+    return [cluster.engine(node).round for node in cluster.get_live_nodes()]
+
+
+def get_view(cluster: SimCluster) -> set[NodeId]:
+    return set(get_primary_backup_engine(cluster, cluster.wait_for_leader()).view.members)
+
+
+def set_round_trip(cluster: SimCluster, node: NodeId, round_trip_ms: int) -> None:
+    for peer in cluster.ids:
+        if peer != node:
+            cluster.network.set_delay(node, peer, round_trip_ms // 2)
+            cluster.network.set_delay(peer, node, round_trip_ms // 2)
+    cluster.run(4000)
+
+
+# Leaders that are replaced
+
+
+@pytest.mark.parametrize("engine", ENGINE_SETTINGS)
+def test_writes_resume_within_three_virtual_seconds_of_a_hung_disk(engine: str) -> None:
+    cluster = start(engine)
+    leader = cluster.leader() or cluster.ids[0]
+    cluster.add_clients(1, WRITES)[0].prefer_node(leader)
+    wait_for_replies(cluster, 5, 1000)
+    cluster.disk(leader).latency_factor = HUNG
+    wait_for_replies(cluster, 20, 3000)
+
+
+@each_leader_engine
+def test_leader_that_cannot_record_a_restarted_peer_is_replaced_without_any_proposal(engine: str) -> None:
+    """The only client is at the restarted node, so the engine of the hung leader never has a write of its own."""
+    cluster = start(engine)
+    restarted = cluster.followers()[0]
+    cluster.disk(cluster.wait_for_leader()).latency_factor = HUNG
+    cluster.kill(restarted)
+    cluster.restart(restarted)
+    submit(cluster, DEPOSIT_100, restarted)
+    wait_for_replies(cluster, 1, 5000)
+
+
+@each_leader_engine
+def test_followers_replace_a_hung_leader_that_does_not_step_down(engine: str) -> None:
+    """A leader that runs 0.5.0 may not."""
+    cluster = start(engine)
+    leader = cluster.wait_for_leader()
+    cluster.engine(leader).check_quorum = lambda: None
+    cluster.disk(leader).latency_factor = HUNG
+    cluster.add_clients(1, WRITES)
+    cluster.run_until(lambda: cluster.leader() not in (None, leader), 3000, "another node leads")
+
+
+def test_followers_replace_a_leader_that_cannot_hear_its_only_possible_successor() -> None:
+    """It hears only two nodes that do not reach a quorum either, so it has no reason to step down."""
+    cluster = start("multipaxos", 5)
+    leader = cluster.wait_for_leader()
+    first, second, *others = cluster.followers()
+    for node in others:
+        cluster.cut_both(node, first)
+    cluster.cut_both(*others)
+    cluster.cut_both(leader, first)
+    cluster.cut(second, leader)
+    cluster.disk(leader).latency_factor = HUNG
+    submit(cluster, DEPOSIT_100, leader)
+    cluster.run_until(lambda: cluster.engine(second).accepts_proposals, 10_000, "the only well-connected node leads")
+
+
+@each_leader_engine
+def test_leader_whose_proposals_never_arrive_is_replaced(engine: str) -> None:
+    cluster = start(engine)
+    leader = cluster.wait_for_leader()
+    drop(cluster, lambda src, dst, message: src == leader and isinstance(message, Accept | Update))
+    cluster.add_clients(1, WRITES)
+    wait_for_replies(cluster, 5, 8000)
+
+
+# Leaders that stay
+
+
+@each_leader_engine
+@pytest.mark.parametrize("round_trip_ms", [0, 600])
+@pytest.mark.parametrize("latency_factor", [150, 700, 2000])
+def test_equally_slow_disks_cause_no_election_or_view_change(
+    engine: str, latency_factor: int, round_trip_ms: int
+) -> None:
+    """Each commit takes between one and three times `latency_factor` milliseconds."""
+    cluster = start(engine)
+    set_round_trip(cluster, cluster.wait_for_leader(), round_trip_ms)
+    cluster.add_clients(2, msgspec.structs.replace(WRITES, timeout_ms=20_000))
+    wait_for_replies(cluster, 4, 5000)
+    rounds = list_rounds(cluster)
+    for node in cluster.ids:
+        cluster.disk(node).latency_factor = latency_factor
+    wait_for_replies(cluster, 12, 100 * latency_factor)
+    assert list_rounds(cluster) == rounds
+
+
+@each_leader_engine
+@pytest.mark.parametrize("fault", ["hung", "full"])
+@pytest.mark.parametrize("healthy_count", [0, 1])
+def test_leader_that_nobody_can_replace_keeps_serving_reads(engine: str, fault: str, healthy_count: int) -> None:
+    cluster = start(engine)
+    leader = cluster.wait_for_leader()
+    rounds = list_rounds(cluster)
+    for node in (leader, *cluster.followers()[healthy_count:]):
+        cluster.disk(node).is_full = fault == "full"
+        cluster.disk(node).latency_factor = HUNG if fault == "hung" else 1
+    submit(cluster, DEPOSIT_100, leader)
+    cluster.run(15_000)
+    reader = submit(cluster, READ_BALANCE, leader, reads=True)
+    cluster.run_until(lambda: bool(reader.replies), 1000, "the read succeeds")
+    assert list_rounds(cluster) == rounds
+
+
+def test_leader_that_waits_for_its_only_follower_to_catch_up_stays() -> None:
+    cluster = start("multipaxos")
+    leader = cluster.wait_for_leader()
+    lagging, lost = cluster.followers()
+    drop(cluster, lambda src, dst, message: dst == lagging and isinstance(message, Accept | CatchUpReply))
+    execute(cluster, DEPOSIT_100, leader)
+    cluster.kill(lost)
+    rounds = list_rounds(cluster)
+    submit(cluster, DEPOSIT_100, leader)
+    cluster.run(15_000)
+    assert (cluster.leader(), list_rounds(cluster)) == (leader, rounds)
+
+
+# Slow backups
+
+
+@pytest.mark.parametrize("think_ms", [20, 3000], ids=["busy", "sparse"])
+@pytest.mark.parametrize("latency_factor", [150, 300, 1000])
+def test_persistently_slow_backup_stays_out_until_it_is_fast_again(latency_factor: int, think_ms: int) -> None:
+    cluster = start("primary-backup")
+    slow = cluster.followers()[0]
+    cluster.add_clients(2, msgspec.structs.replace(WRITES, think_ms=think_ms))
+    cluster.disk(slow).latency_factor = latency_factor
+    cluster.run(20_000)
+    rounds = list_rounds(cluster)
+    assert slow not in get_view(cluster)
+    cluster.run(15_000)
+    assert list_rounds(cluster) == rounds
+    cluster.disk(slow).latency_factor = 1
+    cluster.run_until(lambda: slow in get_view(cluster), 15_000, "the backup rejoins")
+
+
+def test_slow_backup_rejoins_when_it_is_needed() -> None:
+    cluster = start("primary-backup")
+    slow, fast = cluster.followers()
+    cluster.add_clients(2, WRITES)
+    cluster.disk(slow).latency_factor = 300
+    cluster.run_until(lambda: slow not in get_view(cluster), 10_000, "the backup is dropped")
+    cluster.kill(fast)
+    wait_for_replies(cluster, 5, 10_000)
+
+
+def test_repaired_backup_rejoins_an_idle_cluster() -> None:
+    cluster = start("primary-backup")
+    slow = cluster.followers()[0]
+    (client,) = cluster.add_clients(1, WRITES)
+    cluster.disk(slow).latency_factor = 300
+    cluster.run_until(lambda: slow not in get_view(cluster), 10_000, "the backup is dropped")
+    client.stop()
+    cluster.run(8000)
+    cluster.disk(slow).latency_factor = 1
+    cluster.run_until(lambda: slow in get_view(cluster), 35_000, "the backup rejoins")
+
+
+@pytest.mark.parametrize("cause", ["occasional slow writes", "distance"])
+def test_backup_is_kept(cause: str) -> None:
+    cluster = start("primary-backup")
+    backup = cluster.followers()[0]
+    rounds = list_rounds(cluster)
+    cluster.add_clients(2, WRITES)
+    if cause == "distance":
+        set_round_trip(cluster, backup, 400)
+    for _ in range(12):
+        cluster.disk(backup).latency_factor = 1 if cause == "distance" else 250
+        cluster.run(100)
+        cluster.disk(backup).latency_factor = 1
+        cluster.run(1500)
+    assert list_rounds(cluster) == rounds
+
+
+# Transfers
+
+
+def transfer(cluster: SimCluster, successor: NodeId) -> None:
+    leader = cluster.wait_for_leader()
+    assert cluster.engine(leader).check_successor(successor) == ""
+    cluster.nodes[leader].run_admin_request(partial(Driver.resign, successor=successor))
+
+
+@each_leader_engine
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_leadership_moves_to_each_chosen_node_and_straight_back(engine: str, nodes: int) -> None:
+    cluster = start(engine, nodes)
+    cluster.add_clients(2, WRITES)
+    first = cluster.wait_for_leader()
+    for node in cluster.followers():
+        for successor in (node, first):
+            transfer(cluster, successor)
+            cluster.run(200)
+            assert cluster.leader() == successor
+    cluster.finish()
+
+
+@each_leader_engine
+@pytest.mark.parametrize("index", [0, 1])
+def test_distant_successor_gets_the_time_that_it_needs(engine: str, index: int) -> None:
+    cluster = start(engine)
+    successor = cluster.followers()[index]
+    set_round_trip(cluster, successor, 600)
+    transfer(cluster, successor)
+    cluster.run(5000)
+    assert cluster.leader() == successor
+
+
+@each_leader_engine
+def test_another_node_takes_over_if_the_successor_dies(engine: str) -> None:
+    cluster = start(engine)
+    successor = cluster.followers()[0]
+    cluster.cut_power(successor)
+    transfer(cluster, successor)
+    cluster.add_clients(1, WRITES)
+    wait_for_replies(cluster, 5, 4000)
+
+
+@each_leader_engine
+def test_node_that_cannot_vote_is_no_successor(engine: str) -> None:
+    cluster = start(engine)
+    node = cluster.followers()[0]
+    cluster.disk(node).latency_factor = HUNG
+    cluster.add_clients(1, WRITES)
+    cluster.run(2000)
+    assert "has completed no write" in cluster.engine(cluster.wait_for_leader()).check_successor(node)
+
+
+def test_node_outside_the_view_is_no_successor() -> None:
+    cluster = start("primary-backup")
+    slow = cluster.followers()[0]
+    cluster.add_clients(2, WRITES)
+    cluster.disk(slow).latency_factor = 300
+    cluster.run_until(lambda: slow not in get_view(cluster), 10_000, "the backup is dropped")
+    assert "is not a backup" in cluster.engine(cluster.wait_for_leader()).check_successor(slow)
+
+
+def test_monarchical_election_allows_no_choice() -> None:
+    cluster = start("multipaxos", policy="monarchical")
+    assert "highest ID" in cluster.engine(cluster.wait_for_leader()).check_successor(cluster.followers()[0])
