@@ -58,9 +58,9 @@ class TimeoutsSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     catch_up: Annotated[Duration, "Time after which a lagging node requests missing slots from another peer."] = (
         Duration(_DEFAULTS.catch_up_ms)
     )
-    disk_slow: Annotated[Duration, "Age of a pending disk write at which the leader transfers leadership."] = Duration(
-        _DEFAULTS.disk_slow_ms
-    )
+    disk_slow: Annotated[
+        Duration, "Minimum time without a completed write after which a disk is [stalled](engines.md#impaired-nodes)."
+    ] = Duration(_DEFAULTS.disk_slow_ms)
 
 
 class MultiPaxosSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
