@@ -19,6 +19,7 @@ import msgspec
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.consensus import epaxos, multipaxos, primary_backup, records
 from paxos_twisted.consensus.engine import DiskState, ReturnedBatch
+from paxos_twisted.consensus.events import StepDownCause
 from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES, describe_message, format_slots
@@ -142,6 +143,15 @@ class Interpreter:
         self.transcript.names.update(zip(commands, names, strict=True))
         self.cluster.submit(int(node), *commands)
 
+    def do_prefer(self, leader: str, followers: str) -> None:
+        """Tell the leader that these followers have waiting clients, so that it shares its votes with them."""
+        self.cluster[int(leader)].prefer_receivers(tuple(self._parse_nodes(followers)), may_share_votes=True)
+
+    def do_resign(self, leader: str) -> None:
+        """Make the leader step down, as `paxosctl move-leader` does."""
+        self.cluster[int(leader)].resign(StepDownCause.REQUESTED)
+        self.cluster.drain(int(leader))
+
     def do_deliver(self, kinds: str = "", src: str = "", dst: str = "") -> None:
         """Deliver the matching messages that are in flight now. There must be at least one."""
         for delivered, index in enumerate(self._select_messages(kinds, src, dst)):
@@ -202,6 +212,11 @@ class Interpreter:
         for node in self._parse_nodes(nodes):
             self.cluster[node].on_disk(DiskState.FULL)
             self.cluster.drain(node)
+
+    def do_hang(self, nodes: str) -> None:
+        """Make the nodes' disks hang, so that `run` no longer completes their writes."""
+        for node in self._parse_nodes(nodes):
+            self.cluster.hosts[node].is_disk_stuck = True
 
     def do_start(self, nodes: str) -> None:
         """Start the nodes from their disks."""

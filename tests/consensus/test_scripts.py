@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.mutation import apply_mutant
 from tests.consensus.script import SCRIPTS, run_script
@@ -45,6 +46,15 @@ def test_message_sent_before_its_write_changes_the_output(mutant: str, script: s
     text = SCRIPTS_BY_NAME[script].read_text().partition("$ expect")[0]
     with apply_mutant(MUTANTS[mutant]):
         assert run_script(text) != text
+
+
+def test_leader_that_applies_a_fetched_slot_which_it_has_shared_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    prepare = MultiPaxos._prepare_to_catch_up
+    monkeypatch.setattr(
+        MultiPaxos, "_prepare_to_catch_up", lambda self: prepare(self) or self.adu < self.replicator.last_shared_slot
+    )
+    with pytest.raises(AssertionError, match="node 3 has applied"):
+        run_script(SCRIPTS_BY_NAME["multipaxos/share_vote_then_fetch"].read_text())
 
 
 def test_harness_detects_disagreement() -> None:

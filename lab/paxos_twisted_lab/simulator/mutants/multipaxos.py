@@ -837,3 +837,35 @@ def _candidate_waits_for_compacted_slots(patch: Any) -> None:
 def _monarch_never_passed_over(patch: Any) -> None:
     """Hide from the peers that a node takes no part in elections."""
     patch(VoterTracker, "on_heartbeat", lambda self, heartbeat: None)
+
+
+@mutant(
+    "impaired-leader-kept",
+    "A leader that cannot get commands decided is replaced if another node could.",
+    5,
+    scenario="hung-leader-and-restart",
+    consequence="Two healthy nodes wait forever for a leader that sends heartbeats, but whose disk hangs.",
+    caught_by={"liveness"},
+)
+def _impaired_leader_kept(patch: Any) -> None:
+    """Take a leader's heartbeats as proof that it works."""
+    patch(VoterTracker, "should_replace", lambda self, node: False)
+
+
+@mutant(
+    "needed-follower-skipped",
+    "The leader skips a follower on a slow link only if the others that can vote are a quorum.",
+    5,
+    scenario="only-voter-is-slow",
+    consequence="The leader sends no Accept to the only follower that can vote, so nothing is decided.",
+    caught_by={"liveness"},
+)
+def _needed_follower_skipped(patch: Any) -> None:
+    """Skip every follower whose link cannot keep up."""
+
+    def mutated(self: Replicator) -> None:
+        for peer in self._peers:
+            is_slow = self._links.is_congested(peer) and self._links.queue_ms(peer) > self._settings.delay_ms
+            self.progress[peer].is_skipped = is_slow
+
+    patch(Replicator, "skip_slow_peers", mutated)

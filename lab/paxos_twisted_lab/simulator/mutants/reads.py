@@ -2,7 +2,9 @@
 
 from typing import Any
 
+from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
+from paxos_twisted.consensus.multipaxos.replicator import Replicator
 from paxos_twisted.consensus.primary_backup.replica import PrimaryBackup
 from paxos_twisted.consensus.read_index import (
     ConfirmLeader,
@@ -170,6 +172,25 @@ def _read_peer_joins_earlier_request(patch: Any) -> None:
             self._next_request.peer_requests.clear()
 
     patch(ReadCoordinator, "_on_read_index", mutated)
+
+
+@mutant(
+    "read-forgets-shared-vote",
+    "A shared vote stays in the read index, even if its receiver no longer asks for votes.",
+    scenario="read-after-follower-loses-interest",
+    caught_by={"linearizability"},
+)
+def _read_forgets_shared_vote(patch: Any) -> None:
+    """Forget the votes that were sent to a follower as soon as it has no waiting clients."""
+    prefer_receivers = Replicator.prefer_receivers
+
+    def mutated(self: Replicator, peers: tuple[NodeId, ...], *, may_share_votes: bool) -> None:
+        prefer_receivers(self, peers, may_share_votes=may_share_votes)
+        for node, progress in self.progress.items():
+            if node not in peers:
+                progress.shared_vote = NO_SLOT
+
+    patch(Replicator, "prefer_receivers", mutated)
 
 
 @mutant(

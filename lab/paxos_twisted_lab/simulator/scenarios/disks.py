@@ -4,6 +4,7 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.records import VoteRecord, payload_size
+from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.disk import flip_bit
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
@@ -237,6 +238,36 @@ def slow_disk_leader(harness: Harness) -> None:
     cluster.run(3000)
     harness.check(cluster.leader() != leader, "the slow node does not regain leadership")
     harness.check(cluster.leader_changes() - changes <= 1, "leadership is stable")
+    cluster.finish()
+
+
+@scenario(49, "hung-leader-and-restart", "liveness")
+def hung_leader_and_restart(harness: Harness) -> None:
+    """Make the leader's disk hang, and restart a follower, which the leader then cannot record and accept."""
+    cluster = harness.start_cluster(3)
+    leader = cluster.wait_for_leader()
+    restarted = cluster.followers()[0]
+    cluster.disk(leader).latency_factor = 10**8
+    cluster.kill(restarted)
+    cluster.restart(restarted)
+    cluster.add_clients(1, LOAD)
+    harness.wait_for_replies(cluster, 10)
+    cluster.kill(leader)
+    cluster.finish()
+
+
+@scenario(49, "only-voter-is-slow", "liveness")
+def only_voter_is_slow(harness: Harness) -> None:
+    """Let a queue build up on the links of one follower, and then fill the disk of the other."""
+    cluster = harness.start_cluster(3, overrides={"delay_ms": 800})
+    cluster.add_clients(1, msgspec.structs.replace(LOAD, reads=False, timeout_ms=5000))
+    full, slow = cluster.followers()
+    for delay_ms in range(100, 1200, 100):  # A sudden increase would make the follower a suspect instead.
+        cluster.set_rules([FaultRule(src=slow, both=True, delay_ms=delay_ms)])
+        cluster.run(500)
+    cluster.disk(full).is_full = True
+    cluster.run(3000)
+    harness.wait_for_replies(cluster, 3, timeout_ms=20_000)
     cluster.finish()
 
 

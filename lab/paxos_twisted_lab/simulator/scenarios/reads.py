@@ -12,6 +12,7 @@ from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Le
 from paxos_twisted.consensus.primary_backup.messages import Ack
 from paxos_twisted.consensus.read_index import ConfirmLeaderReply, ReadIndexReply
 from paxos_twisted.protocol.command import HashCheckpoint, MemberInfo
+from paxos_twisted.replica.expediter import EXPEDITE_DURATION_MS
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.clients import SimClient
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -97,6 +98,32 @@ def read_at_other_follower(harness: Harness) -> None:
     cluster.run(200)
     cluster.network.filter = None
     wait(cluster, lambda: bool(reader.replies), "the read succeeds")
+    cluster.finish()
+
+
+@scenario(38, "read-after-follower-loses-interest", "linearizability")
+def read_after_follower_loses_interest(harness: Harness) -> None:
+    """Read a write at a follower that has the leader's vote, and at the leader once that follower wants no more."""
+    cluster = harness.start_cluster(3, overrides={"disk_slow_ms": 5000})
+    cluster.run(1000)
+    leader = cluster.wait_for_leader()
+    follower = cluster.followers()[0]
+
+    def read_at(node: NodeId) -> SimClient:
+        reader = submit(cluster, READ_BALANCE, node, reads=True)
+        cluster.run(100)
+        return reader
+
+    read_at(follower)  # The follower now asks for prompt decisions, and so gets the leader's votes.
+    drop(cluster, lambda src, dst, message: dst == leader and isinstance(message, Learn | CatchUpReply))
+    submit(cluster, DEPOSIT_100, leader)
+    cluster.run(100)
+    harness.check(bool(read_at(follower).replies), "the follower serves the read")
+    harness.check(cluster.adu(leader) < cluster.adu(follower), "the leader does not know of the decision")
+    cluster.run(EXPEDITE_DURATION_MS + 100)
+    reader = read_at(leader)
+    cluster.network.filter = None
+    wait(cluster, lambda: bool(reader.replies), "the read at the leader succeeds")
     cluster.finish()
 
 
