@@ -9,6 +9,7 @@ from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NO_ROUND, NodeId, Slot
 from paxos_twisted.consensus.engine import ReturnedBatch
+from paxos_twisted.consensus.events import StepDownCause
 from paxos_twisted.consensus.multipaxos import replica
 from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
 from paxos_twisted.consensus.multipaxos.learner import Learner, Tally
@@ -369,7 +370,14 @@ def _phase1_minority(patch: Any) -> None:
         init(self, *args, **kwargs)
         self.quorum_size -= 1
 
+    def step_down_to_catch_up(self: MultiPaxos) -> bool:
+        self._step_down(StepDownCause.ROUND)
+        return True
+
     patch(Proposer, "__init__", mutated)
+    # A leader that has missed decided slots and gets no new command would otherwise just lag forever. That would end
+    # the search with a liveness failure before a run shows the real harm.
+    patch(MultiPaxos, "_prepare_to_catch_up", lambda self: self.role != "leader" or step_down_to_catch_up(self))
 
 
 @mutant("phase1-binds-nothing", "A new leader re-proposes the values that phase 1 finds.", caught_by={"agreement"})

@@ -33,6 +33,7 @@ from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scena
 from paxos_twisted_lab.simulator.scenarios.steps import (
     DEPOSIT_100,
     READ_BALANCE,
+    TOLERATE_STALLS,
     drop,
     execute,
     find_records,
@@ -369,7 +370,7 @@ def primary_loses_disk(harness: Harness) -> None:
 @scenario(72, "pb-false-suspicion", "the view number fences the old primary", engine=PRIMARY_BACKUP)
 def pb_false_suspicion(harness: Harness) -> None:
     """Make the backups suspect a primary that is still running."""
-    cluster = harness.start_cluster(3)
+    cluster = harness.start_cluster(3, overrides=TOLERATE_STALLS)
     cluster.add_clients(4, PIPELINED)
     for _ in range(3):
         harness.wait_for_replies(cluster, 15)
@@ -660,7 +661,7 @@ def joining_node_loses_fetched_slot(harness: Harness) -> None:
 @scenario(14, "pb-chain", "liveness", engine=PRIMARY_BACKUP)
 def pb_chain(harness: Harness) -> None:
     """Cut only the link between the primary and the view log's leader, which is one of its backups."""
-    cluster, (primary, *_) = _start_full_view(harness)
+    cluster, (primary, *_) = _start_full_view(harness, overrides=TOLERATE_STALLS)
     if get_view_log(cluster, primary).leader == primary:
         cluster.nodes[primary].run_admin_request(Driver.resign)
         _wait_for_new_primary(cluster, primary)

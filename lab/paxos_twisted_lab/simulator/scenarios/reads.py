@@ -17,7 +17,15 @@ from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.clients import SimClient
 from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
-from paxos_twisted_lab.simulator.scenarios.steps import DEPOSIT_100, READ_BALANCE, drop, execute, submit, wait
+from paxos_twisted_lab.simulator.scenarios.steps import (
+    DEPOSIT_100,
+    READ_BALANCE,
+    TOLERATE_STALLS,
+    drop,
+    execute,
+    submit,
+    wait,
+)
 
 
 def _send_request(cluster: SimCluster, node: NodeId, *, is_read: bool) -> SimClient:
@@ -37,7 +45,7 @@ def _propose_members(cluster: SimCluster, nodes: Sequence[NodeId]) -> None:
 @scenario(38, "lost-read-index", "liveness of reads")
 def lost_read_index(harness: Harness) -> None:
     """Give the followers a read index with a slot that only the leader has, then kill it and send only reads."""
-    cluster = harness.start_cluster(3)
+    cluster = harness.start_cluster(3, overrides=TOLERATE_STALLS)
     leader, followers = cluster.wait_for_leader(), cluster.followers()
     cluster.network.filter = lambda src, dst, message: (
         None if isinstance(message, Accept) or (isinstance(message, PreVote) and src != leader) else 0
@@ -104,7 +112,7 @@ def read_at_other_follower(harness: Harness) -> None:
 @scenario(38, "read-after-follower-loses-interest", "linearizability")
 def read_after_follower_loses_interest(harness: Harness) -> None:
     """Read a write at a follower that has the leader's vote, and at the leader once that follower wants no more."""
-    cluster = harness.start_cluster(3, overrides={"disk_slow_ms": 5000})
+    cluster = harness.start_cluster(3, overrides=TOLERATE_STALLS)
     cluster.run(1000)
     leader = cluster.wait_for_leader()
     follower = cluster.followers()[0]

@@ -13,6 +13,12 @@ from paxos_twisted_lab.simulator.cluster import SimCluster
 DEPOSIT_100 = BankOp(DEPOSIT, 1, 100)
 READ_BALANCE = BankOp(BALANCE, 1)
 
+TOLERATE_STALLS = {"disk_slow_ms": 60_000}
+"""Engine settings with which a leader stays although it gets nothing decided.
+
+Replacing such a leader is the last resort for any stall. It would hide the fault that a scenario is meant to reveal.
+"""
+
 
 def wait(cluster: SimCluster, condition: Callable[[], bool], description: str) -> None:
     """Run until `condition` holds, for at most the liveness timeout."""
