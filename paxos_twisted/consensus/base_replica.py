@@ -340,7 +340,7 @@ class LogReplica(BaseReplica):
             return None
         if self.disk is DiskState.FULL:
             return StepDownCause.DISK_FULL
-        return StepDownCause.DISK_SLOW if self.voters.is_impaired(self.node) else StepDownCause.QUORUM
+        return StepDownCause.DISK_SLOW if self.voters.reports_fault(self.node) else StepDownCause.QUORUM
 
     # Catch-up
 

@@ -16,7 +16,7 @@ class LeaderChangeCause(Label):
     ROUND = "round"
     """A higher round was seen."""
     QUORUM = "quorum"
-    """The leader lost its quorum."""
+    """The leader reaches no quorum that can vote, or its proposals are not decided."""
     DISK_FULL = "disk-full"
     DISK_SLOW = "disk-slow"
 
@@ -27,7 +27,7 @@ class StepDownCause(Label):
     ROUND = "round"
     """A higher round or view was seen."""
     QUORUM = "quorum"
-    """The leader lost its quorum."""
+    """The leader reaches no quorum that can vote, or its proposals are not decided."""
     DISK_FULL = "disk-full"
     DISK_SLOW = "disk-slow"
     REQUESTED = "requested"

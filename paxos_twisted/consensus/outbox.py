@@ -15,7 +15,10 @@ from paxos_twisted.consensus.records import Record
 ArgT = TypeVar("ArgT")
 
 DEFERRED_CALLBACKS_MAX = 4
-"""Number of `after_sending` callbacks that may wait. A busy node always has urgent output, and would never run them."""
+"""Number of `after_sending` callbacks that may wait.
+
+The driver postpones them with `take_output(urgent_only=True)` while it has votes to send, and a busy node always has.
+"""
 
 
 class Outbox:
@@ -72,7 +75,7 @@ class Outbox:
         """Schedule `callback(argument)` for when the output so far has been taken, so that peers need not wait for it.
 
         This is how a node sends a message to itself. As with any message, other inputs may come first, and it may also
-        be handled at once. The protocol tolerates both, so no other code has to take these callbacks into account.
+        be handled at once. The protocol tolerates both, so the engine's handlers need not run these callbacks first.
         """
         self._deferred_callbacks.append((callback, argument))
         if len(self._deferred_callbacks) > DEFERRED_CALLBACKS_MAX:

@@ -7,12 +7,12 @@ leader forever, or wait for such a follower while it neglects a slower one that 
 Every heartbeat therefore carries a `Health` report, and all engines judge nodes by three rules:
 
 1. A node **can vote** if it answers heartbeats, reports nothing that bars it from voting, and its disk is not stalled.
-2. A node **can lead** if it can vote, reaches a quorum of nodes that can vote, and decides the commands that it has.
+2. A node **can lead** if it can vote, reaches a quorum of nodes that can vote, and gets its own proposals decided.
 3. A node **should be replaced** if it cannot lead, while another node can.
 
 Each node applies the third rule by itself. A leader applies it to itself and steps down. Its followers apply it too,
 because a leader with a hung disk or a broken link may be unable to see that the others could do without it. If no node
-can lead, the leader stays, because it can still serve reads.
+can lead, the leader stays for as long as a quorum answers its heartbeats, because it can still serve reads.
 
 "Stalled" is relative. A write that takes two seconds means little if every disk is that slow, and an election would
 then only add to the load. The yardstick is the time that the fastest quorum needs for a write::
@@ -57,7 +57,10 @@ class Health(NamedTuple):
     write_ms: int = 0
     """The time that its recent writes took."""
     quorum_ms: int | None = None
-    """The time that the fastest quorum within its reach needs for a write, or `NO_QUORUM_MS`. 0.5.0 reports None."""
+    """The time that its fastest peers need for a write, counting as many as complete a quorum with it.
+
+    It is `NO_QUORUM_MS` if too few are within reach, and None from a node that runs 0.5.0.
+    """
 
     @property
     def disk_ms(self) -> int:
@@ -100,11 +103,8 @@ class VoterTracker:
         """The nodes that the protocol allows to take over from the leader."""
         self.reports: dict[NodeId, Health] = {self._node: Health()}
         """The latest report of each node that has sent one."""
-        self.fastest_quorum_ms = 0
-        """The time that the fastest quorum needs for a write, as far as this node or any of its peers can see."""
         self.stall_limit_ms = settings.disk_slow_ms
         """The time after which a pending write counts as stalled."""
-        self._local_quorum_ms = 0
         self._replaceable_since_ms: dict[NodeId, int] = {}
 
     # Inputs
@@ -128,9 +128,7 @@ class VoterTracker:
             write_ms: See `Health.write_ms`.
             is_log_stalled: Whether this node leads, and gets nothing decided although a quorum can vote.
         """
-        self.reports[self._node] = Health(is_eligible, lag_ms, write_ms)
-        self._local_quorum_ms = self._measure_quorum_ms()
-        quorum_ms = NO_QUORUM_MS if is_log_stalled else self._local_quorum_ms
+        quorum_ms = NO_QUORUM_MS if is_log_stalled else self._measure_quorum_ms(self._node)
         self.reports[self._node] = Health(is_eligible, lag_ms, write_ms, quorum_ms)
         self._update_stall_limit()
         self._update_replaceable()
@@ -139,7 +137,7 @@ class VoterTracker:
 
     def can_vote(self, node: NodeId) -> bool:
         """Return whether `node` can be expected to vote. A peer that has not reported yet gets the benefit of doubt."""
-        return node not in self._detector.suspected and not self.is_impaired(node)
+        return node not in self._detector.suspected and not self.reports_fault(node)
 
     def can_lead(self, node: NodeId) -> bool:
         """Return whether `node` could get commands decided as the leader."""
@@ -159,7 +157,16 @@ class VoterTracker:
 
     # Other queries
 
-    def is_impaired(self, node: NodeId) -> bool:
+    def has_successor(self, node: NodeId) -> bool:
+        """Return whether a node other than `node` can lead. One that has never reported gets no benefit of doubt."""
+        return any(other != node and other in self.reports and self.can_lead(other) for other in self.successors)
+
+    def estimate_commit_ms(self, node: NodeId) -> int:
+        """Return the time that a write needs on `node` and the fastest peers in its reach, or `NO_QUORUM_MS`."""
+        health = self.get_health(node)
+        return max(health.disk_ms, self._get_quorum_ms(node)) if health.is_eligible else NO_QUORUM_MS
+
+    def reports_fault(self, node: NodeId) -> bool:
         """Return whether the last report of `node` shows that it is barred from voting, or that its disk is stalled."""
         health = self.reports.get(node)
         return health is not None and (not health.is_eligible or health.lag_ms > self.stall_limit_ms)
@@ -189,43 +196,42 @@ class VoterTracker:
             return f"node {node} does not answer the heartbeats of node {self._node}"
         if not health.is_eligible:
             return f"node {node} does not vote at the moment, for example because its disk is full"
-        if self.is_impaired(node):
+        if self.reports_fault(node):
             return f"the disk of node {node} has completed no write for {health.lag_ms} ms"
         return "" if self.can_lead(node) else f"node {node} does not reach a quorum of nodes that can vote"
 
     # Internals
 
-    def _measure_quorum_ms(self) -> int:
-        """Return the disk time of the slowest node in the fastest quorum that this node reaches."""
-        reports = [self.get_health(node) for node in self._members if node not in self._detector.suspected]
-        times_ms = sorted([health.disk_ms for health in reports if health.is_eligible])
-        return times_ms[self.quorum_size - 1] if len(times_ms) >= self.quorum_size else NO_QUORUM_MS
+    def _measure_quorum_ms(self, node: NodeId) -> int:
+        """Return the `Health.quorum_ms` of `node`, assuming that it reaches the same nodes as this one."""
+        suspected = self._detector.suspected
+        reports = [self.get_health(other) for other in self._members if other != node and other not in suspected]
+        times_ms = sorted([health.disk_ms for health in reports if health.is_eligible])[: self.quorum_size - 1]
+        return max(times_ms, default=0) if len(times_ms) + 1 == self.quorum_size else NO_QUORUM_MS
 
     def _get_quorum_ms(self, node: NodeId) -> int:
-        """Return the `quorum_ms` of `node`. A node that reports none is assumed to reach the same nodes as this one."""
         quorum_ms = self.get_health(node).quorum_ms
-        return self._local_quorum_ms if quorum_ms is None else quorum_ms
+        return self._measure_quorum_ms(node) if quorum_ms is None else quorum_ms
 
     def _update_stall_limit(self) -> None:
-        """Derive the limit from the fastest quorum that any responsive node reports.
+        """Derive the limit from the fastest quorum that any responsive node could lead.
 
         This node's own view is not enough. If it reaches only one peer, and one of the two disks is hung, its fastest
         quorum includes that disk, which would then be its own yardstick.
         """
         links = self._links
         responsive_peers = links.peers - self._detector.suspected
-        fastest_ms = min([self._local_quorum_ms, *map(self._get_quorum_ms, responsive_peers)])
-        self.fastest_quorum_ms = 0 if fastest_ms == NO_QUORUM_MS else fastest_ms
+        fastest_ms = min(map(self.estimate_commit_ms, (self._node, *responsive_peers)))
+        relative_limit_ms = 0 if fastest_ms == NO_QUORUM_MS else SLOWDOWN_FACTOR * fastest_ms
         # A distant peer starts its write later, and its report takes time to arrive. If all disks became slow at once,
         # the leader's would otherwise seem to be the only one for that long.
         delay_ms = max([links.round_trip_ms((peer,)) + links.queue_ms(peer) for peer in responsive_peers], default=0)
-        self.stall_limit_ms = max(self._settings.disk_slow_ms, SLOWDOWN_FACTOR * self.fastest_quorum_ms) + delay_ms
+        self.stall_limit_ms = max(self._settings.disk_slow_ms, relative_limit_ms) + delay_ms
 
     def _update_replaceable(self) -> None:
         """Record since when each node has been unable to lead while another one could."""
-        unable = [node for node in self._members if not self.can_lead(node)]
-        # The benefit of doubt does not extend to successors. A leader must not resign for a node that it has never met.
-        if not unable or not any(node in self.reports and node not in unable for node in self.successors):
-            self._replaceable_since_ms.clear()
-            return
-        self._replaceable_since_ms = {node: self._replaceable_since_ms.get(node, self._links.now_ms) for node in unable}
+        self._replaceable_since_ms = {
+            node: self._replaceable_since_ms.get(node, self._links.now_ms)
+            for node in self._members
+            if not self.can_lead(node) and self.has_successor(node)
+        }

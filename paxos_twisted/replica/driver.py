@@ -545,7 +545,7 @@ class Driver:
 
     def flush(self) -> None:
         """Process the effects of this turn's inputs: propose, persist, send, apply and read."""
-        self._release_held_commands()
+        self._release_held_commands()  # If this node no longer leads, their clients are redirected now.
         if not self._is_engine_running:
             self.writes.submit((), 0)  # The join protocol has records of its own.
             return
@@ -556,11 +556,16 @@ class Driver:
         self._note_recovery()
         self._expedite_late_decisions()
         self._serve_readers()
-        self._release_held_commands()
+        self._release_held_commands()  # Applying may have finished the recovery for which they were held.
         self._schedule_remaining_work()
 
     @property
     def _is_engine_running(self) -> bool:
+        """Whether the engine's output may be carried out.
+
+        At the start of an epoch, the engine gets inputs a moment earlier. Its first write waits for the first peer's
+        record, so that one `fsync` covers both.
+        """
         return self.join_guard.is_participating and not self.join_guard.awaits_first_peer
 
     def _begin_turn(self) -> None:
@@ -570,7 +575,7 @@ class Driver:
 
     def _propose_and_forward(self) -> None:
         """Pass this turn's commands to the engine, or to the leader, as one batch."""
-        assert self._is_engine_running
+        assert self._is_engine_running, "a node that may have lost promises must not propose"
         self.engine.prefer_receivers(self.expediter.peers, may_share_votes=self._progress.peers_have_space)
         self.proposal_queue.flush()
         if self.forwarder.pending_cost:
@@ -585,6 +590,7 @@ class Driver:
 
     def _drain_engine(self) -> None:
         """Persist, send and apply the engine's output, beginning with the part that peers are waiting for."""
+        assert not self._verifier.is_waiting_to_start, "the replay would be applied without being verified"
         if self._is_stopping:
             self.engine.persist_adu()  # The next start can verify only the commands that it replays without peers.
         output = self.engine.take_output(urgent_only=True)
@@ -597,8 +603,8 @@ class Driver:
     def _note_recovery(self) -> None:
         """Record the slot up to which this node must apply before its state is as recent as before the restart.
 
-        A node that has lost records does not know that slot until it has caught up. A backup that was taken earlier
-        could lack acknowledged writes, and the operator might then delete the data directory.
+        A node that has lost records does not know that slot until it has caught up. A backup that was taken before
+        then could lack acknowledged writes, and the operator might then delete the data directory.
         """
         if self.access.recovered_slot is None and not (self.access.has_lost_records and self.not_ready_reason):
             self.access.recovered_slot = self.engine.adu
@@ -720,7 +726,7 @@ class Driver:
     def _install_snapshot(self) -> None:
         """Process the decisions that belong to the current state, and then replace it with a downloaded snapshot."""
         self.flush()
-        self._process_output(self.engine.take_output())
+        self._process_output(self.engine.take_output())  # Work that `flush` has deferred can decide more slots.
         if self.apply_queue.command_count and not self.is_ordered:
             return  # Clients may be waiting for these results. The engine has paused, so a later tick can install it.
         if self.snapshots.install():

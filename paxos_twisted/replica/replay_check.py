@@ -56,6 +56,11 @@ class ReplayVerifier:
         """Return whether a comparison is yet to pass. Without the engine, there is no replay to compare."""
         return self._is_comparing or (is_engine_running and self._expected is not None)
 
+    @property
+    def is_waiting_to_start(self) -> bool:
+        """Whether there is a checksum to compare, and `start` has not been called."""
+        return self._expected is not None
+
     def start(self) -> None:
         """Schedule the comparison. Call this just before taking the engine's first output. Later calls do nothing."""
         expected = self._expected

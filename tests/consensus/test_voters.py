@@ -44,6 +44,7 @@ def judge(*reports: Health | None, duration_ms: int = 2000, round_trip_ms: int =
         pytest.param((FAST, FAST, Health(write_ms=60_000)), {1, 2, 3}, id="recovered from a stall"),
         pytest.param((Health(lag_ms=2000), *[Health(write_ms=2000)] * 2), {1, 2, 3}, id="equally slow, two idle"),
         pytest.param((FAST, Health(lag_ms=2000), Health(lag_ms=9000)), {1, 2}, id="slow node needed for a quorum"),
+        pytest.param((Health(lag_ms=2000), *[Health(quorum_ms=2000)] * 2), {1, 2, 3}, id="fast peers not connected"),
         pytest.param((HUNG, FAST, SILENT), {2}, id="only the peer sees a fast quorum"),
     ],
 )

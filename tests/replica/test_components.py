@@ -32,7 +32,7 @@ from paxos_twisted.replica.state_access import StateAccess
 from paxos_twisted.replica.status import ReplicaStatus, StatusReader
 from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
-from tests.consensus.harness import make_idle_links
+from tests.consensus.harness import make_idle_links, make_voters
 from tests.replica.fakes import ONE, TWO, RecordingIO, make_config, make_deposit
 
 
@@ -44,6 +44,7 @@ class SnapshotNode:
         self.io, self.state, self.compacted, self.installed = io, state, [], []
         engine = SimpleNamespace(
             links=make_idle_links(),
+            voters=make_voters(1, (1, 2, 3)),
             adu=NO_SLOT,
             catch_up_bytes_sent=0,
             on_snapshot=self.compacted.append,

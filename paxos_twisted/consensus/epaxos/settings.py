@@ -9,7 +9,8 @@ class Settings(CommonSettings, frozen=True, kw_only=True):
 
     The inherited failure detector settings determine when a peer's instances are recovered. `catch_up_ms` is the delay
     before fetching an instance that a peer has executed. With `thrifty`, PreAccept and Accept go only to a quorum until
-    a timeout occurs. `alpha`, `phase1_ms` and `phase2_ms` are unused, because there is no leader.
+    a timeout occurs. `alpha` and `phase1_ms` are unused, because there is no leader. `phase2_ms` only affects when
+    proposals count as stalled.
     """
 
     policy: ElectionMode = ElectionMode.LEADERLESS

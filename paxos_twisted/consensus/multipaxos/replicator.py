@@ -36,7 +36,11 @@ from paxos_twisted.consensus.voters import VoterTracker
 
 @dataclass(slots=True)
 class Progress:
-    """The leader's record of one member, after the type of the same name in etcd/raft. Times are in engine time."""
+    """The leader's record of one member, after the type of the same name in etcd/raft. Times are in engine time.
+
+    What every node knows of its peers, whether or not it leads, is elsewhere: their health in `VoterTracker`, their
+    links in `LinkMonitor`, and their decided prefixes in `CatchUpScheduler`.
+    """
 
     announced_adu: Slot = NO_SLOT
     """The last slot that the member knows to be decided once it has received everything that was sent to it."""
@@ -87,18 +91,18 @@ class Replicator:
         is_thrifty = settings.thrifty and settings.policy == ElectionMode.STICKY
         required_peers = voters.quorum_size - 1 if is_thrifty else len(peers)
         self.thrifty_sender = ThriftySender(peers, required_peers, settings.limits.run_bytes, rtt)
-        self.is_stalled = False
+        self.has_retransmitted = False
         """Whether the leader has retransmitted since its last decision."""
         self.waiting_since_ms = 0
         """The time of the last decision or of the first proposal after it, or 0 if nothing is in flight."""
         self.own_votes = range(0)
         """The leader's latest consecutive slots that have a durable vote in its round."""
         self._send_times: deque[tuple[Slot, int]] = deque()  # The (stop slot, time) of the undecided proposals.
-        self._vote_receivers: tuple[NodeId, ...] = ()
+        self._vote_receivers: tuple[NodeId, ...] = ()  # The driver's latest argument to `prefer_receivers`.
 
     def start(self) -> None:
         """Begin a new round as the leader. The caller announces the current `adu` in a heartbeat."""
-        self.is_stalled = False
+        self.has_retransmitted = False
         self.waiting_since_ms = 0
         self._send_times.clear()
         # A vote of an earlier round says nothing about this round's value for the slot, so it must not be shared.
@@ -174,7 +178,7 @@ class Replicator:
         while self._send_times and self._send_times[0][0] <= self._proposer.adu + 1:
             self._send_times.popleft()
         self.waiting_since_ms = self._links.now_ms if self._proposer.in_flight else 0
-        self.is_stalled = False
+        self.has_retransmitted = False
 
     def resend_overdue(self) -> list[Accept]:
         """Retransmit the Accepts in flight, unchanged, to the followers whose votes are overdue [rule 15].
@@ -187,7 +191,7 @@ class Replicator:
         overdue_nodes = [node for node in self.progress if self._is_overdue(node)]
         if not overdue_nodes:
             return []
-        self.is_stalled = True
+        self.has_retransmitted = True
         for node in overdue_nodes:
             self.progress[node].resent_ms = self._links.now_ms
         overdue_peers = [peer for peer in self._peers if peer in overdue_nodes]
@@ -216,8 +220,8 @@ class Replicator:
 
     # Votes [rule 84]
 
-    def on_follower_vote(self, learn: Learn) -> None:
-        """Record a follower's vote."""
+    def on_peer_vote(self, learn: Learn) -> None:
+        """Record the vote of a peer. This has no effect unless it is for an Accept that this node has sent."""
         self.thrifty_sender.on_vote(learn.sender, learn.slot)
         progress = self.progress[learn.sender]
         last_slot = learn.slot + learn.count - 1
@@ -245,7 +249,7 @@ class Replicator:
         """Send the leader's votes to the followers whose clients are waiting."""
         # Reads wait until every shared vote is decided. If only one follower can vote and it fails too, that would
         # never happen, whereas reads need no disk at all as long as nothing is shared.
-        if any(map(self._voters.is_impaired, self._peers)):
+        if any(map(self._voters.reports_fault, self._peers)):
             return
         votes = self.own_votes
         for peer in self._vote_receivers:

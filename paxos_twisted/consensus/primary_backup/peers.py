@@ -29,9 +29,11 @@ SLOW_MEMORY_MS: Final = 30_000
 class PeerStatus:
     """What this node has observed of one peer."""
 
-    __slots__ = ("last_slow_ms", "resigned_view_number", "wasted_ms")
+    __slots__ = ("has_crashed", "last_slow_ms", "resigned_view_number", "wasted_ms")
 
     def __init__(self) -> None:
+        self.has_crashed = False
+        """Whether the peer refuses connections."""
         self.resigned_view_number: ViewNumber = 0
         """The view in which the peer resigned as primary. It is passed over for the next one."""
         self.wasted_ms = 0
@@ -64,7 +66,8 @@ class PeerTracker:
         """Add up the time that each peer spends on slow writes [rule 87]."""
         now_ms = self._links.now_ms
         floor_ms = self._settings.disk_slow_ms // SLOW_WRITE_DIVISOR
-        slow_ms = max(floor_ms, SLOWDOWN_FACTOR * self._voters.fastest_quorum_ms)
+        # The yardstick is the best view that this node could form. A peer without which it has none is never slow.
+        slow_ms = max(floor_ms, SLOWDOWN_FACTOR * self._voters.estimate_commit_ms(self.node))
         for peer, status in self.by_id.items():
             health = self._voters.get_health(peer)
             if health.lag_ms > slow_ms:
@@ -123,9 +126,9 @@ class PeerTracker:
         unacked_since_ms = primary.followers[node].unacked_since_ms
         if unacked_since_ms is None:
             return True
-        # The reports can be fine although the entries never arrive. Neither the link nor the disk counts here. An entry
-        # may have to wait for two writes: the one in progress, and its own.
+        # A backup can report good health and still never receive the entries. The timeout excludes the link's delay,
+        # and allows for two writes: the one in progress, and the entry's own.
         disk_ms = self._voters.get_health(node).disk_ms
         timeout_ms = max(self._voters.stall_limit_ms, self._settings.delay_ms) + 2 * disk_ms
-        is_overdue = self._links.is_overdue((node,), self._links.now_ms - unacked_since_ms, timeout_ms + 1)
+        is_overdue = self._links.is_overdue((node,), self._links.now_ms - unacked_since_ms, timeout_ms)
         return not is_overdue or primary.slowest_node() != node  # Only the slowest node is blamed.

@@ -156,7 +156,6 @@ class PrimaryBackup(LogReplica):
             self.view = self.entered_view
         self.view_changes = 0
         """The number of view changes since startup."""
-        self._crashed: set[NodeId] = set()  # Peers that refuse connections.
         self.outbox.output.decided.extend(restored.decided)
 
     # Properties
@@ -301,10 +300,10 @@ class PrimaryBackup(LogReplica):
         self.primary_tracker.on_link(node, state is LinkState.UP)
         super().on_link(node, state)
         if state is LinkState.UP:
-            self._crashed.discard(node)
+            self.peer_tracker.by_id[node].has_crashed = False
             self._resume_streaming(node)
         elif state is LinkState.REFUSED:
-            self._crashed.add(node)
+            self.peer_tracker.by_id[node].has_crashed = True
             if node == self.leader:
                 self._clear_primary(LeaderChangeCause.SUSPECT)
             self._poll_view_change()
@@ -1177,6 +1176,6 @@ class PrimaryBackup(LogReplica):
     def _finish_view_change(self, previous: View, view: View) -> None:
         """Cancel pending requests after a view change, and back off removed nodes unless they crashed."""
         self._cancel_view_change()
-        for node in previous.members:
-            if node not in view.members and node not in self._crashed:
+        for node, peer in self.peer_tracker.by_id.items():
+            if node in previous.members and node not in view.members and not peer.has_crashed:
                 self.rejoin_backoff.on_removed(node, self.now_ms)

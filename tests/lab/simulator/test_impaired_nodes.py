@@ -7,8 +7,10 @@ import pytest
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import ENGINE_SETTINGS
+from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply
 from paxos_twisted.consensus.primary_backup.messages import Update
+from paxos_twisted.protocol.client import NoLeader
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -119,6 +121,30 @@ def test_leader_whose_proposals_never_arrive_is_replaced(engine: str) -> None:
     wait_for_replies(cluster, 5, 8000)
 
 
+@each_leader_engine
+def test_full_leader_that_is_about_to_be_replaced_does_not_report_a_full_cluster(engine: str) -> None:
+    """The etcd port would pass "disk-full" to its caller as final."""
+    cluster = start(engine)
+    leader = cluster.wait_for_leader()
+    driver = cluster.nodes[leader].driver
+    cluster.disk(leader).is_full = True
+    submit(cluster, DEPOSIT_100, leader)
+    cluster.run_until(lambda: driver.status.disk_state is DiskState.FULL, 1000, "the disk is full")
+    assert driver.leader == leader
+    assert isinstance(driver.status.make_redirect(1, 1), NoLeader)
+
+
+def test_epaxos_replica_serves_again_after_a_stall_in_an_idle_cluster() -> None:
+    cluster = start("epaxos")
+    node = cluster.ids[0]
+    cluster.disk(node).latency_factor = 10_000
+    submit(cluster, DEPOSIT_100, node)
+    cluster.run(2000)
+    assert not cluster.engine(node).accepts_proposals
+    cluster.disk(node).latency_factor = 1
+    cluster.run_until(lambda: cluster.engine(node).accepts_proposals, 35_000, "the replica serves again")
+
+
 # Leaders that stay
 
 
@@ -189,13 +215,18 @@ def test_persistently_slow_backup_stays_out_until_it_is_fast_again(latency_facto
     cluster.run_until(lambda: slow in get_view(cluster), 15_000, "the backup rejoins")
 
 
-def test_slow_backup_rejoins_when_it_is_needed() -> None:
+@pytest.mark.parametrize("fault", ["crash", "cut"])
+def test_slow_backup_rejoins_when_it_is_needed(fault: str) -> None:
+    """After the cut, the slow node still reaches two fast ones, but they are no quorum without it."""
     cluster = start("primary-backup")
     slow, fast = cluster.followers()
     cluster.add_clients(2, WRITES)
     cluster.disk(slow).latency_factor = 300
     cluster.run_until(lambda: slow not in get_view(cluster), 10_000, "the backup is dropped")
-    cluster.kill(fast)
+    if fault == "crash":
+        cluster.kill(fast)
+    else:
+        cluster.cut_both(cluster.wait_for_leader(), fast)
     wait_for_replies(cluster, 5, 10_000)
 
 
