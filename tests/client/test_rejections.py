@@ -108,8 +108,14 @@ def test_rejections_add_up_across_requests_with_short_timeouts(make_cluster: Mak
     assert request.outcome == "ok"
 
 
-def test_stale_reads_do_not_keep_a_writer_at_isolated_nodes(make_cluster: MakeCluster) -> None:
-    cluster = make_cluster(serve_only_reads, serve_only_reads, serve, max_staleness_ms=ANY_STALENESS)
+@pytest.mark.parametrize("max_staleness_ms", [None, ANY_STALENESS])
+@pytest.mark.parametrize("supports_read_index", [True, False])
+def test_reads_do_not_keep_a_writer_at_nodes_that_reject_its_writes(
+    make_cluster: MakeCluster, max_staleness_ms: int | None, supports_read_index: bool
+) -> None:
+    cluster = make_cluster(serve_only_reads, serve_only_reads, serve, max_staleness_ms=max_staleness_ms)
+    for node in cluster.nodes:
+        node.supports_read_index = supports_read_index
     write = cluster.submit()
     for _ in range(70):
         cluster.submit(READ)
@@ -150,7 +156,7 @@ def test_full_cluster_is_reported_as_a_definite_failure_in_time(
     assert {(request.outcome, request.reason) for request in requests} == {("failed", "disk-full")}
 
 
-def test_client_stays_with_a_full_leader_that_serves_its_reads(make_cluster: MakeCluster) -> None:
+def test_reads_continue_while_the_client_looks_beyond_a_full_leader(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(serve_only_reads, redirect_to_first, redirect_to_first)
     write = cluster.submit(timeout_s=4)
     for _ in range(9):
@@ -158,7 +164,7 @@ def test_client_stays_with_a_full_leader_that_serves_its_reads(make_cluster: Mak
         cluster.run(0.5)
         assert read.outcome == "ok"
     assert (write.outcome, write.reason) == ("failed", "disk-full")
-    assert count_reconnects(cluster.harness) == {}
+    assert [node.dial_count for node in cluster.nodes] == [1, 1, 1]  # Returning costs no handshake.
 
 
 @pytest.mark.parametrize("max_staleness_ms", [None, ANY_STALENESS])

@@ -149,7 +149,7 @@ class Pool:
         self.subscriptions: dict[int, Subscription] = {}
         """The active subscriptions, by ID."""
         self._subscription_ids = count()  # They are not reused, because events may still be in transit.
-        rejection_timer = RejectionTimer(self.timeouts, io.rng, allows_stale_reads=bool(max_staleness_ms))
+        rejection_timer = RejectionTimer(self.timeouts, io.rng)
         self._route = Route(self.discover_leader, self.explain_delay, rejection_timer)
         self.is_confirmed = False  # The current node has returned a result.
         self.reconnects = dict.fromkeys(ReconnectCause, 0)  # Counts by cause.

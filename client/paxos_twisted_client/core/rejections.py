@@ -5,9 +5,9 @@ that is cut off from the others may reject requests forever while they serve. Bu
 when it is overloaded or every disk is full, and a client that moved after each rejection would only add to its load.
 
 The client therefore judges a node by its progress, whatever the reason for the rejections. If the node has rejected
-requests and served none for one to two read timeouts, the pool runs one round of leader discovery without it. If no
-other node accepts the requests, the pool returns. The wait doubles each time, up to eight read timeouts, so a problem
-of the whole cluster costs few extra requests. It is jittered, so that the clients of one node do not all move at once.
+requests and made no progress for one to two read timeouts, the pool runs one round of leader discovery without it. If
+no other node accepts the requests, the pool returns. The wait doubles each time, up to eight read timeouts, so a
+problem of the whole cluster costs few extra requests. It is jittered, so that a node's clients do not all move at once.
 """
 
 from random import Random
@@ -30,14 +30,12 @@ class RejectionTimer:
     Args:
         timeouts: Provides the read timeout.
         rng: The source of jitter.
-        allows_stale_reads: Whether nodes may serve the pool's reads without contacting a quorum.
     """
 
-    def __init__(self, timeouts: Timeouts, rng: Random, *, allows_stale_reads: bool) -> None:
+    def __init__(self, timeouts: Timeouts, rng: Random) -> None:
         self.address: Address | None = None
         """The node that is being timed, or None if the timer is stopped."""
         self._rng = rng
-        self._allows_stale_reads = allows_stale_reads
         self._wait_min_s, self._wait_max_s = (factor * timeouts.read_s for factor in REJECTION_WAIT_FACTOR_RANGE)
         self._wait_s = self._wait_min_s
         self._deadline_ns = 0
@@ -59,15 +57,15 @@ class RejectionTimer:
         self._wait_s = min(2 * self._wait_s, self._wait_max_s)
         return True
 
-    def record_result(self, *, is_logged: bool, was_rejected: bool) -> None:
+    def record_result(self, *, is_read: bool, was_rejected: bool) -> None:
         """Stop the timer if a result shows that the node is making progress.
 
-        A logged command or a linearizable read needs a quorum, so the node belongs to the working part of the cluster.
-        An isolated node can still serve stale reads. If they counted, they would keep the client's writes at that node.
+        A node can serve reads although it has no room for writes, and stale reads even if it is isolated. If they
+        counted, a client that also reads would never take its writes elsewhere.
 
         Args:
-            is_logged: Whether the request went through the log.
+            is_read: Whether the request was a read.
             was_rejected: Whether an earlier attempt of the same request was rejected.
         """
-        if is_logged or was_rejected or not self._allows_stale_reads:
+        if was_rejected or not is_read:
             self.address = None
