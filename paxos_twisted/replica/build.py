@@ -123,7 +123,7 @@ def build_replica(
         network=join_guard,
         clock=lambda: int(clock() * 1000),
         wall_time_ms=(lambda: 0) if cluster_clock is None else cluster_clock,
-        knows_time=lambda: time is None or not time.uses_time or time.cluster_clock.is_ready,
+        knows_time=lambda: time is None or not time.uses_time or time.cluster_clock.is_ready_for_queries,
         read_status=status_reader.read,
         last_request_id=int(io.make_nonce(), 16) << 20 if is_ordered else 0,
     )

@@ -112,6 +112,7 @@ class PeerProgress:
             wall_time_ms=0 if clock is None else clock.local_time_ms,
             table_digests=hasher.table_digests,
             agreed_time_ms=0 if clock is None else clock.get_agreed_time_ms() or 0,
+            agreed_age_ms=0 if clock is None else clock.agreed_age_ms,
         )
         self._network.send(self._peers, progress)
 
@@ -122,7 +123,9 @@ class PeerProgress:
         else:
             self._full_peers.add(progress.sender)
         if self._cluster_clock is not None:
-            self._cluster_clock.on_peer_time(progress.sender, progress.wall_time_ms, progress.agreed_time_ms)
+            self._cluster_clock.on_peer_time(
+                progress.sender, progress.wall_time_ms, progress.agreed_time_ms, progress.agreed_age_ms
+            )
 
     def _has_quorum_without(self, full_peers: Set[NodeId]) -> bool:
         cluster_size = len(self._peers) + 1

@@ -81,8 +81,8 @@ GOLDEN = [
         "dc 00 10 cc cd 01 a1 61 92 92 01 a1 61 92 02 a1 62 c3 a1 70 04 92 a1 78 a1 79 02 10 c3 a1 7a a1 71 a0 c2 c3",
     ),
     (
-        state_transfer.ProgressReport(NODE_1, 16, 99, "ab", "c", True, 5, {1: b"d"}, 6),
-        "9a cc cb 01 10 63 a2 61 62 a1 63 c3 05 81 01 c4 01 64 06",
+        state_transfer.ProgressReport(NODE_1, 16, 99, "ab", "c", True, 5, {1: b"d"}, 6, 7),
+        "9b cc cb 01 10 63 a2 61 62 a1 63 c3 05 81 01 c4 01 64 06 07",
     ),
     (state_transfer.SnapshotUnavailable(NODE_1, 99), "93 cc cc 01 63"),
     (state_transfer.Throttle(NODE_1), "92 cc ce 01"),

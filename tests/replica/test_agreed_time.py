@@ -8,7 +8,7 @@ import pytest
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.state_transfer import ProgressReport
-from paxos_twisted.replica.cluster_clock import SYNC_TIMEOUT_MS
+from paxos_twisted.replica.cluster_clock import SETTLE_TIME_MS, SYNC_TIMEOUT_MS
 from paxos_twisted.replica.peer_progress import PROGRESS_INTERVAL_MS
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -250,3 +250,34 @@ def test_reports_without_agreed_time_suffice_for_majority(
     change_members(cluster, *cluster.ids)
     serve(cluster)
     assert is_accurate(errors_ms)
+
+
+def test_node_that_sees_no_majority_adopts_a_more_recent_agreement(errors_ms: list[int]) -> None:
+    """All hosts boot a day ahead. Two are corrected, and the leader reaches only one of them."""
+    cluster = SimCluster(0, ClusterSpec(nodes=3, application="auction"))
+    for node in cluster.ids:
+        cluster.set_clock_skew(node, DAY_MS)
+    cluster.start()
+    cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
+    cluster.run(2 * PROGRESS_INTERVAL_MS)
+    leader = cluster.wait_for_leader()
+    cluster.cut_both(leader, cluster.followers()[0])
+    for node in cluster.followers():
+        cluster.set_clock_skew(node, 0)
+    cluster.run(SETTLE_TIME_MS + 5000)
+    cluster.run_until(send_requests(cluster, [leader]), 5000, "the leader serves")
+    assert is_accurate(errors_ms)
+
+
+def test_follower_that_hears_too_few_clocks_serves_reads_after_the_timeout() -> None:
+    """No majority has ever agreed, so the leader has no time to pass on. A leader that runs 0.5.0 has none either."""
+    cluster = SimCluster(0, ClusterSpec(nodes=5, application="auction"))
+    for node in cluster.ids:
+        cluster.set_clock_skew(node, 6000 * node)
+    cluster.start()
+    cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
+    follower, *others = cluster.followers()
+    for node in others:
+        cluster.cut_both(follower, node)
+    restart(cluster, follower)
+    cluster.run_until(send_requests(cluster, [follower], reads=True), 2 * SYNC_TIMEOUT_MS, "the follower serves")

@@ -162,6 +162,23 @@ def test_reports_that_waited_during_pauses_do_not_set_time_back() -> None:
             assert host.error_ms == 0
 
 
+def test_agreed_time_that_waited_during_a_pause_is_not_adopted() -> None:
+    host = FakeHost()
+    host.receive({2: 0, 3: 0})
+    host.wait(DAY_MS)
+    host.clock.on_peer_time(NodeId(2), host.true_ms - DAY_MS, host.true_ms - DAY_MS)
+    assert host.error_ms == 0
+
+
+@pytest.mark.parametrize(("age_ms", "is_adopted"), [(0, True), (READING_TTL_MS, False)])
+def test_only_a_current_agreement_replaces_an_old_one(age_ms: int, is_adopted: bool) -> None:
+    host = FakeHost()
+    host.receive({2: 0, 3: 0})
+    host.wait(10 * READING_TTL_MS)
+    host.clock.on_peer_time(NodeId(2), host.true_ms + DAY_MS, host.true_ms + DAY_MS, age_ms)
+    assert host.error_ms == (DAY_MS if is_adopted else 0)
+
+
 def test_majority_that_was_set_back_is_followed() -> None:
     host = FakeHost(DAY_MS)
     host.receive({2: DAY_MS, 3: DAY_MS})
