@@ -216,8 +216,8 @@ class BaseReplica:
 
     @property
     def failover_ms(self) -> int:
-        """The failure detector's timeout with the round trips to a quorum, as a unit for the time of a takeover."""
-        return self.failure_detector.delay_ms + 2 * self.links.quorum_round_trip_ms()
+        """The failure detector's timeout with the round trips and writes of a quorum, as a unit for a takeover."""
+        return self.failure_detector.delay_ms + 2 * self.links.quorum_round_trip_ms() + self.voters.disk_allowance_ms
 
     @property
     def demotion_ms(self) -> int:

@@ -103,6 +103,12 @@ class VoterTracker:
         """The nodes that the protocol allows to take over from the leader."""
         self.reports: dict[NodeId, Health] = {self._node: Health()}
         """The latest report of each node that has sent one."""
+        self.disk_allowance_ms = 0
+        """The time that slow disks can add to an election, which takes several writes in a row. It is 0 on fast disks.
+
+        Every timer of an election or recovery must include it. A leader could otherwise be replaced on behalf of a slow
+        quorum, whose candidates then time out or preempt each other forever.
+        """
         self.stall_limit_ms = settings.disk_slow_ms
         """The time after which a pending write counts as stalled."""
         self._replaceable_since_ms: dict[NodeId, int] = {}
@@ -222,11 +228,11 @@ class VoterTracker:
         links = self._links
         responsive_peers = links.peers - self._detector.suspected
         fastest_ms = min(map(self.estimate_commit_ms, (self._node, *responsive_peers)))
-        relative_limit_ms = 0 if fastest_ms == NO_QUORUM_MS else SLOWDOWN_FACTOR * fastest_ms
+        self.disk_allowance_ms = 0 if fastest_ms == NO_QUORUM_MS else SLOWDOWN_FACTOR * fastest_ms
         # A distant peer starts its write later, and its report takes time to arrive. If all disks became slow at once,
         # the leader's would otherwise seem to be the only one for that long.
         delay_ms = max([links.round_trip_ms((peer,)) + links.queue_ms(peer) for peer in responsive_peers], default=0)
-        self.stall_limit_ms = max(self._settings.disk_slow_ms, relative_limit_ms) + delay_ms
+        self.stall_limit_ms = max(self._settings.disk_slow_ms, self.disk_allowance_ms) + delay_ms
 
     def _update_replaceable(self) -> None:
         """Record since when each node has been unable to lead while another one could."""

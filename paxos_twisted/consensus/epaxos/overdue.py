@@ -76,6 +76,8 @@ class OverdueTracker:
         self.replica_index = replica_index
         self.settings = settings
         self.catch_up = CommitFetcher(gossip, settings.catch_up_ms, settings.limits.catch_up_bytes, links)
+        self.disk_allowance_ms = 0
+        """The time that slow disks can add to one phase. The replica copies it from its `VoterTracker`."""
         self._not_before: dict[InstanceId, int] = {}
         self._suspected_ms: dict[NodeId, int] = {}
         self._congested_ms: dict[NodeId, int] = {}  # The last time at which each peer reported congestion.
@@ -107,8 +109,8 @@ class OverdueTracker:
                 self.postpone(instance, now_ms + self.settings.recovery_timeout_ms)
 
     def postpone(self, instance: InstanceId, until_ms: int) -> None:
-        """Delay recovery of an instance until `until_ms`, and further by the round trips of a competing attempt."""
-        until_ms += RECOVERY_ROUND_TRIPS * self._links.quorum_round_trip_ms()
+        """Delay recovery of an instance until `until_ms`, and further by the duration of a competing attempt."""
+        until_ms += RECOVERY_ROUND_TRIPS * self._links.quorum_round_trip_ms() + self.disk_allowance_ms
         self._not_before[instance] = max(self._not_before.get(instance, 0), until_ms)
 
     def yield_to(self, node: NodeId, instance: InstanceId, now_ms: int) -> None:
@@ -177,10 +179,11 @@ class OverdueTracker:
             self._plan_fetch(command_leader, instance, now_ms, timeout_ms // 2, plan)
 
     def _is_overdue(self, instance: Instance, now_ms: int, timeout_ms: int) -> bool:
-        """Return whether a healthy command leader has had `timeout_ms`, and the round trips of the slow path."""
+        """Return whether a healthy command leader has had `timeout_ms`, and the time that the slow path takes."""
         node = self.members[instance.replica]
         age_ms = now_ms - max(instance.first_seen_ms, self._congested_ms.get(node, 0))
-        return self._links.is_overdue((node,), age_ms, timeout_ms + 2 * self._links.round_trip_ms(self._links.peers))
+        slow_path_ms = 2 * (self._links.round_trip_ms(self._links.peers) + self.disk_allowance_ms)
+        return self._links.is_overdue((node,), age_ms, timeout_ms + slow_path_ms)
 
     def _plan_fetch(self, node: NodeId, instance: Instance, now_ms: int, timeout_ms: int, plan: RepairPlan) -> None:
         requested_ms, attempts = self._fetch_attempts.get(instance.id, (0, 0))

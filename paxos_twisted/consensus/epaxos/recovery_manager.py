@@ -94,7 +94,8 @@ class RecoveryManager:
 
     def _is_overdue(self, recovery: Recovery) -> bool:
         awaited_peers = self._links.select_responsive(node for node in recovery.awaited_nodes() if node != self.node)
-        return self._links.is_overdue(awaited_peers, self._acceptor.now_ms - recovery.sent_ms, recovery.timeout_ms)
+        timeout_ms = recovery.timeout_ms + self._overdue.disk_allowance_ms
+        return self._links.is_overdue(awaited_peers, self._acceptor.now_ms - recovery.sent_ms, timeout_ms)
 
     def yield_to_ballot(self, instance: InstanceId, ballot: int) -> None:
         """Abort the local recovery of an instance if `ballot` is higher than its own."""

@@ -2,7 +2,8 @@
 
 A commit waits for every backup, so the slowest one sets the pace. A view therefore keeps only backups that can vote, as
 `paxos_twisted.consensus.voters` defines it, and that are not persistently slow. A disk on which every write takes half
-a second never counts as stalled, but makes every command a hundred times slower than a view without it would.
+a second never counts as stalled, but makes every command a hundred times slower than a view without it would. For the
+same reason, a primary that is persistently slow resigns.
 
 Distance does not count as slowness, because an operator places a backup at another site on purpose.
 """
@@ -14,20 +15,20 @@ from paxos_twisted.consensus.link_monitor import LinkMonitor
 from paxos_twisted.consensus.primary_backup.progress import PrimaryState
 from paxos_twisted.consensus.primary_backup.settings import Settings
 from paxos_twisted.consensus.primary_backup.view import View, ViewNumber
-from paxos_twisted.consensus.voters import SLOWDOWN_FACTOR, VoterTracker
+from paxos_twisted.consensus.voters import NO_QUORUM_MS, SLOWDOWN_FACTOR, VoterTracker
 
 SLOW_WRITE_DIVISOR: Final = 10
-"""A write is slow if it takes more than `disk_slow_ms` divided by this, and much longer than the fastest quorum."""
+"""A write is slow if it takes more than `disk_slow_ms` divided by this, and much longer than a view without it."""
 
 SLOW_TOTAL_FACTOR: Final = 3
-"""A peer is persistently slow once its consecutive slow writes have wasted this many times `disk_slow_ms`."""
+"""A node is persistently slow once its consecutive slow writes have wasted this many times `disk_slow_ms`."""
 
 SLOW_MEMORY_MS: Final = 30_000
 """Time after which slow writes are forgotten. In an idle cluster, a repaired disk cannot show that it is fast again."""
 
 
 class PeerStatus:
-    """What this node has observed of one peer."""
+    """What this node has observed of one member."""
 
     __slots__ = ("has_crashed", "last_slow_ms", "resigned_view_number", "wasted_ms")
 
@@ -55,6 +56,7 @@ class PeerTracker:
     def __init__(self, node: NodeId, voters: VoterTracker, links: LinkMonitor, settings: Settings) -> None:
         self.node = node
         self.by_id = {peer: PeerStatus() for peer in sorted(links.peers)}
+        self._own_status = PeerStatus()
         self.successor_view_number: ViewNumber = 0
         """The view whose primary named this node as its successor when it resigned."""
         self._voters = voters
@@ -62,22 +64,37 @@ class PeerTracker:
         self._settings = settings
         self._last_tick_ms = 0
 
+    # Slow disks [rule 87]
+
     def on_tick(self) -> None:
-        """Add up the time that each peer spends on slow writes [rule 87]."""
-        now_ms = self._links.now_ms
-        floor_ms = self._settings.disk_slow_ms // SLOW_WRITE_DIVISOR
-        # The yardstick is the best view that this node could form. A peer without which it has none is never slow.
-        slow_ms = max(floor_ms, SLOWDOWN_FACTOR * self._voters.estimate_commit_ms(self.node))
+        """Add up the time that each member spends on slow writes, compared with the best view without it."""
+        voters = self._voters
+        # A view needs a backup even if a single node is a quorum, or it would not survive one crash. The yardstick thus
+        # always includes a peer's disk, and a peer without which this node has no view is never slow.
+        best_backup_ms = min([voters.get_health(peer).disk_ms for peer in self.by_id if voters.can_vote(peer)] or [0])
+        own_view_ms = max(voters.estimate_commit_ms(self.node), best_backup_ms)
         for peer, status in self.by_id.items():
-            health = self._voters.get_health(peer)
-            if health.lag_ms > slow_ms:
-                status.last_slow_ms = now_ms
-                # A stalled peer is out of the view anyway. One long stall must not keep it out after it has recovered.
-                if self._voters.can_vote(peer):
-                    status.wasted_ms += now_ms - self._last_tick_ms
-            elif health.disk_ms <= slow_ms or now_ms - status.last_slow_ms > SLOW_MEMORY_MS:
-                status.wasted_ms = 0
-        self._last_tick_ms = now_ms
+            self._count_slow_writes(peer, status, own_view_ms)
+        other_views_ms = [voters.estimate_commit_ms(peer) for peer in self.by_id if voters.can_vote(peer)]
+        self._count_slow_writes(self.node, self._own_status, min(other_views_ms, default=NO_QUORUM_MS))
+        self._last_tick_ms = self._links.now_ms
+
+    def _count_slow_writes(self, node: NodeId, status: PeerStatus, yardstick_ms: int) -> None:
+        now_ms = self._links.now_ms
+        health = self._voters.get_health(node)
+        slow_ms = max(self._settings.disk_slow_ms // SLOW_WRITE_DIVISOR, SLOWDOWN_FACTOR * yardstick_ms)
+        if health.lag_ms > slow_ms:
+            status.last_slow_ms = now_ms
+            # A stalled node is out of the view anyway. One long stall must not keep it out after it has recovered.
+            if self._voters.can_vote(node):
+                status.wasted_ms += now_ms - self._last_tick_ms
+        elif health.disk_ms <= slow_ms or now_ms - status.last_slow_ms > SLOW_MEMORY_MS:
+            status.wasted_ms = 0
+
+    def is_persistently_slow(self, node: NodeId) -> bool:
+        """Return whether the disk of `node`, which may be this node, keeps holding up commits."""
+        status = self._own_status if node == self.node else self.by_id[node]
+        return status.wasted_ms >= SLOW_TOTAL_FACTOR * self._settings.disk_slow_ms
 
     # Succession
 
@@ -119,9 +136,7 @@ class PeerTracker:
 
     def is_keeping_up(self, primary: PrimaryState, node: NodeId) -> bool:
         """Return whether `node` can vote, is not persistently slow, and acknowledges the entries that it is sent."""
-        if not self._voters.can_vote(node):
-            return False
-        if self.by_id[node].wasted_ms >= SLOW_TOTAL_FACTOR * self._settings.disk_slow_ms:
+        if not self._voters.can_vote(node) or self.is_persistently_slow(node):
             return False
         unacked_since_ms = primary.followers[node].unacked_since_ms
         if unacked_since_ms is None:

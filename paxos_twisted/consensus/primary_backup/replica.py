@@ -939,8 +939,10 @@ class PrimaryBackup(LogReplica):
 
     def _tick_primary(self, primary: PrimaryState) -> None:
         """Step down if necessary. Otherwise, retransmit overdue entries and announce the commit point."""
-        if (cause := self.check_quorum()) is not None:
-            if self.voters.should_replace(self.node):
+        is_too_slow = self.peer_tracker.is_persistently_slow(self.node) and self.voters.has_successor(self.node)
+        cause = StepDownCause.DISK_SLOW if is_too_slow else self.check_quorum()
+        if cause is not None:
+            if is_too_slow or self.voters.should_replace(self.node):
                 self._pause_takeovers(self.demotion_ms)
             self._step_down(cause)
             return

@@ -145,6 +145,30 @@ def test_epaxos_replica_serves_again_after_a_stall_in_an_idle_cluster() -> None:
     cluster.run_until(lambda: cluster.engine(node).accepts_proposals, 35_000, "the replica serves again")
 
 
+@each_leader_engine
+@pytest.mark.parametrize("latency_factors", [(750, 750), (1, 1500)], ids=["both slow", "one slow"])
+def test_slow_majority_elects_a_successor(engine: str, latency_factors: tuple[int, int]) -> None:
+    """An election takes several writes in a row, so its timeouts must follow the disks, as the stall limit does."""
+    cluster = start(engine)
+    leader = cluster.wait_for_leader()
+    for node, latency_factor in zip(cluster.followers(), latency_factors, strict=True):
+        cluster.disk(node).latency_factor = latency_factor
+    cluster.disk(leader).latency_factor = HUNG
+    cluster.add_clients(1, msgspec.structs.replace(WRITES, timeout_ms=20_000))
+    cluster.run_until(lambda: cluster.leader() not in (None, leader), 60_000, "another node leads")
+    wait_for_replies(cluster, 3, 60_000)
+
+
+@pytest.mark.parametrize("latency_factor", [150, 400])
+def test_persistently_slow_primary_is_replaced_and_dropped(latency_factor: int) -> None:
+    cluster = start("primary-backup")
+    slow = cluster.wait_for_leader()
+    cluster.add_clients(2, WRITES)
+    cluster.disk(slow).latency_factor = latency_factor
+    cluster.run(12_000)
+    assert slow not in get_view(cluster)
+
+
 # Leaders that stay
 
 
@@ -164,6 +188,15 @@ def test_equally_slow_disks_cause_no_election_or_view_change(
         cluster.disk(node).latency_factor = latency_factor
     wait_for_replies(cluster, 12, 100 * latency_factor)
     assert list_rounds(cluster) == rounds
+
+
+def test_epaxos_serves_on_equally_slow_disks() -> None:
+    """The replicas must not take each other's instances for abandoned, and recover them as no-ops."""
+    cluster = start("epaxos")
+    for node in cluster.ids:
+        cluster.disk(node).latency_factor = 1000
+    cluster.add_clients(2, msgspec.structs.replace(WRITES, timeout_ms=30_000))
+    wait_for_replies(cluster, 6, 60_000)
 
 
 @each_leader_engine
@@ -216,18 +249,29 @@ def test_persistently_slow_backup_stays_out_until_it_is_fast_again(latency_facto
 
 
 @pytest.mark.parametrize("fault", ["crash", "cut"])
-def test_slow_backup_rejoins_when_it_is_needed(fault: str) -> None:
+@pytest.mark.parametrize("latency_factor", [300, 1000])
+def test_slow_backup_rejoins_when_it_is_needed(fault: str, latency_factor: int) -> None:
     """After the cut, the slow node still reaches two fast ones, but they are no quorum without it."""
     cluster = start("primary-backup")
     slow, fast = cluster.followers()
     cluster.add_clients(2, WRITES)
-    cluster.disk(slow).latency_factor = 300
+    cluster.disk(slow).latency_factor = latency_factor
     cluster.run_until(lambda: slow not in get_view(cluster), 10_000, "the backup is dropped")
     if fault == "crash":
         cluster.kill(fast)
     else:
         cluster.cut_both(cluster.wait_for_leader(), fast)
-    wait_for_replies(cluster, 5, 10_000)
+    wait_for_replies(cluster, 5, 50 * latency_factor)
+
+
+def test_only_backup_is_kept_in_no_partitions_mode() -> None:
+    """A single node is a quorum there, but without a backup, the cluster would not survive one crash."""
+    cluster = start("primary-backup", 2, mode="no-partitions")
+    (backup,) = cluster.followers()
+    cluster.add_clients(2, WRITES)
+    cluster.disk(backup).latency_factor = 150
+    cluster.run(15_000)
+    assert backup in get_view(cluster)
 
 
 def test_repaired_backup_rejoins_an_idle_cluster() -> None:
@@ -289,6 +333,19 @@ def test_distant_successor_gets_the_time_that_it_needs(engine: str, index: int) 
     set_round_trip(cluster, successor, 600)
     transfer(cluster, successor)
     cluster.run(5000)
+    assert cluster.leader() == successor
+
+
+@each_leader_engine
+@pytest.mark.parametrize("index", [0, 1])
+def test_successor_gets_the_time_that_slow_disks_need(engine: str, index: int) -> None:
+    cluster = start(engine)
+    for node in cluster.ids:
+        cluster.disk(node).latency_factor = 300
+    execute(cluster, DEPOSIT_100)
+    successor = cluster.followers()[index]
+    transfer(cluster, successor)
+    cluster.run(8000)
     assert cluster.leader() == successor
 
 
