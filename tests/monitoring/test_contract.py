@@ -78,6 +78,9 @@ def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashRun]:
         with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as bench:
             try:
                 prometheus.wait('sum(increase(paxos_client_requests_total{outcome="ok"}[10s])) > 100', TIMEOUT_S)
+                # On a fast host, every scrape of the run can miss the short moments in which a client waits.
+                cluster.pause(killed)
+                prometheus.wait("bankclient_waiting_seconds > 0", TIMEOUT_S)
                 cluster.kill(killed)
                 leader = cluster.leader(other_than=killed)
                 prometheus.wait(f"{HEALTH} == {DEGRADED} and {LEADER} == {leader}", TIMEOUT_S)
