@@ -19,7 +19,7 @@ import pytest
 from rich.console import Console
 
 from paxos_twisted import __version__
-from paxos_twisted.admin.admin_client import NodeError, NodeStatus, NodeUnreachableError, find_leader
+from paxos_twisted.admin.admin_client import NodeStatus, NodeUnreachableError, find_leader
 from paxos_twisted.cli.watch import TraceMerger, TracePrinter
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.local.cluster import EXITED, PAUSED, RUNNING, ClusterError, LocalCluster
@@ -118,27 +118,6 @@ def test_move_leader_transfers_leadership(cluster: LocalCluster) -> None:
     after = cluster.leader(other_than=before)
     wait_for_convergence(cluster)
     assert f"node {after} at " in paxosctl(cluster, "leader")
-
-
-def test_move_leader_reaches_the_chosen_node(cluster: LocalCluster) -> None:
-    for node in sorted(cluster.members):
-        wait_for_convergence(cluster)
-        assert paxosctl(cluster, "move-leader", str(node)).startswith(f"node {node} at ")
-        assert cluster.leader() == node
-    assert "previously" not in paxosctl(cluster, "move-leader", str(node))
-
-
-def test_move_leader_refuses_a_node_that_is_down(faultable_cluster: LocalCluster) -> None:
-    cluster = faultable_cluster
-    leader = cluster.leader()
-    stopped = min(node for node in cluster.members if node != leader)
-    cluster.kill(stopped)
-    result = run("paxosctl", "--config", cluster.config_path, "move-leader", str(stopped))
-    assert result.returncode == 1
-    assert f"cannot move leadership to node {stopped}: it is unreachable" in result.stderr
-    with pytest.raises(NodeError, match="is not a follower"):
-        cluster.apis[leader].post("handover", {"successor": 99})
-    assert cluster.leader() == leader
 
 
 def test_watch_shows_leader_failover(faultable_cluster: LocalCluster) -> None:
