@@ -4,6 +4,7 @@ Comparing replicas is not enough. They share one process and run within a millis
 """
 
 import ast
+import gc
 import inspect
 import os
 import random
@@ -49,11 +50,16 @@ def watch_for_nondeterminism(function: Callable[[], Any]) -> tuple[Any, str]:
                 uses.append(f"{frame.f_code.co_filename}:{frame.f_lineno} uses {callee.__qualname__}()")
 
     previous = sys.getprofile()
+    # A collection runs other code's finalizers and callbacks, for whose use of a clock the function would be blamed.
+    was_collecting = gc.isenabled()
+    gc.disable()
     sys.setprofile(observe)
     try:
         result = function()
     finally:
         sys.setprofile(previous)
+        if was_collecting:
+            gc.enable()
     return result, uses[0] if uses else ""
 
 
