@@ -24,6 +24,8 @@ KNOWN_OUTAGES = (
     "3-nodes/full-*/cut-?to?+?to?+?to?+?to?/no-slow-link/no-restart",
     # An EPaxos replica keeps its clients, although a peer that it cannot reach recovers all its instances as no-ops.
     "epaxos/3-nodes/slow-*/cut-?to?/slow-link-*/no-restart/idle",
+    # An EPaxos replica that hears no replies keeps preempting the command leader, or the recoveries of the others.
+    "epaxos/3-nodes/slow-1/cut-1to2+3to1/slow-link-*/no-restart",
     # An EPaxos replica without a quorum keeps preempting the recoveries of a majority that has a slow link.
     "epaxos/5-nodes/hung-*/cut-*/slow-link-*/no-restart",
 )
