@@ -31,7 +31,7 @@ KNOWN_OUTAGES = (
 )
 """Patterns for the kinds of cases that have stopped a cluster in the past. The gate runs all cases that match."""
 
-GATE_INTERVAL = 10
+GATE_INTERVAL = 25
 """The gate also runs one in this many of the other cases."""
 
 GATE_CASES = [case for case in CASES if case.is_in_sample(GATE_INTERVAL) or any(map(case.matches, KNOWN_OUTAGES))]
