@@ -35,6 +35,9 @@ BACKOFF_DOUBLINGS_MAX = 3
 RECOVERY_ROUND_TRIPS = 4
 """The round trips of a recovery: Prepare, Validate, Accept and Commit."""
 
+PROPOSAL_ROUND_TRIPS = 3
+"""The round trips of a proposal on the slow path: PreAccept, Accept and Commit."""
+
 RECOVERIES_PER_SCAN_MAX = 64
 """Maximum number of recoveries that one scan starts."""
 
@@ -118,6 +121,10 @@ class OverdueTracker:
         self._competitors[instance] = node
         self.postpone(instance, now_ms + self.settings.recovery_timeout_ms)
 
+    def on_recovery_started(self, instance: InstanceId) -> None:
+        """Stop waiting for an earlier recovery, whose replica will now yield to this one's higher ballot."""
+        self._competitors.pop(instance, None)
+
     def discard(self, instance: InstanceId) -> None:
         """Remove the timers of a committed instance."""
         self._not_before.pop(instance, None)
@@ -181,7 +188,10 @@ class OverdueTracker:
     def _is_overdue(self, instance: Instance, now_ms: int, timeout_ms: int) -> bool:
         """Return whether a healthy command leader has had `timeout_ms`, and the time that the slow path takes."""
         node = self.members[instance.replica]
-        age_ms = now_ms - max(instance.first_seen_ms, self._congested_ms.get(node, 0))
+        # A command leader that has lost its instance to a recovery waits for that recovery. If the replica that began
+        # it waited for the command leader in turn, the two ends of a slow link would wait for each other forever.
+        congested_ms = self._congested_ms.get(node, 0) if instance.bal == 0 else 0
+        age_ms = now_ms - max(instance.first_seen_ms, congested_ms)
         slow_path_ms = 2 * (self._links.round_trip_ms(self._links.peers) + self.disk_allowance_ms)
         return self._links.is_overdue((node,), age_ms, timeout_ms + slow_path_ms)
 

@@ -138,6 +138,7 @@ class RecoveryManager:
             attempt,
         )
         self.active[instance.id] = recovery
+        self._overdue.on_recovery_started(instance.id)
         self._counters["recoveries"] += 1
         self._outbox.output.events.append(RecoveryStarted(instance.replica, instance.slot, ballot))
         prepare = Prepare(self.node, instance.replica, instance.slot, ballot)

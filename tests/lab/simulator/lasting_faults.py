@@ -221,7 +221,7 @@ def run_case(case: Case, seed: int = 1, trace: Trace | None = None) -> int:
     cluster.run(300)
     if case.slow_link is not None:
         round_trip_ms = SLOW_ROUND_TRIP_MS if case.restarted is None else SLOW_ROUND_TRIP_WITH_RESTART_MS
-        _slow_down_link(cluster, case.slow_link, round_trip_ms)
+        slow_down_link(cluster, case.slow_link, round_trip_ms)
 
     start_ms = cluster.scheduler.now_ms
     roles = _describe_roles(cluster)
@@ -251,7 +251,7 @@ def _add_client(cluster: SimCluster, first_node: NodeId, *, reads: bool, think_m
     return client
 
 
-def _slow_down_link(cluster: SimCluster, link: Link, round_trip_ms: int) -> None:
+def slow_down_link(cluster: SimCluster, link: Link, round_trip_ms: int) -> None:
     """Raise a link's delay in steps, as a growing queue does, and wait until both nodes have measured it.
 
     A sudden increase would look like an outage, and cause an election that changes the roles before the other faults.

@@ -8,6 +8,7 @@ import pytest
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import ENGINE_SETTINGS
 from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.epaxos.messages import Heartbeat, PreAcceptReply, Prepare, PrepareReply
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply
 from paxos_twisted.consensus.primary_backup.messages import Update
 from paxos_twisted.protocol.client import NoLeader
@@ -17,6 +18,7 @@ from paxos_twisted_lab.simulator.cluster import SimCluster
 from paxos_twisted_lab.simulator.inspection import get_primary_backup_engine
 from paxos_twisted_lab.simulator.scenarios.steps import DEPOSIT_100, READ_BALANCE, drop, execute, submit
 from paxos_twisted_lab.simulator.spec import ClusterSpec
+from tests.lab.simulator.lasting_faults import slow_down_link
 
 pytestmark = [pytest.mark.simulation, pytest.mark.stage("checks")]
 
@@ -381,3 +383,69 @@ def test_node_outside_the_view_is_no_successor() -> None:
 def test_monarchical_election_allows_no_choice() -> None:
     cluster = start("multipaxos", policy="monarchical")
     assert "highest ID" in cluster.engine(cluster.wait_for_leader()).check_successor(cluster.followers()[0])
+
+
+# EPaxos instances that nobody completes
+
+DISTANT, NEIGHBOR, RECOVERER = map(NodeId, (1, 2, 3))
+"""A command leader, the peer at the other end of its slow link, and a peer that cannot reach it."""
+
+
+def separate_distant_replica(cluster: SimCluster) -> None:
+    slow_down_link(cluster, (DISTANT, NEIGHBOR), 2200)
+    cluster.cut_both(DISTANT, RECOVERER)
+
+
+def assert_serves(cluster: SimCluster, *nodes: NodeId) -> None:
+    """Check that a client that uses only `nodes` can read the account to which the open instance deposits."""
+    client = submit(cluster, READ_BALANCE, *nodes)
+    cluster.run_until(lambda: bool(client.replies), 60_000, "the read succeeds")
+
+
+def test_epaxos_recovers_the_instance_of_a_distant_peer_that_does_not_report_its_full_disk() -> None:
+    """The heartbeats of 0.5.0 do not show that their sender can no longer commit anything."""
+
+    def remove_health(src: NodeId, dst: NodeId, message: object) -> object:
+        if src == DISTANT and isinstance(message, Heartbeat):
+            return msgspec.structs.replace(message, is_eligible=True, lag_ms=0, write_ms=0, quorum_ms=None)
+        return message
+
+    cluster = start("epaxos")
+    cluster.network.tamper = remove_health
+    separate_distant_replica(cluster)
+    submit(cluster, DEPOSIT_100, DISTANT)
+    cluster.run(600)
+    cluster.disk(DISTANT).is_full = True
+    cluster.run(2300)
+    assert_serves(cluster, NEIGHBOR, RECOVERER)
+
+
+@pytest.mark.parametrize("recoverer_dies", [False, True])
+def test_epaxos_replicas_on_a_slow_link_do_not_leave_a_recovery_to_each_other(recoverer_dies: bool) -> None:
+    """The command leader has yielded to its neighbor, whose recovery a third replica has then preempted."""
+    cluster = start("epaxos", nodes=5)
+    witness, spare = NodeId(4), NodeId(5)
+    heard_recoverers: set[NodeId] = set()
+
+    def keeps_instance_open(src: NodeId, dst: NodeId, message: object) -> bool:
+        if isinstance(message, Prepare):
+            return src not in heard_recoverers
+        return isinstance(message, PreAcceptReply | PrepareReply)
+
+    drop(cluster, keeps_instance_open)
+    client = submit(cluster, DEPOSIT_100, DISTANT)
+    cluster.run(400)
+    client.stop()
+    cluster.kill(DISTANT)
+    cluster.run(100)
+    cluster.restart(DISTANT)
+    cluster.run(500)
+    separate_distant_replica(cluster)
+    cluster.kill(spare)
+    for recoverer in NEIGHBOR, RECOVERER:
+        heard_recoverers = {recoverer}
+        cluster.run(8000)
+    if recoverer_dies:
+        cluster.kill(RECOVERER)
+    cluster.network.filter = None
+    assert_serves(cluster, NEIGHBOR, witness)
