@@ -45,7 +45,6 @@ from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, UserWelcome
 from paxos_twisted.security.identity import load_client_identity
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, make_session_id
-from paxos_twisted.transport.handshake_limiter import CAPACITY_S, HANDSHAKE_COST_S
 from paxos_twisted_lab.local.cluster import LocalCluster
 
 MEASUREMENT_S = 0.4
@@ -181,8 +180,6 @@ def measure_slowdown(connect: Callable[[str], Client], workload: HeavyWorkload, 
         light = connect("light")
         measure = partial(measure_round_trips, light, LIGHT_OPS[workload.application], seconds=MEASUREMENT_S)
         enabled.set()
-        while workload.op is None and reply_count.value < CAPACITY_S / HANDSHAKE_COST_S:  # Use up the initial burst.
-            time.sleep(MEASUREMENT_S)
         return [_measure_turn(measure, enabled, reply_count) for _ in range(turns)]
     finally:
         process.kill()

@@ -459,7 +459,8 @@ class AdminClient:
         connection = connect(self._tunnel.get(address, address), self.timeout_s)
         if self._identity is None:
             return connection
-        tls_socket = self._identity.credentials.client_context.wrap_socket(connection)
+        context = self._identity.credentials.client_context
+        tls_socket = context.wrap_socket(connection, server_hostname=self._identity.server_name)
         try:
             self._identity.verify_node(Certificate.from_ssl(tls_socket), self.node)
         except AuthenticationError:

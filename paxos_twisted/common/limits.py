@@ -259,10 +259,13 @@ HANDSHAKE_BYTES_MAX: Final = 4096
 """Maximum size of a connection's first frame, which bounds memory use before authentication."""
 
 HANDSHAKES_MAX: Final = 512
-"""Maximum number of connections that are still in the handshake. The address with the most loses its oldest."""
+"""Maximum number of started handshakes on the native port, and on the etcd port. The other lanes are smaller."""
+
+ACCEPTS_PER_TURN_MAX: Final = 64
+"""Maximum number of connections that one port accepts in a reactor turn."""
 
 UNAUTHENTICATED_POOL_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Maximum memory for the buffers of unauthenticated and closing connections."""
+"""Maximum memory for the buffers that the ports' protocols hold for unauthenticated connections."""
 
 LINGER_S: Final = 1.0
 """Time that the remote end has to read a final error message before the connection is aborted."""
@@ -393,7 +396,7 @@ HTTP_BODY_BYTES_MAX: Final = 64 * 1024
 """Maximum size of an HTTP request body. A larger one gets status 413 and the connection is closed."""
 
 HTTP_CONNECTIONS_MAX: Final = 64
-"""Maximum number of HTTP connections. A new one evicts the oldest that has not sent a request."""
+"""Maximum number of HTTP connections whose request has arrived. A further one evicts another."""
 
 HTTP_REQUEST_TIMEOUT_S: Final = 10.0
 """Time after connecting within which an HTTP client must send its complete request."""

@@ -93,6 +93,9 @@ class TlsError(Exception):
 ANONYMOUS: Final = Principal("", "client", "without a certificate")
 """The principal of a TLS client that presents no certificate."""
 
+MEMBER_SERVER_NAME: Final = "member.paxos-twisted.invalid"
+"""The server name (SNI) with which a node dials another, so that its handshake does not wait behind clients."""
+
 
 class Certificate(NamedTuple):
     """The fields of a certificate that verification uses."""
@@ -311,6 +314,11 @@ class Identity:
             return self.token.partition(":")[0]
         principal = self.credentials.principal
         return principal.name if principal.kind == USER else ""
+
+    @property
+    def server_name(self) -> str | None:
+        """The name to send when dialing a node. It is never verified against that node's certificate."""
+        return MEMBER_SERVER_NAME if self.credentials.principal.kind == NODE else None
 
     @property
     def credentials(self) -> Credentials:

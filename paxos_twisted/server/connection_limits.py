@@ -1,30 +1,33 @@
 """Limits on inbound connections and the memory they use.
 
-New connections are always accepted. At a limit, the node evicts an existing connection:
+A client that has authenticated is always admitted. At a limit, the node evicts an existing connection:
 
     limit              evicted connection
-    unauthenticated    the oldest (this pool also holds closing connections)
     clients            the least recently active
     operators          none; additional operators count as clients
     memory             the least recently active of those that use more than half an equal share
 
-The evicted connection belongs to the owner with the highest usage. The owner is the user or, before authentication, the
-port and the source address. Unauthenticated connections have a memory budget of their own, so they never displace
-clients. Operators authenticate with the operator's certificate or token. Authenticated peers are exempt, since each has
-one inbound connection.
+The evicted connection belongs to the user with the highest usage. Operators authenticate with the operator's
+certificate or token. Authenticated peers are exempt, since each has one inbound connection.
+
+The number of unauthenticated connections is limited by `paxos_twisted.transport.handshake_scheduler`, with the file
+descriptors that this module sets aside. Their buffers have a memory budget of their own, so they never displace
+clients. In that budget, the port and the source address take the place of the user.
 
 Memory is not tracked per frame. The limiter counts total traffic and measures usage after every sixteenth of the
 budget, which bounds how much the buffers can grow between checks.
 """
 
+import sys
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterable, MutableMapping
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from twisted.logger import Logger
 
 from paxos_twisted.common.address import group_source
 from paxos_twisted.common.limits import (
+    ACCEPTS_PER_TURN_MAX,
     CLIENT_CONNECTIONS_MAX,
     CLIENT_MEMORY_BYTES_MAX,
     DESCRIPTORS_RESERVED,
@@ -39,11 +42,24 @@ _log = Logger()
 MEMORY_CHECK_INTERVAL_BYTES: Final = CLIENT_MEMORY_BYTES_MAX // 16
 """Bytes of traffic between two checks of the memory budget."""
 
-DESIRED_FD_LIMIT: Final = 2 * HANDSHAKES_MAX + CLIENT_CONNECTIONS_MAX + OPERATOR_CONNECTIONS_MAX + DESCRIPTORS_RESERVED
-"""File descriptor limit at which all connection pools have their full capacity.
 
-Unauthenticated connections count twice because an evicted socket is closed only in the next reactor turn.
-"""
+class HandshakeCapacity(NamedTuple):
+    """The file descriptors that are set aside for unauthenticated connections, by purpose."""
+
+    native: int = HANDSHAKES_MAX
+    etcd: int = HANDSHAKES_MAX
+    http: int = HANDSHAKES_MAX // 4
+    members: int = HANDSHAKES_MAX // 8
+    waiting: int = HANDSHAKES_MAX // 2
+    """The connections that can wait even if all clients' places are taken."""
+    evicted: int = 3 * ACCEPTS_PER_TURN_MAX
+    """The sockets that new connections on the three ports have evicted, which close only at the end of the turn."""
+
+
+HANDSHAKE_FDS: Final = sum(HandshakeCapacity())
+
+DESIRED_FD_LIMIT: Final = HANDSHAKE_FDS + CLIENT_CONNECTIONS_MAX + OPERATOR_CONNECTIONS_MAX + DESCRIPTORS_RESERVED
+"""File descriptor limit at which all connection pools have their full capacity."""
 
 
 class Connection(Protocol):
@@ -97,10 +113,14 @@ class ConnectionLimiter:
     """
 
     def __init__(self, rejections: RejectionLog, fd_limit: int) -> None:
-        available_fds = max(fd_limit - DESCRIPTORS_RESERVED - OPERATOR_CONNECTIONS_MAX, 8)
-        max_unauthenticated = min(HANDSHAKES_MAX, available_fds // 4)
-        self.unauthenticated = ConnectionLru("unauthenticated", max_unauthenticated)
-        self.clients = ConnectionLru("clients", min(CLIENT_CONNECTIONS_MAX, available_fds - 2 * max_unauthenticated))
+        available_fds = max(fd_limit - DESCRIPTORS_RESERVED - OPERATOR_CONNECTIONS_MAX, 24)
+        scale = min(available_fds / 2 / HANDSHAKE_FDS, 1.0)  # At least half of the descriptors remain for clients.
+        self.handshake_capacity = HandshakeCapacity(*(max(int(scale * count), 2) for count in HandshakeCapacity()))
+        # This pool never evicts, because the handshake scheduler admits fewer connections.
+        self.unauthenticated = ConnectionLru("unauthenticated", sys.maxsize)
+        self.clients = ConnectionLru(
+            "clients", min(CLIENT_CONNECTIONS_MAX, available_fds - sum(self.handshake_capacity))
+        )
         self.operators = ConnectionLru("operators", OPERATOR_CONNECTIONS_MAX)
         self.bytes_since_check = 0
         """Bytes received or sent since the last memory check."""
@@ -108,8 +128,16 @@ class ConnectionLimiter:
         """Callback that yields (connection, bytes) for queued requests, sessions and subscriptions."""
         self._rejections = rejections
 
+    def get_waiting_capacity(self) -> int:
+        """Return the number of connections that may wait for their handshake.
+
+        They borrow the descriptors that clients are not using. A storm of reconnecting clients thus waits as a whole,
+        which is much cheaper than closing and accepting each of them many times.
+        """
+        return self.handshake_capacity.waiting + self.clients.capacity - len(self.clients)
+
     def admit_unauthenticated(self, connection: Connection) -> None:
-        """Move a new or closing connection into its pool."""
+        """Count the buffers of a connection whose handshake has started."""
         host = group_source(connection.address.rpartition(":")[0])
         self._admit(connection, self.unauthenticated, (type(connection), host))  # Each port has its own class.
 
@@ -130,6 +158,11 @@ class ConnectionLimiter:
         pool[connection] = owner
         counts[owner] += 1
         connection.pool = pool
+
+    def mark_closing(self, connection: Connection) -> None:
+        """Make a connection that is only waiting for the remote side to close the first that its owner loses."""
+        if connection.pool is not None:
+            connection.pool.move_to_end(connection, last=False)
 
     def release(self, connection: Connection) -> None:
         """Remove a connection from its pool, if it is in one."""

@@ -1,12 +1,15 @@
 """Tracking, shutdown and rejection counting for a node's framed TCP connections."""
 
 from collections.abc import MutableMapping
+from functools import partial
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT, Connection, ConnectionLimiter, RejectionLog
 from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.transport.gate import Gate
+from paxos_twisted.transport.handshake_scheduler import HandshakeScheduler
 
 
 class ConnectionRegistry:
@@ -18,7 +21,7 @@ class ConnectionRegistry:
         rejection_counts: Counters keyed by (side, reason). The side is "client" (which includes unauthenticated
             connections), "peer" or "http". The reason is a `HandshakeRejected.reason` code, "frame" (malformed input),
             "timeout", "slow" (output is not being read), "certificate" (authentication failed), or "full" or "memory"
-            (see `ConnectionLimiter`).
+            (see `ConnectionLimiter` and `HandshakeScheduler`).
         fd_limit: The process's limit on open file descriptors.
     """
 
@@ -36,7 +39,14 @@ class ConnectionRegistry:
         """The open connections, as an ordered set."""
         self.rejections = RejectionLog(rejection_counts)
         self.limiter = ConnectionLimiter(self.rejections, fd_limit)
+        self._handshakes = HandshakeScheduler(clock, turn.has_work, self.limiter.get_waiting_capacity)
+        self._member_lane = self._handshakes.add_lane(self.limiter.handshake_capacity.members)
         self._close_waiters: list[Deferred[None]] = []
+
+    def make_gate(self, side: str, capacity: int) -> Gate:
+        """Create the gate of a port that has room for `capacity` handshakes, and counts rejections under `side`."""
+        lane = self._handshakes.add_lane(capacity)
+        return Gate(self._handshakes, lane, self._member_lane, partial(self.record_rejection, side))
 
     def add(self, connection: Connection) -> None:
         """Register a new connection."""
@@ -58,7 +68,6 @@ class ConnectionRegistry:
             A Deferred that fires when all connections are closed, after at most twice `LINGER_S`.
         """
         for connection in list(self.active):
-            self.limiter.release(connection)  # Keep closing connections from evicting each other before they flush.
             connection.finish()
         if not self.active:
             return succeed(None)

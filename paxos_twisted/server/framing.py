@@ -107,7 +107,7 @@ class FrameConnection(protocol.Protocol):
     # Called by the handler
 
     def set_authenticated(self) -> None:
-        """Lift the TLS layer's limits for unauthenticated clients, if there is such a layer."""
+        """Lift the limits for unauthenticated clients, if the transport has any."""
         if (set_authenticated := getattr(self.transport, "set_authenticated", None)) is not None:
             set_authenticated()
 
@@ -139,8 +139,7 @@ class FrameConnection(protocol.Protocol):
         if payload is not None:
             self.send(payload)
         self.is_open = False
-        if self.pool is not None:
-            self._limiter.admit_unauthenticated(self)
+        self._limiter.mark_closing(self)
         transport = self._tcp_transport
         transport.unregisterProducer()
         if self._pending:

@@ -9,16 +9,14 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.logger import Logger
 
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.principal import Principal
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.node_metadata import extract_backup_digest
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.server.assemble import NodeComponents, NodeNetwork
 from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.listener import Listener, make_plaintext_rejection
-from paxos_twisted.transport.cpu_budget import CpuBudget
-from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
-from paxos_twisted.transport.tls import PortLimits, TlsServerFactory
+from paxos_twisted.transport.gate import GateFactory
+from paxos_twisted.transport.tls import TlsServerFactory
 
 log = Logger()
 
@@ -73,7 +71,7 @@ class ListenerService(Service):
         self.port: IListeningPort | None = None
         """The listening port, while it is open."""
         self.connections = network.connections
-        self._rate_limiter = HandshakeRateLimiter(network.connections.clock, self._is_exempt_from_rate_limit)
+        self._gate = self.connections.make_gate("client", self.connections.limiter.handshake_capacity.native)
         self._node = node
         self._network = network
         self._lifecycle = lifecycle
@@ -108,15 +106,8 @@ class ListenerService(Service):
         assert self._listener is not None
         factory: Factory[Protocol] = self._listener
         if (identity := self._network.identity) is not None:
-            factory = TlsServerFactory(factory, identity, self.make_port_limits(), make_plaintext_rejection(self._node))
-        return self._network.sockets.listen(address, factory)
-
-    def make_port_limits(self) -> PortLimits:
-        """Create the limits for one of the node's TLS ports."""
-        return PortLimits(CpuBudget(self.connections.clock), self._rate_limiter)
-
-    def _is_exempt_from_rate_limit(self, principal: Principal | None) -> bool:
-        return self._listener is not None and self._listener.router.clients.authenticator.is_operator(principal)
+            factory = TlsServerFactory(factory, identity, make_plaintext_rejection(self._node))
+        return self._network.sockets.listen(address, GateFactory(factory, self._gate))
 
 
 def _owns_node_id(driver: Driver) -> bool:

@@ -53,6 +53,7 @@ from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import SnapshotError, UnsupportedCommandError
 from paxos_twisted.statemachine.versions import ApplicationVersionError, get_installed_versions
 from paxos_twisted.storage.directory import create
+from paxos_twisted.transport.gate import GateFactory
 from paxos_twisted.transport.tls import OptionalTlsServerFactory
 from paxos_twisted.transport.transport import SocketFactory
 
@@ -134,9 +135,7 @@ def make_node(
         from paxos_twisted.server.etcd.api import EtcdApi  # noqa: PLC0415  # These need the etcd extra.
         from paxos_twisted.server.etcd.port import EtcdService  # noqa: PLC0415
 
-        front_ends.append(
-            EtcdService(etcd_address, EtcdApi, network, listener.make_port_limits(), lifecycle, monitor.registry)
-        )
+        front_ends.append(EtcdService(etcd_address, EtcdApi, network, lifecycle, monitor.registry))
     replica = ReplicaService(
         factory, reactor, lifecycle, storage, (monitor, listener, peers, *front_ends), tune_gc=tune_gc
     )
@@ -156,7 +155,8 @@ def make_node(
         site = make_node_site(config, node.id, connections, status, admin_api, monitor)
         abort_requests = site.abort_requests
         if identity is not None:
-            site = OptionalTlsServerFactory(site, identity, listener.make_port_limits())
+            site = OptionalTlsServerFactory(site, identity)
+        site = GateFactory(site, connections.make_gate("http", connections.limiter.handshake_capacity.http))
         auxiliaries.append(WebService(network.sockets, http_address, site, abort_requests, lifecycle.fail))
     auxiliaries.append(LagProbe(reactor, monitor.metrics.reactor_lag.observe))
     notifier = SystemdNotifier(environ or {})

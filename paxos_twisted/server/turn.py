@@ -66,6 +66,10 @@ class TurnScheduler:
             self._scheduled = True
             self._clock.callLater(0, self._end_turn)
 
+    def has_work(self) -> bool:
+        """Return whether a flush has been requested, as it is by every request, peer message and completed write."""
+        return self._scheduled and not self.is_stopped
+
     def run_and_flush(self, action: Callable[[], None]) -> None:
         """Call `action` from a timer and end the turn, without the extra reactor iteration of `schedule_flush`."""
         was_scheduled, self._scheduled = self._scheduled, True

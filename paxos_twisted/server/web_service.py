@@ -69,7 +69,7 @@ class WebService(Service):
         """Start listening, or report a bind error to `on_failure`."""
         super().startService()
         try:
-            self.port = self._sockets.listen(self._address, self._site, 512)
+            self.port = self._sockets.listen(self._address, self._site)
         except CannotListenError as error:
             self._on_failure(f"cannot listen for HTTP on {self._address}: {error.socketError}")
 

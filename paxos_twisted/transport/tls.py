@@ -9,15 +9,13 @@ peer's name, expiry and revocation (see `paxos_twisted.security.identity`), and 
 import ssl
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
-from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
 
-from paxos_twisted.common.address import group_source
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
@@ -29,8 +27,6 @@ from paxos_twisted.security.identity import (
     describe_tls_error,
     make_etcd_context,
 )
-from paxos_twisted.transport.cpu_budget import Account, CpuBudget, Step
-from paxos_twisted.transport.handshake_limiter import HandshakeRateLimiter
 
 HANDSHAKE_RECORD_TYPE: Final = b"\x16"
 """First byte of every TLS connection. Frames start with 0 and HTTP requests with a letter."""
@@ -41,20 +37,17 @@ RECORD_BYTES_MAX: Final = 16_384
 Its buffers never shrink, and the memory budget does not cover them.
 """
 
-UNAUTHENTICATED_OVERHEAD_BYTES_MAX: Final = 20 * 1024
+UNAUTHENTICATED_OVERHEAD_BYTES_MAX: Final = 22 * 1024
 """Limit on the input other than application data from an unauthenticated client, including an incomplete record."""
 
 TLS_HANDSHAKE_BYTES_MAX: Final = 12 * 1024
 """Limit on a client's handshake. OpenSSL parses a certificate chain in one call, which takes up to 1 ms per KiB."""
 
-UNAUTHENTICATED_STEP_BYTES: Final = 2048
-"""Input that is processed in one step of the port's `CpuBudget`."""
-
 
 class TlsProtocol(ProtocolWrapper):
     """A TLS connection that exchanges data only with a verified peer.
 
-    The wrapped protocol is connected as soon as the socket is, so its deadlines and limits cover the handshake. If the
+    The wrapped protocol is connected as soon as this one is, so its deadlines and limits cover the handshake. If the
     handshake or the verification fails, its `connectionLost` receives a `TlsError`.
     """
 
@@ -200,105 +193,48 @@ class TlsProtocol(ProtocolWrapper):
         self.loseConnection()
 
 
-class PortLimits(NamedTuple):
-    """The limits on the inbound connections of one port."""
-
-    budget: CpuBudget
-    """The port's own budget for unauthenticated clients."""
-    rate_limiter: HandshakeRateLimiter
-    """The limit on short-lived connections of authenticated users, which all ports of a node share."""
-
-
 class _ServerProtocol(TlsProtocol):
     """An inbound connection, which starts TLS when the client does.
 
-    Until `set_authenticated` is called, all input is processed within the port's budget. That includes the wrapped
-    protocol's `dataReceived`.
+    Until `set_authenticated` is called, it limits the input that is not application data. The gate below it passes on
+    that input in small pieces, so OpenSSL never sees much more than the limit.
     """
 
-    def __init__(self, factory: "TlsServerFactory", protocol: Any, account: Account) -> None:
+    def __init__(self, factory: "TlsServerFactory", protocol: Any) -> None:
         super().__init__(factory, protocol)
-        self._budget, self._rate_limiter = factory.limits
-        self._account = account
-        self._opened_at = self._rate_limiter.clock.seconds()
-        self._input = bytearray()  # Waiting for the budget.
-        self._is_paused_by_budget = self._is_paused_by_protocol = False
         self._is_plaintext = False
         self._is_authenticated = False
         self._overhead_bytes_left = TLS_HANDSHAKE_BYTES_MAX
 
     def set_authenticated(self) -> None:
         """Lift the limits for unauthenticated clients, because this one has presented valid credentials."""
-        if not self._is_authenticated:
-            self._is_authenticated = True
-            self._budget.refund(self._account)
-
-    def run_within_budget(self, step: Step) -> None:
-        """Queue work that the wrapped protocol has postponed. The client must not have authenticated yet."""
-        self._budget.run_later(self._account, step)
-
-    def pauseProducing(self) -> None:
-        self._is_paused_by_protocol = True
-        self.transport.pauseProducing()
-
-    def resumeProducing(self) -> None:
-        self._is_paused_by_protocol = False
-        if not self._is_paused_by_budget:
-            self.transport.resumeProducing()
+        self._is_authenticated = True
+        self.transport.set_authenticated()
 
     def connectionMade(self) -> None:
-        """Wait for the first byte, so that an idle connection allocates no TLS state."""
+        """Wait for the first byte, which shows whether the client uses TLS."""
 
     def dataReceived(self, data: bytes) -> None:
-        was_waiting = bool(self._input)
-        if self._is_authenticated and not was_waiting:
-            if plaintext := self._decrypt(data):
-                self.wrappedProtocol.dataReceived(plaintext)
+        if self._is_closing:
             return
-        self._input += data
-        if not was_waiting:
-            self._budget.run_soon(self._account, self._process_input)
-        # Keep reading after a ClientHello, so that no time is spent on a client that has given up.
-        is_client_hello = self._session is None and data.startswith(HANDSHAKE_RECORD_TYPE) and not was_waiting
-        if len(self._input) > (TLS_HANDSHAKE_BYTES_MAX if is_client_hello else 0):
-            self._is_paused_by_budget = True
-            self.transport.pauseProducing()
-
-    def _process_input(self) -> bool:
-        size = len(self._input) if self._is_authenticated else UNAUTHENTICATED_STEP_BYTES
-        data = bytes(self._input[:size])
-        del self._input[:size]
-        try:
-            if not self._is_closing:
-                self._deliver(data)
-        except Exception:  # Twisted closes a connection only for errors in its own callbacks.
-            self._abort("internal error")
-            raise
-        if self._is_paused_by_budget and not self._input:
-            self._is_paused_by_budget = False
-            if not self._is_paused_by_protocol:
-                self.transport.resumeProducing()
-        return bool(self._input)
-
-    def _deliver(self, data: bytes) -> None:
         if self._session is None:
             if self._is_plaintext or not data.startswith(HANDSHAKE_RECORD_TYPE):
                 self._on_plaintext(data)
                 return
             self._create_session()
         plaintext = self._decrypt(data)
-        self._overhead_bytes_left -= len(data) - len(plaintext)
-        if self._overhead_bytes_left <= 0 and not (self._is_authenticated or self._is_closing):
-            excess = "too many empty or tiny TLS records" if self.principal else "too large a TLS handshake"
-            self._abort(f"the peer sent {excess}")
-        elif plaintext:
+        if not self._is_authenticated:
+            self._overhead_bytes_left -= len(data) - len(plaintext)
+            if self._overhead_bytes_left <= 0 and not self._is_closing:
+                excess = "too many empty or tiny TLS records" if self.principal else "too large a TLS handshake"
+                self._abort(f"the peer sent {excess}")
+                return
+        if plaintext:
             self.wrappedProtocol.dataReceived(plaintext)
 
     def _verify_peer(self) -> None:
         super()._verify_peer()
-        self._overhead_bytes_left = UNAUTHENTICATED_OVERHEAD_BYTES_MAX + UNAUTHENTICATED_STEP_BYTES
-        if self.principal is not None and self._rate_limiter.is_exempt(self.principal):
-            self.set_authenticated()
+        self._overhead_bytes_left = UNAUTHENTICATED_OVERHEAD_BYTES_MAX
 
     def _on_plaintext(self, data: bytes) -> None:
         if self.factory.allows_plaintext:
@@ -314,13 +250,6 @@ class _ServerProtocol(TlsProtocol):
             self.transport.write(data)
         else:
             super().write(data)
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._input.clear()
-        self._is_paused_by_budget = False
-        if self._is_authenticated:
-            self._rate_limiter.record_close(self._account.host, self._opened_at, self.principal)
-        super().connectionLost(reason)
 
     def _shut_down(self) -> bool:
         return self._is_plaintext or super()._shut_down()
@@ -339,26 +268,17 @@ class TlsServerFactory(WrappingFactory[Any]):
     Args:
         factory: The wrapped factory.
         identity: The node's TLS identity.
-        limits: The port's limits.
         plaintext_rejection: The bytes to send to a client that does not use TLS.
     """
 
     noisy = False
+    protocol = _ServerProtocol
     allows_plaintext = False
 
-    def __init__(self, factory: Any, identity: Identity, limits: PortLimits, plaintext_rejection: bytes = b"") -> None:
+    def __init__(self, factory: Any, identity: Identity, plaintext_rejection: bytes = b"") -> None:
         super().__init__(factory)
-        self.limits = limits
         self.plaintext_rejection = plaintext_rejection
         self._identity = identity
-
-    def buildProtocol(self, addr: IAddress | None) -> TlsProtocol | None:
-        """Accept a connection, or return None to close it if its address exceeds a limit."""
-        host = group_source(getattr(addr, "host", ""))
-        if not (self.limits.rate_limiter.try_accept(host) and (account := self.limits.budget.open_account(host))):
-            return None
-        protocol = self.wrappedFactory.buildProtocol(addr)
-        return None if protocol is None else _ServerProtocol(self, protocol, account)
 
     def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> ssl.SSLObject:
         """Create the TLS state of a new connection, with the current credentials."""
@@ -390,8 +310,8 @@ class OptionalTlsServerFactory(TlsServerFactory):
 class AlpnServerFactory(TlsServerFactory):
     """Server factory for HTTP that requires TLS, and selects the first of `protocols` that the client offers."""
 
-    def __init__(self, factory: Any, identity: Identity, limits: PortLimits, protocols: Sequence[str]) -> None:
-        super().__init__(factory, identity, limits, _encode_http_rejection("this port requires TLS; use https://"))
+    def __init__(self, factory: Any, identity: Identity, protocols: Sequence[str]) -> None:
+        super().__init__(factory, identity, _encode_http_rejection("this port requires TLS; use https://"))
         self._alpn_protocols = protocols
 
     def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> ssl.SSLObject:
@@ -432,7 +352,8 @@ class TlsClientFactory(WrappingFactory[Any]):
 
     def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> ssl.SSLObject:
         """Create the TLS state of a new connection, with the current credentials."""
-        return self._identity.credentials.client_context.wrap_bio(incoming, outgoing)
+        context = self._identity.credentials.client_context
+        return context.wrap_bio(incoming, outgoing, server_hostname=self._identity.server_name)
 
     def verify(self, certificate: Certificate | None) -> Principal:
         """Return the server's principal, or raise `AuthenticationError`."""

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from paxos_twisted.common.address import Address
-from paxos_twisted.common.limits import DIAL_TIMEOUT_S
+from paxos_twisted.common.limits import ACCEPTS_PER_TURN_MAX, DIAL_TIMEOUT_S
 from paxos_twisted.common.resolver import LookupResult, NameResolutionError
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.dial import Connector, HostnameConnector
@@ -31,15 +31,30 @@ SMALL_SEGMENT_BYTES: Final = 1220
 ENDPOINT_TIMEOUT_S: Final = 30.0
 """Fallback connection timeout. Callers normally cancel the attempt sooner."""
 
-ACCEPTS_PER_TURN: Final = 8
+BACKLOG: Final = 2048
+"""Connections that the kernel queues for a port, if `net.core.somaxconn` allows. Further clients try a second later."""
+
+ACCEPTS_PER_SECOND: Final = 2000
+"""The rate at which a busy node accepts connections. It empties the backlog well within a peer's handshake timeout."""
+
+ACCEPTS_PER_TURN_MIN: Final = 8
 
 
 class _Port(tcp.Port):
-    """A port that accepts a fixed number of connections per turn. During a flood, Twisted keeps raising it."""
+    """A port that accepts connections in proportion to the time since it last did.
+
+    During a flood, Twisted accepts ever more per turn, and delays everything else. A small fixed number is no answer,
+    because a busy node has few turns, and a returning member would time out in the backlog behind the clients.
+    """
+
+    reactor: Any
+    _accepted_at = 0.0
 
     def doRead(self) -> None:
-        self.numberAccepts = ACCEPTS_PER_TURN
+        due_count = int(ACCEPTS_PER_SECOND * (self.reactor.seconds() - self._accepted_at))
+        self.numberAccepts = min(max(due_count, ACCEPTS_PER_TURN_MIN), ACCEPTS_PER_TURN_MAX)
         super().doRead()
+        self._accepted_at = self.reactor.seconds()
 
 
 class SocketFactory:
@@ -54,7 +69,7 @@ class SocketFactory:
         self._reactor = reactor
         self._resolved_hosts = resolved_hosts or {}
 
-    def listen(self, address: Address, factory: Any, backlog: int = 512) -> IListeningPort:
+    def listen(self, address: Address, factory: Any) -> IListeningPort:
         """Listen on every local IP address of `address.host`. Port 0 selects a free port.
 
         Raises:
@@ -68,7 +83,7 @@ class SocketFactory:
         unavailable_error: CannotListenError | None = None
         for host in hosts:
             try:
-                port = _Port(address.port, factory, backlog, host, self._reactor)
+                port = _Port(address.port, factory, BACKLOG, host, self._reactor)
                 port.startListening()
                 ports.append(port)
             except CannotListenError as error:

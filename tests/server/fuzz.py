@@ -77,7 +77,6 @@ from tests.server.helpers import (
     local_node,
     peer_hello,
 )
-from tests.transport.helpers import make_limits
 
 CORPUS: Final = Path(__file__).parent / "corpus"
 SLICE_S: Final = 1.0
@@ -272,7 +271,9 @@ def http_target() -> FuzzTarget:
     add_test_user(node.replica.components.clients.users, "all")
 
     def feed(data: bytes) -> None:
-        protocol = node.getServiceNamed("web")._site.wrappedFactory.buildProtocol(IPv4Address("TCP", "127.0.0.1", 1))
+        protocol = node.getServiceNamed("web")._site.wrappedFactory.wrappedFactory.buildProtocol(
+            IPv4Address("TCP", "127.0.0.1", 1)
+        )
         transport: Any = StringTransport()
         transport.set_authenticated = lambda: None
         transport.abortConnection, transport.principal = (
@@ -322,13 +323,12 @@ def tls_handshake_target() -> FuzzTarget:
     with tempfile.TemporaryDirectory() as directory:
         issue_certificates(Path(directory), "demo", {1: ["127.0.0.1"]})
         identity = Identity(get_node_cert_path(Path(directory), 1))
-    port = TlsServerFactory(ServerHarness().listener, identity, make_limits())
+    port = TlsServerFactory(ServerHarness().listener, identity)
     hello = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
         identity.credentials.client_context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
 
     def feed(data: bytes) -> None:
-        port.limits = make_limits()
         transport = FakeTransport()
         transport.connect(port.buildProtocol(None))
         transport.protocol.dataReceived(data)
@@ -351,10 +351,9 @@ def tls_record_target() -> FuzzTarget:
         )
     server = ServerHarness()
     add_test_user(server.clients.users, "all")
-    port = TlsServerFactory(server.listener, identity, make_limits())
+    port = TlsServerFactory(server.listener, identity)
 
     def feed(data: bytes) -> None:
-        port.limits = make_limits()
         transport, incoming, outgoing = FakeTransport(), ssl.MemoryBIO(), ssl.MemoryBIO()
         node: Any = port.buildProtocol(None)
         transport.connect(node)

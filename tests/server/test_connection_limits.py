@@ -6,7 +6,6 @@ import weakref
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from twisted.internet.address import IPv4Address
 
 from paxos_twisted.common.limits import (
     CLIENT_CONNECTIONS_MAX,
@@ -27,12 +26,9 @@ from paxos_twisted.server.connection_limits import (
 )
 from tests.server.helpers import (
     NODE_1,
-    NODE_2,
     FakeTransport,
     ServerHarness,
     deposit_request,
-    encode,
-    heartbeat,
     read_handshake,
 )
 
@@ -41,10 +37,9 @@ OPERATOR = Principal("demo", "user", "operator")
 
 @pytest.fixture
 def server() -> ServerHarness:
-    """Create a server with capacity for three clients and two unauthenticated connections."""
+    """Create a server with capacity for three clients."""
     harness = ServerHarness()
     harness.connections.limiter.clients.capacity = 3
-    harness.connections.limiter.unauthenticated.capacity = 2
     return harness
 
 
@@ -52,22 +47,6 @@ def total_buffered_bytes(server: ServerHarness) -> int:
     """Return the memory used by client and unauthenticated connections."""
     limiter = server.connections.limiter
     return sum(connection.buffered_bytes for pool in (limiter.unauthenticated, limiter.clients) for connection in pool)
-
-
-def test_oldest_unauthenticated_connection_is_evicted(server: ServerHarness) -> None:
-    first, second, third = server.accept(), server.accept(), server.accept()
-    assert [connection.is_aborted for connection in (first, second, third)] == [True, False, False]
-    assert server.connections.rejection_counts == {("client", "full"): 1}
-
-
-def test_flood_does_not_evict_a_handshake_from_another_address(
-    server: ServerHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    server.connections.limiter.unauthenticated.capacity = 3
-    handshake = server.accept()
-    monkeypatch.setattr(FakeTransport, "getPeer", lambda _: IPv4Address("TCP", "192.0.2.1", 1))
-    flood = [server.accept() for _ in range(10)]
-    assert [connection.is_aborted for connection in (handshake, *flood)] == [False, *[True] * 8, False, False]
 
 
 def test_memory_of_unauthenticated_connections_has_its_own_limit(server: ServerHarness) -> None:
@@ -94,17 +73,6 @@ def test_heaviest_user_is_evicted_first(server: ServerHarness, resource: str) ->
     assert [connection.is_aborted for connection in (ann, *ben_connections)] == [False, True, False]
 
 
-def test_unauthenticated_flood_does_not_block_clients_or_peers(server: ServerHarness) -> None:
-    for _ in range(5):
-        server.accept()
-    assert not server.accept_client().is_aborted
-    peer = server.accept_peer()
-    for _ in range(5):
-        server.accept()
-    peer.feed_frames(encode(heartbeat()))
-    assert server.received == [(NODE_2, heartbeat())]
-
-
 def test_only_an_accepted_handshake_lifts_the_tls_limits(
     server: ServerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -118,13 +86,18 @@ def test_only_an_accepted_handshake_lifts_the_tls_limits(
     assert lifted == [server.accept_client(OPERATOR), server.accept_peer()]
 
 
-def test_closing_connection_counts_as_unauthenticated(server: ServerHarness) -> None:
-    connections = [server.accept() for _ in range(3)]
-    for connection in connections[1:]:
-        connection.feed_frames(b"nonsense")
-    assert all(connection.is_half_closed for connection in connections[1:])
-    server.accept()
-    assert connections[1].is_aborted
+def test_closing_client_is_evicted_first(server: ServerHarness) -> None:
+    clients = [server.accept_client(client=client_id) for client_id in range(3)]
+    clients[2].protocol.finish()
+    server.accept_client(client=3)
+    assert [connection.is_aborted for connection in clients] == [False, False, True]
+
+
+def test_waiting_connections_borrow_the_places_that_clients_do_not_use(server: ServerHarness) -> None:
+    limiter = server.connections.limiter
+    assert limiter.get_waiting_capacity() == limiter.handshake_capacity.waiting + 3
+    server.accept_client()
+    assert limiter.get_waiting_capacity() == limiter.handshake_capacity.waiting + 2
 
 
 def test_least_recently_active_client_is_evicted(server: ServerHarness) -> None:
@@ -171,7 +144,6 @@ def test_plaintext_clients_do_not_use_operator_pool() -> None:
 
 
 def test_shutdown_does_not_evict_closing_connections(server: ServerHarness) -> None:
-    server.connections.limiter.unauthenticated.capacity = 1
     clients = [server.accept_client(client=client_id) for client_id in range(3)]
     server.connections.finish_all()
     assert all(client.is_half_closed and not client.is_aborted for client in clients)
@@ -264,12 +236,12 @@ def test_fragmented_frame_has_bounded_overhead(sizes: list[int]) -> None:
 @pytest.mark.parametrize("fd_limit", [64, 512, 1024, 4096, DESIRED_FD_LIMIT, 1 << 20])
 def test_pools_leave_reserved_descriptors(fd_limit: int) -> None:
     limiter = ConnectionLimiter(RejectionLog({}), fd_limit)
-    assert min(limiter.unauthenticated.capacity, limiter.clients.capacity) >= 2
+    assert min(*limiter.handshake_capacity, limiter.clients.capacity) >= 2
     if fd_limit >= 512:
-        used_fds = 2 * limiter.unauthenticated.capacity + limiter.clients.capacity + limiter.operators.capacity
+        used_fds = sum(limiter.handshake_capacity) + limiter.clients.capacity + limiter.operators.capacity
         assert used_fds <= fd_limit - DESCRIPTORS_RESERVED
     if fd_limit >= DESIRED_FD_LIMIT:
-        assert (limiter.unauthenticated.capacity, limiter.clients.capacity, limiter.operators.capacity) == (
+        assert (limiter.handshake_capacity.native, limiter.clients.capacity, limiter.operators.capacity) == (
             HANDSHAKES_MAX,
             CLIENT_CONNECTIONS_MAX,
             OPERATOR_CONNECTIONS_MAX,

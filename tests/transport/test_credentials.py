@@ -16,7 +16,6 @@ from paxos_twisted.security import identity
 from paxos_twisted.security.ca import issue_certificates, list_certificates
 from paxos_twisted.security.identity import Identity, IdentityError, load_client_identity, load_credentials
 from paxos_twisted.transport.tls import TlsClientFactory, TlsServerFactory
-from tests.transport.helpers import make_limits
 from tests.transport.test_tls import SECRET, Loopback, make_protocol
 
 PEM = serialization.Encoding.PEM
@@ -52,7 +51,7 @@ def can_connect(client: Identity, server: Identity) -> bool:
     (_, client_factory), (receiver, server_factory) = make_protocol(SECRET), make_protocol()
     Loopback(
         TlsClientFactory(client_factory, client),
-        TlsServerFactory(server_factory, server, make_limits()),
+        TlsServerFactory(server_factory, server),
     )
     return receiver.received == SECRET
 

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.common import resolver as module
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.limits import ACCEPTS_PER_TURN_MAX
 from paxos_twisted.common.resolver import (
     DNS_CACHE_TTL_S,
     LookupResult,
@@ -26,7 +27,7 @@ from paxos_twisted.common.resolver import (
 )
 from paxos_twisted.transport import dial as dial_module
 from paxos_twisted.transport.dial import ATTEMPT_DELAY_S, HostnameConnector, describe_connect_failure
-from paxos_twisted.transport.transport import SocketFactory, TcpEndpoint
+from paxos_twisted.transport.transport import ACCEPTS_PER_TURN_MIN, SocketFactory, TcpEndpoint
 from paxos_twisted_lab.local.ports import allocate_ports
 
 ADDRESS = Address("db_1.example", 7101)
@@ -276,15 +277,21 @@ def test_blocking_resolve_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
         resolve("db", 0.01)
 
 
-def test_connections_are_accepted_over_several_turns(reactor: Any) -> None:
+@pytest.mark.parametrize(("turn_s", "count"), [(0, ACCEPTS_PER_TURN_MIN), (1, ACCEPTS_PER_TURN_MAX)])
+def test_connections_are_accepted_in_proportion_to_the_length_of_a_turn(
+    reactor: Any, monkeypatch: pytest.MonkeyPatch, turn_s: float, count: int
+) -> None:
     accepted: list[object] = []
     factory: Any = Factory()
     factory.buildProtocol = accepted.append
     port: Any = SocketFactory(reactor).listen(Address("127.0.0.1", 0), factory)
-    for _ in range(100):
+    for _ in range(2 * ACCEPTS_PER_TURN_MAX):
         socket.create_connection(("127.0.0.1", port.getHost().port)).close()
-    for _ in range(3):
+    for now in 1000, 1000 + turn_s:
+        monkeypatch.setattr(reactor, "seconds", lambda now=now: now)
+        accepted.clear()
         reactor.iterate(0)
+    monkeypatch.undo()
     port.stopListening()
     reactor.iterate(0)
-    assert 0 < len(accepted) < 50
+    assert len(accepted) == count

@@ -37,7 +37,6 @@ from paxos_twisted.transport.tls import (
     TlsClientFactory,
     TlsServerFactory,
 )
-from tests.transport.helpers import make_limits
 
 PLAINTEXT_REJECTION = b"\0 encrypted only"
 SECRET = b"for a node of this cluster"
@@ -80,6 +79,9 @@ class MemoryTransport:
         self.is_closing = True
 
     loseWriteConnection = abortConnection = loseConnection
+
+    def set_authenticated(self) -> None:
+        pass
 
     def pauseProducing(self) -> None:
         self.is_paused = True
@@ -141,7 +143,7 @@ def connect_tls(
         server,
         Loopback(
             dial_factory,
-            TlsServerFactory(server_factory, Identity(server_cert), make_limits(), PLAINTEXT_REJECTION),
+            TlsServerFactory(server_factory, Identity(server_cert), PLAINTEXT_REJECTION),
         ),
     )
 
@@ -180,7 +182,7 @@ def test_revocation_during_handshake_is_enforced(certs: Path) -> None:
         make_protocol(SECRET),
         make_protocol(),
     )
-    listen_factory = TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), make_limits())
+    listen_factory = TlsServerFactory(server_factory, Identity(certs / "node-1.crt"))
     with patch.object(Loopback, "pump"):
         connection = Loopback(TlsClientFactory(client_factory, ann), listen_factory)
     for reporter in "2", "3":
@@ -224,7 +226,7 @@ def shake_hands(context: ssl.SSLContext, port: Any, session: ssl.SSLSession | No
 
 
 def make_port(certs: Path) -> TlsServerFactory:
-    return TlsServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), make_limits())
+    return TlsServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"))
 
 
 def test_sessions_are_not_resumed(tmp_path: Path) -> None:
@@ -244,7 +246,7 @@ def test_tls_1_2_is_rejected(certs: Path) -> None:
 def test_alpn_is_confined_to_its_port(certs: Path) -> None:
     context = load_credentials(certs / "ann.crt").client_context
     context.set_alpn_protocols(["h2"])
-    arguments = Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), make_limits()
+    arguments = Factory.forProtocol(Protocol), Identity(certs / "node-1.crt")
     ports = AlpnServerFactory(*arguments, ["h2"]), OptionalTlsServerFactory(*arguments)
     assert [shake_hands(context, port).selected_alpn_protocol() for port in ports] == ["h2", None]
 
@@ -354,7 +356,7 @@ def test_plaintext_client_gets_plaintext_rejection(certs: Path) -> None:
     server, server_factory = make_protocol()
     Loopback(
         client_factory,
-        TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), make_limits(), PLAINTEXT_REJECTION),
+        TlsServerFactory(server_factory, Identity(certs / "node-1.crt"), PLAINTEXT_REJECTION),
     )
     assert (client.received, server.received) == (PLAINTEXT_REJECTION, b"")
     assert server.close_reason == "the peer sent plaintext, but this node requires TLS (security: tls)"
@@ -379,62 +381,16 @@ def test_optional_tls_port_accepts_both_modes(certs: Path) -> None:
         server, server_factory = make_protocol(b"")
         connection = Loopback(
             wrap(client_factory),
-            OptionalTlsServerFactory(server_factory, Identity(certs / "node-1.crt"), make_limits()),
+            OptionalTlsServerFactory(server_factory, Identity(certs / "node-1.crt")),
         )
         assert server.received == b"GET /metrics"
         assert str(connection.protocols[1].principal) == principal
 
 
-@pytest.mark.parametrize("is_paused_by_protocol", [False, True])
-@pytest.mark.parametrize("authenticates", [False, True])
-def test_unauthenticated_input_waits_for_the_budget(
-    certs: Path, authenticates: bool, is_paused_by_protocol: bool
-) -> None:
-    _, server, connection = connect_tls(certs / "ca.crt", certs / "node-1.crt")
-    (client_tls, server_tls), transport = connection.protocols, connection.transports[1]
-    budget, rate_limiter = server_tls.factory.limits
-    while budget.open_account(""):
-        pass
-    for data in b"a", b"b" * 9000:
-        client_tls.write(data)
-        connection.pump()
-        server_tls.resumeProducing()
-        assert (server.received, transport.is_paused) == (SECRET, True)
-    if is_paused_by_protocol:
-        server_tls.pauseProducing()
-    if authenticates:
-        server_tls.set_authenticated()
-    client_tls.write(b"c")
-    connection.pump()
-    rate_limiter.clock.advance(0 if authenticates else 10)
-    assert (server.received, transport.is_paused) == (SECRET + b"a" + b"b" * 9000 + b"c", is_paused_by_protocol)
-
-
-@pytest.mark.parametrize(("data", "is_paused"), [(b"\x16\3\1", False), (b"GET /livez", True)])
-def test_only_a_waiting_client_hello_is_dropped_by_a_half_close(certs: Path, data: bytes, is_paused: bool) -> None:
-    port, transport = make_port(certs), MemoryTransport()
-    server: Any = port.buildProtocol(None)
-    server.makeConnection(transport)
-    while port.limits.budget.open_account(""):
-        pass
-    server.dataReceived(data)
-    assert transport.is_paused is is_paused
-
-
-@pytest.mark.parametrize(("chain_length", "is_accepted"), [(15, True), (40, False)])
-def test_long_certificate_chain_is_rejected(tmp_path: Path, chain_length: int, is_accepted: bool) -> None:
-    issue_certificates(tmp_path, "demo", {1: []})
-    with (tmp_path / "operator.crt").open("a") as file:
-        file.write(chain_length * (tmp_path / "ca.crt").read_text())
-    _, server, _ = connect_tls(tmp_path / "operator.crt", tmp_path / "node-1.crt")
-    expected = (SECRET, "") if is_accepted else (b"", "the peer sent too large a TLS handshake")
-    assert (server.received, server.close_reason) == expected
-
-
 def test_tls_1_2_sessions_are_not_kept(certs: Path) -> None:
     context = load_credentials(certs / "ann.crt").client_context
     context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
-    port = AlpnServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), make_limits(), ["h2"])
+    port = AlpnServerFactory(Factory.forProtocol(Protocol), Identity(certs / "node-1.crt"), ["h2"])
     first = shake_hands(context, port)
     second = shake_hands(context, port, first.session)
     assert (second.version(), second.session_reused) == ("TLSv1.2", False)

@@ -16,7 +16,6 @@ from paxos_twisted.common.limits import HTTP_BODY_BYTES_MAX
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import Identity, load_credentials
 from paxos_twisted.transport.tls import OptionalTlsServerFactory, TlsServerFactory
-from tests.transport.helpers import make_limits
 from tests.transport.test_tls import MemoryTransport, make_protocol
 
 HANDSHAKE, APPLICATION_DATA = b"\x16", b"\x17"
@@ -30,7 +29,7 @@ class RawConnection:
     def __init__(self, directory: Path, port_type: type[TlsServerFactory] = TlsServerFactory) -> None:
         issue_certificates(directory, "demo", {1: []})
         self.application, factory = make_protocol()
-        port = port_type(factory, Identity(directory / "node-1.crt"), make_limits())
+        port = port_type(factory, Identity(directory / "node-1.crt"))
         self.server: Any = port.buildProtocol(None)
         self.transport = MemoryTransport()
         self.server.makeConnection(self.transport)

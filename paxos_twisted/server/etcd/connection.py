@@ -16,7 +16,7 @@ from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.etcd.calls import Call
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.framing import format_peer_address, set_dead_peer_timeout
-from paxos_twisted.transport.cpu_budget import Step
+from paxos_twisted.transport.handshake_scheduler import Step
 
 INPUT_STEP_BYTES: Final = 4096
 """Input that is parsed in one step. It can hold a few hundred frames."""
@@ -133,8 +133,7 @@ class EtcdConnection(protocol.Protocol):
         self.is_authenticated = True
         self._cancel_timer()
         self._limiter.admit_client(self, user_id, is_verified=self.principal is not None)
-        if self.principal is not None:
-            self.transport.set_authenticated()
+        self.transport.set_authenticated()
 
     def mark_active(self) -> None:
         """Make this the last connection that a full pool evicts."""
@@ -170,9 +169,9 @@ class EtcdConnection(protocol.Protocol):
         self.run_later(self._process_unauthenticated_input if self._needs_credentials else self._process_input)
 
     def run_later(self, step: Step) -> None:
-        """Queue a step on behalf of this client, within the port's budget if it has not authenticated."""
+        """Queue a step on behalf of this client, as part of its handshake if it has not authenticated."""
         if self._needs_credentials:
-            self.transport.run_within_budget(step)
+            self.transport.run_before_authentication(step)
         else:
             self._scheduler.run_later(step)
 
@@ -229,8 +228,7 @@ class EtcdConnection(protocol.Protocol):
         if self.session is not None:
             self.session.finish()
         self._discard_buffers()
-        if self.pool is not None:
-            self._limiter.admit_unauthenticated(self)
+        self._limiter.mark_closing(self)
         self.transport.unregisterProducer()
         self.transport.resumeProducing()
         self.transport.loseWriteConnection()

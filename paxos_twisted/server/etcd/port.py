@@ -31,7 +31,8 @@ from paxos_twisted.server.etcd.http2 import Http2Session
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.etcd.server_call import CallContext
 from paxos_twisted.server.lifecycle import Lifecycle
-from paxos_twisted.transport.tls import AlpnServerFactory, PortLimits
+from paxos_twisted.transport.gate import GateFactory
+from paxos_twisted.transport.tls import AlpnServerFactory
 
 DEADLINE_TICKS: Final = 5
 """Ticks between two examinations of new calls' deadlines. Clients enforce shorter deadlines by themselves."""
@@ -124,7 +125,6 @@ class EtcdService(Service):
         address: The address to listen on.
         make_handlers: Creates the RPC handlers from the components of the first epoch.
         network: The node's sockets, connection limits and TLS identity.
-        limits: The limits on the port's TLS connections.
         lifecycle: The node's lifecycle.
         registry: The registry for the port's metrics.
     """
@@ -137,7 +137,6 @@ class EtcdService(Service):
         address: Address,
         make_handlers: Callable[[NodeComponents], Handlers],
         network: NodeNetwork,
-        limits: PortLimits,
         lifecycle: Lifecycle,
         registry: CollectorRegistry,
     ) -> None:
@@ -146,7 +145,7 @@ class EtcdService(Service):
         self._address = address
         self._make_handlers = make_handlers
         self._network = network
-        self._limits = limits
+        self._gate = network.connections.make_gate("client", network.connections.limiter.handshake_capacity.etcd)
         self._lifecycle = lifecycle
         self._listening_port: IListeningPort | None = None
         self._metrics = EtcdPortMetrics()
@@ -172,9 +171,9 @@ class EtcdService(Service):
         super().startService()
         factory: Any = self.port
         if (identity := self._network.identity) is not None:
-            factory = AlpnServerFactory(factory, identity, self._limits, ALPN_PROTOCOLS)
+            factory = AlpnServerFactory(factory, identity, ALPN_PROTOCOLS)
         try:
-            self._listening_port = self._network.sockets.listen(self._address, factory)
+            self._listening_port = self._network.sockets.listen(self._address, GateFactory(factory, self._gate))
         except CannotListenError as error:
             self._lifecycle.fail(f"cannot listen for etcd clients on {self._address}: {error.socketError}")
 

@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted.transport.cpu_budget import Step
+from paxos_twisted.transport.handshake_scheduler import Step
 
 TURN_BUDGET_S: Final = 0.01
 """Time after which the port starts no further step in the same reactor turn."""

@@ -16,7 +16,7 @@ import msgspec
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IAddress, IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.python.failure import Failure
@@ -239,13 +239,17 @@ class _HttpConnection(ProtocolWrapper):
             self.abort("frame", f"sent a malformed request ({type(error).__name__})")
 
     def on_request(self) -> None:
-        """Cancel the request deadline once the request is complete."""
+        """Cancel the request deadline once the request is complete, and make room for it."""
+        self._limiting_factory.admit_request(self)
+        if not self._limiting_factory.require_tls:
+            # No credentials will follow. A request that takes long would otherwise count as a stalled handshake.
+            self.set_authenticated()
         self.eviction_rank = 2
         self._set_timeout(None)
 
     @property
     def is_open(self) -> bool:
-        return self in self._limiting_factory.connections
+        return self in self._limiting_factory.requests
 
     def catch_up(self, request: Request, availability: Availability) -> Deferred[bool]:
         """Implement `CatchUp` for this connection's request."""
@@ -273,14 +277,14 @@ class _HttpConnection(ProtocolWrapper):
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         self._set_timeout(None)
         factory = self._limiting_factory
-        factory.connections.pop(self, None)
+        factory.requests.pop(self, None)
         super().connectionLost(reason)
 
     def abort(self, reason: str, text: str) -> None:
         """Record a rejection and close the connection immediately."""
         self._set_timeout(None)
         factory = self._limiting_factory
-        factory.connections.pop(self, None)
+        factory.requests.pop(self, None)
         factory.on_rejection(reason, f"{self.getPeer()} {text}")
         self.disconnecting = 1
         self.abortConnection()
@@ -301,48 +305,47 @@ class _HttpConnection(ProtocolWrapper):
 
 
 class _LimitingFactory(WrappingFactory):
-    """Factory that evicts a connection when HTTP_CONNECTIONS_MAX are open, so that health checks are answered.
+    """Factory that evicts a connection when HTTP_CONNECTIONS_MAX have a request, so that health checks are answered.
 
-    Connections with a request in progress are evicted last. Otherwise the address with the most connections loses its
-    oldest: preferably one with an incomplete request, else one with an unread response.
+    Connections whose request is being processed are evicted last, and those with an unread response first. Among them,
+    the address with the most connections loses its oldest. Until its request is complete, a connection is limited by
+    the `HandshakeScheduler` instead. Evicting it here would discard handshakes that are making progress.
     """
 
     noisy = False
     protocol = _HttpConnection
 
     def __init__(
-        self, site: Site, clock: IReactorTime, on_rejection: Callable[[str, str], None], wrong_port_message: str
+        self,
+        site: Site,
+        clock: IReactorTime,
+        on_rejection: Callable[[str, str], None],
+        wrong_port_message: str,
+        *,
+        require_tls: bool,
     ) -> None:
         super().__init__(site)
         self.wrong_port_message = wrong_port_message
         """The error for clients and peers that send a binary handshake to the HTTP port."""
+        self.require_tls = require_tls
         self.clock = clock
         self.on_rejection = on_rejection
-        self.connections: dict[_HttpConnection, str] = {}
-        """The remote host of each open connection, oldest first."""
+        self.requests: dict[_HttpConnection, str] = {}
+        """The remote host of each open connection whose request has arrived, oldest first."""
 
     def abort_requests(self) -> None:
         """Close all connections, except those that are only sending the rest of a complete response."""
-        for connection in list(self.connections):
+        for connection in list(self.protocols):
             if not connection.disconnecting:
                 connection.abortConnection()
 
-    def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
-        if len(self.connections) >= HTTP_CONNECTIONS_MAX:
-            counts_by_host = Counter(self.connections.values())
-            victim = min(
-                self.connections,
-                key=lambda connection: (
-                    connection.eviction_rank == 2,
-                    -counts_by_host[self.connections[connection]],
-                    connection.eviction_rank,
-                ),
-            )
+    def admit_request(self, connection: _HttpConnection) -> None:
+        """Count a connection whose request has arrived, after evicting another one if necessary."""
+        if len(self.requests) >= HTTP_CONNECTIONS_MAX:
+            counts_by_host = Counter(self.requests.values())
+            victim = min(self.requests, key=lambda other: (other.eviction_rank, -counts_by_host[self.requests[other]]))
             victim.abort("full", f"evicted: HTTP connection limit of {HTTP_CONNECTIONS_MAX} reached")
-        connection = super().buildProtocol(addr)
-        assert isinstance(connection, _HttpConnection)
-        self.connections[connection] = group_source(getattr(addr, "host", ""))
-        return connection
+        self.requests[connection] = group_source(getattr(connection.getPeer(), "host", ""))
 
 
 class _SingleRequestChannel(http.HTTPChannel):
@@ -544,7 +547,7 @@ def make_site(
     site = _QuietSite(
         root, requestFactory=_LimitedRequest, timeout=None, reactor=reactor, parsePOSTFormSubmission=False
     )
-    return _LimitingFactory(site, clock, on_rejection, wrong_port_message)
+    return _LimitingFactory(site, clock, on_rejection, wrong_port_message, require_tls=require_tls)
 
 
 def make_root(

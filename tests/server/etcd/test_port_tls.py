@@ -23,7 +23,7 @@ from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.etcd.gateway import GatewaySession
 from paxos_twisted.statemachine.users import hash_token
-from paxos_twisted.transport import cpu_budget
+from paxos_twisted.transport import handshake_scheduler
 from tests.server.etcd.wire import GrpcClient, InProcessNode, RawClient, make_call, make_post
 from tests.server.fuzz import TOKEN, add_test_user
 
@@ -107,14 +107,16 @@ def test_token_lifts_the_limit_on_tls_overhead(node: InProcessNode) -> None:
 
 
 @pytest.mark.parametrize("token", ["", TOKEN], ids=["anonymous", "token"])
-def test_input_is_parsed_within_the_budget_until_authentication(
+def test_input_is_parsed_by_the_handshake_scheduler_until_authentication(
     node: InProcessNode, monkeypatch: pytest.MonkeyPatch, token: str
 ) -> None:
     process_input, steps = GatewaySession.process_input, set()
 
     def record(session: GatewaySession) -> bool:
-        is_budgeted = any(frame.f_globals is vars(cpu_budget) for frame, _ in traceback.walk_stack(sys._getframe()))
-        steps.add((session._connection.is_authenticated, is_budgeted))
+        is_scheduled = any(
+            frame.f_globals is vars(handshake_scheduler) for frame, _ in traceback.walk_stack(sys._getframe())
+        )
+        steps.add((session._connection.is_authenticated, is_scheduled))
         return process_input(session)
 
     monkeypatch.setattr(GatewaySession, "process_input", record)

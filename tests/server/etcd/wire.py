@@ -144,7 +144,7 @@ class RawClient(FakeTransport):
     def set_authenticated(self) -> None:
         """Stand in for the TLS layer."""
 
-    def run_within_budget(self, step: Callable[[], bool]) -> None:
+    def run_before_authentication(self, step: Callable[[], bool]) -> None:
         self.node.port.context.scheduler.run_later(step)
 
     def deliver(self) -> None:

@@ -401,19 +401,11 @@ def disconnect_all(connections: list[tuple[Any, AbortableTransport]]) -> None:
 LIVEZ_REQUEST = b"GET /livez HTTP/1.1\r\nHost: node\r\n\r\n"
 
 
-@pytest.mark.parametrize(
-    "data",
-    [
-        pytest.param(b"", id="idle"),
-        pytest.param(b"GET /metr", id="partial request line"),
-        pytest.param(b"POST /admin/snapshot HTTP/1.1\r\nContent-Length: 1000\r\n\r\n{", id="partial body"),
-    ],
-)
-def test_health_check_succeeds_at_connection_limit(node: FakeNode, data: bytes) -> None:
+def test_health_check_succeeds_at_connection_limit(node: FakeNode) -> None:
     site = node.site()
     flood = [node.connect(site) for _ in range(HTTP_CONNECTIONS_MAX)]
-    for protocol, _ in flood:
-        protocol.dataReceived(data)
+    for protocol, _ in flood:  # These clients never read their responses.
+        protocol.dataReceived(LIVEZ_REQUEST)
     health_check = node.connect(site)
     health_check[0].dataReceived(LIVEZ_REQUEST)
     assert parse_response(health_check[1].value())[::2] == (200, "alive\n")
@@ -448,6 +440,8 @@ def test_request_in_progress_is_not_evicted(node: FakeNode) -> None:
     pending = node.connect(site)
     pending[0].dataReceived(build_request("POST", "/admin/snapshot", **JSON_HEADERS))
     flood = [node.connect(site) for _ in range(2 * HTTP_CONNECTIONS_MAX)]
+    for protocol, _ in flood:
+        protocol.dataReceived(LIVEZ_REQUEST)
     node.clock.advance(HTTP_REQUEST_TIMEOUT_S + HTTP_RESPONSE_TIMEOUT_S)
     node.result.callback({"done": True})
     assert parse_response(pending[1].value()).code == 200

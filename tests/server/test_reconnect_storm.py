@@ -1,0 +1,96 @@
+"""Storms of TLS connections at each port of a real node. The test counts work instead of measuring time."""
+
+import socket
+import ssl
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from paxos_twisted.common.address import Address
+from paxos_twisted.protocol.frames import encode_frame
+from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
+from paxos_twisted.security.identity import Identity
+from paxos_twisted.server import service
+from paxos_twisted.transport import handshake_scheduler
+from tests.server.etcd.wire import InProcessNode, make_post
+
+pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
+
+FD_LIMIT = 1024
+"""A limit with which the node has room for about 100 handshakes per port, and for 336 clients."""
+
+STORM_SIZE = 300
+
+
+@pytest.fixture
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[InProcessNode]:
+    monkeypatch.setattr(service, "get_fd_limit", lambda desired: FD_LIMIT)
+    for name in "REPLY_TIMEOUT_S", "HANDSHAKE_DURATION_S", "HANDSHAKE_CPU_S":  # A busy host must not stall anything.
+        monkeypatch.setattr(handshake_scheduler, name, 3600.0)
+    for module in "transport.gate", "server.listener", "server.etcd.connection":
+        monkeypatch.setattr(f"paxos_twisted.{module}.HANDSHAKE_TIMEOUT_S", 3600.0)
+    monkeypatch.setattr("paxos_twisted.server.web.http.HTTP_REQUEST_TIMEOUT_S", 3600.0)
+    node = InProcessNode(tmp_path)
+    yield node
+    node.stop()
+
+
+class Client:
+    """A TLS client that sends its ClientHello at once, and continues only when it is asked to."""
+
+    def __init__(self, address: Address, identity: Identity, request: bytes) -> None:
+        self.reply = b""
+        self._request = request
+        self._socket = identity.credentials.client_context.wrap_socket(
+            socket.create_connection((address.host, address.port)),
+            server_hostname=identity.server_name,
+            do_handshake_on_connect=False,
+        )
+        self._socket.setblocking(False)
+        with suppress(ssl.SSLWantReadError):
+            self._socket.do_handshake()
+
+    def is_served(self) -> bool:
+        """Do what is possible without waiting, and return whether the node has replied. An eviction raises an error."""
+        with suppress(ssl.SSLWantReadError):
+            if self._request:
+                self._socket.do_handshake()
+                self._socket.sendall(self._request)
+                self._request = b""
+            self.reply = self.reply or self._socket.recv(4096)
+        return bool(self.reply)
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+@pytest.mark.parametrize("port", ["native", "etcd", "http"])
+def test_member_overtakes_a_storm_and_no_handshake_is_discarded(node: InProcessNode, port: str) -> None:
+    config, local = node.config, node.config.nodes[0]
+    hello = ClientHello(PROTOCOL_VERSION, config.shared.cluster, config.shared.application, 1)
+    targets: dict[str, tuple[Any, bytes]] = {
+        "native": (local.address, encode_frame(msgspec.msgpack.encode(hello))),
+        "etcd": (local.etcd, make_post("/v3/kv/range", b'{"key": "YQ==", "serializable": true}')),
+        "http": (local.http, b"GET /clock HTTP/1.1\r\n\r\n"),
+    }
+    address, request = targets[port]
+    operator, member = (Identity(config.cert_dir / f"{name}.crt") for name in ("operator", "node-1"))
+    with ExitStack() as stack:
+        clients = []
+        for _ in range(STORM_SIZE):
+            clients.append(stack.enter_context(closing(Client(address, operator, request))))
+            node.run_turn()
+
+        # The port's lane is now full of handshakes that await their clients, all of which share the member's address.
+        latecomer = stack.enter_context(closing(Client(address, operator, request)))
+        returning_member = stack.enter_context(closing(Client(address, member, request)))
+        node.run_until(returning_member.is_served)
+        assert not latecomer.is_served()
+
+        clients.append(latecomer)
+        node.run_until(lambda: sum(client.is_served() for client in clients) == len(clients))
+    assert not any(node.connections.rejection_counts.values())
