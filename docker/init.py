@@ -13,11 +13,13 @@ from pathlib import Path
 import click
 import yaml
 
+from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.security.identity import IdentityError
-from paxos_twisted.storage.directory import create
+from paxos_twisted.storage.directory import create, sync_directory
+from paxos_twisted.storage.errors import StoreError
 
 CLUSTER = "docker"
 NODE_IDS = (1, 2, 3)
@@ -29,12 +31,16 @@ def write_file(path: Path, content: bytes, mode: int = 0o644) -> None:
     with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:
         file.write(content)
         os.fchmod(file.fileno(), mode)
+        file.flush()
+        sync_file(file.fileno())
     os.replace(file.name, path)
+    sync_directory(path.parent)
 
 
 def create_cluster(volumes: Path, prefix: str, engine: str, application: str) -> None:
-    """Create the configuration and the data directories of a new cluster."""
-    if any(volumes.glob("node*/data")):
+    """Create the configuration and the data directories of a new cluster, or complete an interrupted attempt."""
+    draft = volumes / "ca" / "cluster.new"
+    if not draft.exists() and any(volumes.glob("node*/data")):
         raise click.ClickException(
             f"a node volume contains data, but {volumes}/ca has no cluster.yml; "
             "mount the cluster's CA volume, or remove all volumes to start over"
@@ -46,7 +52,6 @@ def create_cluster(volumes: Path, prefix: str, engine: str, application: str) ->
         for node_id, host in hosts.items()
     ]
     settings = {"cluster": CLUSTER, "engine": engine, "application": application, "nodes": nodes}
-    draft = volumes / "ca" / "cluster.new"
     write_file(draft, yaml.safe_dump(settings, sort_keys=False).encode())
     for node in load(draft).nodes:
         create(volumes / f"node{node.id}" / "data", CLUSTER, node.id)
@@ -101,7 +106,7 @@ def main(prefix: str, engine: str, application: str, volumes: Path) -> None:
             )
         ensure_certificates(config, ["prometheus"])
         distribute(config, volumes, prefix)
-    except (ConfigError, IdentityError, OSError) as error:
+    except (ConfigError, IdentityError, StoreError, OSError) as error:
         raise click.ClickException(str(error)) from error
     click.echo(f"{'Created a' if is_new else 'Refreshed the existing'} cluster with nodes at {addresses}.")
 

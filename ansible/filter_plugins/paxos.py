@@ -699,7 +699,8 @@ def _leftover_problems(nodes: Mapping[str, Facts], empty: Iterable[str]) -> list
 
 
 def _unexpected_entries(entries: Iterable[str]) -> list[str]:
-    return [entry for entry in entries if entry not in ("lost+found", "lock")]
+    """Return the files that prevent initialization, which itself removes an unfinished database."""
+    return [entry for entry in entries if entry not in ("lost+found", "lock") and not entry.startswith("node.db.new")]
 
 
 def _parse_yaml(text: str) -> dict[str, Any]:

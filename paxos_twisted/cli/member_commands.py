@@ -137,7 +137,8 @@ def replace_member(options: GlobalOptions, nodes: tuple[int, ...], wait: float) 
 def init(options: GlobalOptions, node: NodeId) -> None:
     """Create the data directory of a new node on this host.
 
-    This does what `paxosnode --init` does, but leaves starting the node to a service manager.
+    This does what `paxosnode --init` does, but leaves starting the node to a service manager. It can be repeated
+    until the node has joined a cluster.
     """
     config = options.config()
     try:

@@ -45,7 +45,7 @@ PARAMETERS: Final[list[list[Any]]] = [
 
 FLAGS: Final[list[list[Any]]] = [
     ["check", None, "Validate the configuration, print it with all defaults, and exit."],
-    ["init", None, "Initialize the data directory of a new node. Omit when restarting."],
+    ["init", None, "Initialize the data directory of a new node. Omit once the node has joined."],
     [
         "unsafe-trust-copy",
         None,

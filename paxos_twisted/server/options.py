@@ -139,8 +139,8 @@ class Options(usage.Options):
                 )
                 self.config.check_node(self.node_id)
                 if not self["check"]:
-                    self._check_data_dir(self.node_id)
                     self._check_not_running(self.node_id)
+                    self._check_data_dir(self.node_id)
                     if isinstance(self.parent, ServerOptions) and not self.parent["nodaemon"]:
                         self._check_ports(self.node_id)
         except ConfigError as error:
@@ -220,46 +220,32 @@ class Options(usage.Options):
             raise usage.UsageError(f"--{option}: {error}") from error
 
     def _check_data_dir(self, node_id: NodeId) -> None:
-        """Reject an obsolete format, and require `--init` if and only if the data directory is empty [rule 53].
+        """Reject an obsolete format, require `--init` for an empty data directory, and refuse it for a member's.
 
-        A node that restarts with an empty disk has lost its promises, so this must never happen by accident.
+        A node that restarts with an empty disk has lost its promises, so this must never happen by accident
+        [rule 53].
         """
         from paxos_twisted.storage.directory import (  # noqa: PLC0415  # Keep --help fast.
-            DATABASE_FILE,
-            LAST_COMMIT_FILE,
-            WAL_FILE,
+            check_initializable,
             describe_obsolete_format,
             list_contents,
         )
-        from paxos_twisted.storage.errors import REPLACEMENT_ADVICE  # noqa: PLC0415
+        from paxos_twisted.storage.errors import StoreError  # noqa: PLC0415
 
         data_dir = self.config.node(node_id).data_dir
         if problem := describe_obsolete_format(data_dir):
             raise ConfigError([problem])
-        entries = list_contents(data_dir)
-        if not entries and not self["init"]:
+        if self["init"]:
+            try:
+                check_initializable(data_dir, self.config.shared.cluster, node_id)
+            except (StoreError, OSError) as error:
+                raise ConfigError([f"{self.config.path}: cannot use --init: {error}."]) from error
+        elif not list_contents(data_dir):
             raise ConfigError(
                 [
                     f"{self.config.path}: node {node_id} has no data in {data_dir}. If it is new, add --init.",
                     "If the node has lost its data, add it back to the cluster with paxosctl member apply "
                     "(docs/operations.md#change-the-membership).",
-                ]
-            )
-        if entries and self["init"] and DATABASE_FILE not in entries:
-            advice = "If initialization or `paxosctl restore` was interrupted, empty the directory and try again"
-            if WAL_FILE in entries or LAST_COMMIT_FILE in entries:  # The node has run.
-                advice = REPLACEMENT_ADVICE
-            raise ConfigError(
-                [
-                    f"{self.config.path}: cannot use --init: {data_dir} is not empty ({', '.join(entries[:5])}) "
-                    f"but has no database. {advice}."
-                ]
-            )
-        if entries and self["init"]:
-            raise ConfigError(
-                [
-                    f"{self.config.path}: cannot use --init: node {node_id} has data in {data_dir} "
-                    f"({', '.join(entries[:5])}). Omit the option to restart it."
                 ]
             )
 

@@ -87,7 +87,7 @@ def make_node(
         config: The cluster configuration.
         node_id: The ID of the node to run.
         reactor: A reactor whose timers use a monotonic clock.
-        init: Whether to initialize the data directory of a new node.
+        init: Whether to initialize the data directory of a new node. This can be repeated until the node has joined.
         tune_gc: Whether to tune the process-wide garbage collector.
         environ: The environment that provides `NOTIFY_SOCKET`. By default, systemd is not notified.
         on_failure: Called with the reason after a fatal error. The node must still be stopped.
@@ -95,7 +95,7 @@ def make_node(
 
     Raises:
         IdentityError: The node's certificate or key is unusable.
-        StoreNotEmptyError: `init` is set, but the data directory is not empty.
+        StoreNotEmptyError: `init` is set, but the node has joined a cluster, or its directory holds other data.
         StoreLockedError: The data directory is in use.
         OSError: The data directory cannot be created.
         sqlite3.Error: The database cannot be created.

@@ -1,4 +1,13 @@
-"""Initialization, locking and space management of a node's data directory."""
+"""Initialization, locking and space management of a node's data directory.
+
+A first start can fail at any point, for example on a port that is in use or in a power loss, and the operator or the
+service manager then runs the same command again. Initialization can therefore be repeated until the node has joined a
+cluster: it discards an unfinished database, and keeps a finished one unchanged. It never replaces a finished database,
+because the peers may already have recorded its storage ID, and would fence the node if it returned with another.
+
+Once the node has joined, initialization is refused. This forces `--init` out of the command line. If it could stay
+there, a cluster whose disks are all lost or not mounted would silently start again with no data.
+"""
 
 import fcntl
 import os
@@ -17,10 +26,11 @@ from paxos_twisted.common.limits import BALLAST_BYTES, BALLAST_STEP_BYTES
 from paxos_twisted.common.portability import preallocate, read_inode_generation, sync_file
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.exported_state import InitialState
-from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.node_metadata import NodeMetadata, extract_backup_digest
 from paxos_twisted.storage import database
-from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, encode_store_header
+from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, StoreHeader, encode_store_header
 from paxos_twisted.storage.errors import (
+    REPLACEMENT_ADVICE,
     ChecksumError,
     StorageCorruptError,
     StoreLockedError,
@@ -29,6 +39,8 @@ from paxos_twisted.storage.errors import (
 )
 
 DATABASE_FILE = "node.db"
+UNFINISHED_DATABASE_FILE = "node.db.new"
+"""The name of a database until it is complete. SQLite's own files for it have the same prefix."""
 WAL_FILE = "node.db-wal"
 LAST_COMMIT_FILE = "last_commit"
 LOCK_FILE = "lock"
@@ -36,16 +48,55 @@ BALLAST_FILE = "ballast"
 
 
 def list_contents(path: Path) -> list[str]:
-    """List a data directory, ignoring the lock file and lost+found. A missing directory counts as empty."""
-    return sorted({entry.name for entry in path.iterdir()} - {"lost+found", LOCK_FILE}) if path.is_dir() else []
+    """List a data directory, except for the lock file, lost+found and an unfinished database. It need not exist."""
+    names = {entry.name for entry in path.iterdir()} - {"lost+found", LOCK_FILE} if path.is_dir() else set()
+    return sorted(name for name in names if not name.startswith(UNFINISHED_DATABASE_FILE))
 
 
-def _check_empty(path: Path) -> None:
-    if entries := list_contents(path):
+def check_initializable(path: Path, cluster: str, node: NodeId, initial_state: InitialState | None = None) -> None:
+    """Check that `create` accepts a directory with these arguments. Nothing is modified.
+
+    Raises:
+        StoreNotEmptyError: The directory holds something other than the result of an earlier attempt.
+        StoreLockedError: Another process is using the directory.
+        OSError: A file cannot be read.
+    """
+    if (pid := get_lock_holder(path)) is not None:  # A database that is being written could look corrupt.
+        raise StoreLockedError(f"{path} is in use by process {pid}")
+    _find_earlier_attempt(path, cluster, node, initial_state)
+
+
+def _find_earlier_attempt(path: Path, cluster: str, node: NodeId, initial_state: InitialState | None) -> str:
+    """Return the storage ID from an earlier `create`, or "" if the directory is empty. Raise if it holds other data."""
+    entries = list_contents(path)
+    if not entries:
+        return ""
+    if DATABASE_FILE not in entries:
+        has_run = WAL_FILE in entries or LAST_COMMIT_FILE in entries
+        advice = REPLACEMENT_ADVICE if has_run else "Move these files away, or choose another directory"
+        raise StoreNotEmptyError(f"{path} is not empty ({', '.join(entries[:5])}) but has no database. {advice}")
+    if problem := describe_obsolete_format(path):
+        raise StoreNotEmptyError(problem)
+    try:
+        header, metadata = _read_header_and_metadata(path)
+    except (sqlite3.Error, UnicodeDecodeError, StorageCorruptError, ChecksumError) as error:
         raise StoreNotEmptyError(
-            f"{path} is not empty (it contains {', '.join(entries[:5])}); initializing it would discard the "
-            "node's promises. Start without --init or, if this node has never run, empty the directory"
-        )
+            f"{path} is not empty, and its database is unreadable. {REPLACEMENT_ADVICE}"
+        ) from error
+
+    backup_digest = "" if initial_state is None else initial_state.snapshot.digest
+    if (header.cluster, header.node) != (cluster, node):
+        problem = f"it belongs to node {header.node} of cluster {header.cluster!r}"
+    elif metadata.has_joined:
+        problem = f"node {node} has already joined a cluster with it. To restart the node, run it without --init"
+    elif extract_backup_digest(header.storage_id) != backup_digest:
+        problem = "it was created with a different initial state. To use that state, run the node without --init"
+    elif initial_state is not None and (metadata.epoch or metadata.fence_reason):
+        # The node has met a running cluster, and may have replaced the backup's state with that cluster's.
+        problem = f"node {node} has already used it to follow a running cluster"
+    else:
+        return header.storage_id
+    raise StoreNotEmptyError(f"{path} is not empty: {problem}")
 
 
 def make_storage_id(after_ms: int = 0) -> str:
@@ -56,9 +107,7 @@ def make_storage_id(after_ms: int = 0) -> str:
 def create(
     path: Path, cluster: str, node: NodeId, initial_state: InitialState | None = None, backup_time_ms: int = 0
 ) -> str:
-    """Durably initialize the data directory of a new node.
-
-    A crash partway through leaves a directory that the operator must empty before it can be used.
+    """Durably initialize the data directory of a new node, unless an earlier call has done so.
 
     Args:
         path: The directory, which is created if necessary.
@@ -68,35 +117,43 @@ def create(
         backup_time_ms: The Unix time of that backup, or of its cluster's founding if that is later.
 
     Returns:
-        The new random storage ID.
+        The directory's random storage ID.
 
     Raises:
-        StoreNotEmptyError: The directory is not empty.
+        StoreNotEmptyError: The node has joined a cluster, or the directory holds other data.
+        StoreLockedError: Another process is using the directory.
         OSError: The disk failed.
         sqlite3.Error: The database could not be written.
     """
     make_directory(path)
-    _check_empty(path)
+    check_initializable(path, cluster, node, initial_state)  # Leave no lock file in a directory that is refused.
     with DirectoryLock(path):
-        _check_empty(path)  # Another process may have initialized it before the lock was acquired.
-        storage_id = make_storage_id(backup_time_ms) + (
-            f"+{initial_state.snapshot.digest}" if initial_state is not None else ""
-        )
-        codec = ChecksumCodec(
-            cluster, node, storage_id, LATEST_FORMAT if initial_state is None else initial_state.format
-        )
-        temp_file = path / f"{DATABASE_FILE}.new"
-        database.create(temp_file, encode_store_header(codec.store_header), codec.encode_end_marker(LogEndMarker()))
-        if initial_state is not None:
-            database.write_initial_snapshot(temp_file, codec, initial_state.snapshot, initial_state.chunks)
-        version = None if initial_state is None else initial_state.application_version
-        metadata = NodeMetadata(file_id=get_file_id(temp_file), application_version=version)
-        database.write_meta(temp_file, "metadata", codec.encode_metadata(metadata))
-        database.checkpoint_file(temp_file)
-        temp_file.rename(path / DATABASE_FILE)
-        sync_directory(path)
+        storage_id = _find_earlier_attempt(path, cluster, node, initial_state)
+        if not storage_id:
+            storage_id = make_storage_id(backup_time_ms) + (
+                f"+{initial_state.snapshot.digest}" if initial_state is not None else ""
+            )
+            _create_database(path, cluster, node, storage_id, initial_state)
+        sync_directory(path)  # An earlier attempt may have been killed between the rename and this sync.
         sync_directory(path.parent)  # Another program may have just created the directory.
     return storage_id
+
+
+def _create_database(
+    path: Path, cluster: str, node: NodeId, storage_id: str, initial_state: InitialState | None
+) -> None:
+    """Write a node's first database, and give it its name once it is complete. The caller syncs the directory."""
+    _remove_temp_files(path)
+    codec = ChecksumCodec(cluster, node, storage_id, LATEST_FORMAT if initial_state is None else initial_state.format)
+    temp_file = path / UNFINISHED_DATABASE_FILE
+    database.create(temp_file, encode_store_header(codec.store_header), codec.encode_end_marker(LogEndMarker()))
+    if initial_state is not None:
+        database.write_initial_snapshot(temp_file, codec, initial_state.snapshot, initial_state.chunks)
+    version = None if initial_state is None else initial_state.application_version
+    metadata = NodeMetadata(file_id=get_file_id(temp_file), application_version=version)
+    database.write_meta(temp_file, "metadata", codec.encode_metadata(metadata))
+    database.checkpoint_file(temp_file)
+    temp_file.rename(path / DATABASE_FILE)
 
 
 def bootstrap(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> None:
@@ -152,7 +209,7 @@ def enter_epoch(
         codec = ChecksumCodec(cluster, node, storage_id, initial_state.format)
         _remove_temp_files(path)
         (path / BALLAST_FILE).unlink(missing_ok=True)  # Its space may be needed now. The store recreates it.
-        temp_file = path / f"{DATABASE_FILE}.new"
+        temp_file = path / UNFINISHED_DATABASE_FILE
         database.create(temp_file, encode_store_header(codec.store_header), codec.encode_end_marker(LogEndMarker()))
         database.write_initial_snapshot(temp_file, codec, initial_state.snapshot, initial_state.chunks, last_seq)
         stored_metadata = msgspec.structs.replace(metadata, file_id=metadata.file_id or get_file_id(temp_file))
@@ -171,7 +228,7 @@ def enter_epoch(
 
 def _remove_temp_files(path: Path) -> None:
     """Remove the files of a partially created database."""
-    for temp_file in path.glob(f"{DATABASE_FILE}.new*"):
+    for temp_file in path.glob(f"{UNFINISHED_DATABASE_FILE}*"):
         temp_file.unlink()
 
 
@@ -206,11 +263,16 @@ def read_format_and_metadata(path: Path) -> tuple[int, NodeMetadata]:
     try:
         if (path / DATABASE_FILE).exists():
             with DirectoryLock(path):
-                store_header, metadata = database.read_header_and_metadata(path / DATABASE_FILE)
-            return store_header.format, ChecksumCodec(*store_header[1:], store_header.format).decode_metadata(metadata)
+                store_header, metadata = _read_header_and_metadata(path)
+            return store_header.format, metadata
     except (OSError, sqlite3.Error, UnicodeDecodeError, StorageCorruptError, ChecksumError):
         pass
     return LATEST_FORMAT, NodeMetadata()
+
+
+def _read_header_and_metadata(path: Path) -> tuple[StoreHeader, NodeMetadata]:
+    store_header, metadata = database.read_header_and_metadata(path / DATABASE_FILE)
+    return store_header, ChecksumCodec(*store_header[1:], store_header.format).decode_metadata(metadata)
 
 
 class DirectoryLock:

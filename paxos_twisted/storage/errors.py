@@ -54,7 +54,7 @@ class StoreMismatchError(StoreError):
 
 
 class StoreNotEmptyError(StoreError):
-    """Initialization was requested for a data directory that is not empty."""
+    """Initialization was requested for a data directory that holds a member's data, or other files."""
 
 
 class StoreLockedError(StoreError):

@@ -116,6 +116,12 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
         return self.snapshot if self.transition is None else None
 
     @property
+    def is_blank(self) -> bool:
+        """Whether the node has no state and belongs to no cluster yet, so that nothing depends on its settings."""
+        has_state = self.last_seq > 0 or self.snapshot is not None or self.lost_snapshot_slot is not None
+        return not (has_state or self.metadata.initial_members)
+
+    @property
     def is_removed(self) -> bool:
         """Whether the epoch excludes this data directory. Engine state in its snapshot is then only for the members."""
         members = self.metadata.members

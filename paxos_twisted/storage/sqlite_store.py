@@ -356,9 +356,14 @@ class SqliteStore:
         with (path / WAL_FILE).open("rb") as wal:
             sync_file(wal.fileno())
         sync_directory(path)
-        if stored_settings is None and self._immutable_settings is not None:
-            with _suppress_disk_full():
-                connection.execute(database.SET_META, ("settings", codec.encode_settings(self._immutable_settings)))
+        if (settings := self._immutable_settings) is not None:
+            row = ("settings", codec.encode_settings(settings))
+            if stored_settings is None:
+                with _suppress_disk_full():
+                    connection.execute(database.SET_META, row)
+            elif recovered.is_blank and stored_settings != settings:
+                # A full disk must stop this start. If the old row stayed, the next start would reject the new settings.
+                connection.execute(database.SET_META, row)
         with _suppress_disk_full():
             database.delete_obsolete_rows(connection, recovered.end_marker)
         self._planner = TransactionPlanner(codec, recovered, database.list_chunk_keys(connection))

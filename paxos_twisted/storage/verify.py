@@ -95,6 +95,8 @@ def check_immutable_settings(path: Path, verified: VerifiedStore, configured: Ma
     Raises:
         StoreMismatchError: A setting has changed.
     """
+    if verified.recovered.is_blank:  # The first start may have failed because of one of these settings.
+        return
     stored, metadata = dict(verified.immutable_settings or {}), verified.recovered.metadata
     if metadata.initial_members and not metadata.members:
         stored["nodes"] = ", ".join(str(node) for node, _ in metadata.initial_members)

@@ -34,6 +34,6 @@ def test_member_init_never_replaces_data(tmp_path: Path) -> None:
     init, database = ["--config", str(config), "member", "init"], load(config).node(2).data_dir / "node.db"
     assert CliRunner().invoke(cli, [*init, "2"]).exit_code == 0
     before = database.read_bytes()
-    assert "is not empty" in CliRunner().invoke(cli, [*init, "2"]).output
+    assert CliRunner().invoke(cli, [*init, "2"]).exit_code == 0
     assert database.read_bytes() == before
     assert CliRunner().invoke(cli, [*init, "4"]).exit_code == 2

@@ -174,6 +174,14 @@ def test_init_rejects_a_changed_prefix(volumes: Path) -> None:
     assert "use the original prefix" in result.output
 
 
+def test_init_can_be_retried_after_it_has_created_some_data_directories(tmp_path: Path) -> None:
+    (obstacle := tmp_path / "node3").touch()
+    assert run_init(tmp_path).exit_code == 1
+    assert (tmp_path / "node1/data/node.db").exists()
+    obstacle.unlink()
+    assert run_init(tmp_path).exit_code == 0
+
+
 def test_init_can_be_retried_after_an_invalid_option(tmp_path: Path) -> None:
     assert run_init(tmp_path, "--engine=raft").exit_code == 1
     assert run_init(tmp_path).exit_code == 0

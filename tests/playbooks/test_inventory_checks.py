@@ -309,6 +309,11 @@ def test_shared_home_needs_room_for_every_host() -> None:
     assert "has 400 MB left for /opt/paxos, but the programs need 450" in problem
 
 
+def test_interrupted_initialization_does_not_block_a_deployment() -> None:
+    nodes = dict.fromkeys(GROUPS["paxosnodes"], FACTS | {"data": DATA | {"entries": ["lock", "node.db.new-wal"]}})
+    assert paxos.start_problems(nodes, [], {"node1": 1, "node2": 2, "node3": 3}) == []
+
+
 def test_interrupted_restore_resumes_only_with_the_same_backup() -> None:
     nodes = {
         "node1": FACTS | {"data": DATA | {"restoring": "digest", "has_log": True}},

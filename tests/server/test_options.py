@@ -24,6 +24,7 @@ from paxos_twisted.config.effective import render_effective
 from paxos_twisted.server import options as options_module
 from paxos_twisted.server.options import Options
 from paxos_twisted.storage.directory import DirectoryLock
+from paxos_twisted.storage.errors import REPLACEMENT_ADVICE
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.relaxed_timeouts import RELAXED_CONFIG
 
@@ -123,15 +124,15 @@ bad.yml:4: nodes: the list is empty; specify 1, 3, 5, 7 or 9 nodes (2F+1 nodes t
         ),
         pytest.param(
             [*NODE_ARGS, "2", "--init"],
-            "cluster.yml: cannot use --init: node 2 has data in %s/data/2 (node.db). "
-            "Omit the option to restart it.\n",
-            id="--init with existing data",
+            f"cluster.yml: cannot use --init: %s/data/2 is not empty, and its database is unreadable. "
+            f"{REPLACEMENT_ADVICE}.\n",
+            id="--init with a damaged database",
         ),
         pytest.param(
-            [*NODE_ARGS, "3", "--init"],
-            "cluster.yml: cannot use --init: %s/data/3 is not empty (node.db.new) but has no database. "
-            "If initialization or `paxosctl restore` was interrupted, empty the directory and try again.\n",
-            id="--init with partial data",
+            [*NODE_ARGS, "3", "--init", "--data-dir", "data"],
+            "cluster.yml: cannot use --init: %s/data is not empty (1, 2, 3) but has no database. "
+            "Move these files away, or choose another directory.\n",
+            id="--init with other files",
         ),
     ],
 )  # fmt: skip
@@ -153,7 +154,7 @@ def test_node_that_lost_its_database_is_not_told_to_delete_the_rest(
         parse_options(*NODE_ARGS, "3", "--init")
     message = capsys.readouterr().err
     assert "move the whole directory away" in message
-    assert "empty the directory" not in message
+    assert "Move these files away" not in message
 
 
 def test_node_overrides_are_applied(workdir: Path) -> None:
@@ -176,8 +177,7 @@ def test_options_override_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("workdir")
-def test_init_accepts_empty_directory() -> None:
-    Path("data/3/node.db.new").unlink()
+def test_init_accepts_an_empty_or_partly_initialized_directory() -> None:
     assert parse_options(*NODE_ARGS, "1", "--init")["init"]
     assert parse_options(*NODE_ARGS, "3", "--init")["init"]
 
@@ -372,7 +372,7 @@ def test_node_starts_logs_json_and_exits_on_sigterm(workdir: Path) -> None:
     assert not [entry for entry in entries if entry["level"] not in ("debug", "info")]
     code, _, err = run(command, workdir)
     assert code == 2
-    assert "one.yml: cannot use --init: node 1 has data in" in err
+    assert "node 1 has already joined a cluster with it. To restart the node, run it without --init" in err
     Path("one.yml").write_text(
         make_config(0, ports=[(port, http)], extra_config="security: plaintext").replace(
             "application: bank", "application: kv"

@@ -391,11 +391,35 @@ def test_stop_without_start(cluster: InProcessCluster) -> None:
     cluster.stop(1)
 
 
-def test_init_rejects_existing_data(cluster: InProcessCluster) -> None:
-    cluster.start(1, init=True)
+def test_init_can_be_repeated_until_the_node_has_joined(cluster: InProcessCluster) -> None:
+    cluster.start(1, 2, init=True)
+    cluster.pump(lambda: all(node.replica.components for node in cluster.nodes.values()))
     cluster.stop(1)
-    with pytest.raises(StoreNotEmptyError):
+    cluster.start(1, 3, init=True)
+    cluster.wait_ready()
+    cluster.stop(1)
+    with pytest.raises(StoreNotEmptyError, match="already joined"):
         cluster.create_node(1, init=True)
+
+
+def test_first_start_can_be_repeated_with_corrected_settings(cluster: InProcessCluster, tmp_path: Path) -> None:
+    correct = cluster.config
+    cluster.config = wrong = make_test_config(tmp_path, engine="epaxos")
+    cluster.start(1, init=True)
+    cluster.pump(lambda: cluster.nodes[1].replica.components)
+    cluster.stop(1)
+
+    cluster.config = correct
+    cluster.start(1, 2, 3, init=True)
+    cluster.pump(lambda: cluster.failures or cluster.leader)
+    assert not cluster.failures
+    cluster.wait_ready()
+    cluster.stop(1)
+
+    cluster.config = wrong
+    cluster.start(1)
+    cluster.pump(lambda: cluster.failures)
+    assert "was written with engine multipaxos (configured: epaxos)" in cluster.failures[1]
 
 
 def test_start_without_data_fails(cluster: InProcessCluster) -> None:

@@ -43,7 +43,6 @@ from paxos_twisted.storage.errors import (
     StoreLockedError,
     StoreMismatchError,
     StoreMissingError,
-    StoreNotEmptyError,
     StoreOverflowError,
 )
 from paxos_twisted.storage.metrics import COMMIT_BUCKETS_S, StoreMetrics
@@ -175,8 +174,7 @@ def test_directory_must_be_initialized_exactly_once(tmp_path: Path) -> None:
     assert closed.wait(TIMEOUT_S)
     storage_id = create(tmp_path / "new" / "data", CLUSTER, NODE)
     assert recover_from(tmp_path / "new" / "data").storage_id == storage_id
-    with pytest.raises(StoreNotEmptyError, match=r"is not empty \(it contains ballast, last_commit, node.db\)"):
-        create(tmp_path / "new" / "data", CLUSTER, NODE)
+    assert create(tmp_path / "new" / "data", CLUSTER, NODE) == storage_id
     assert storage_id != create(tmp_path / "other", CLUSTER, NODE)
 
 

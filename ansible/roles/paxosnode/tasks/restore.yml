@@ -6,10 +6,9 @@
     paxosnode_copy: "{{ cluster_node_data | dirname }}/{{ paxosnode_restore_from | basename }}"
   block:
     # The marker lets a rerun recognize its own data. The preflight checks allow no other leftovers.
-    - name: Mark the restore as unfinished, and remove a partly written database
+    - name: Mark the restore as unfinished
       paxos_files:
         files: [{path: "{{ paxosnode_restore_marker }}", content: "{{ cluster_backup_digest }}"}]
-        prune: ["{{ cluster_node_data }}/node.db.new*"]
 
     - name: Copy the backup to the host
       ansible.builtin.copy:
