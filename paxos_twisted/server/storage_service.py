@@ -211,7 +211,9 @@ class StorageService(Service):
         # A program that embeds the node outlives it. Leak the store, so that neither garbage collection nor the
         # interpreter's shutdown closes the database, which would write to it again.
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self.store))
-        self._lifecycle.fail(f"disk failure: {describe_error(error)}")
+        # An operator who reads "disk failure" replaces the disk, which does not cure a failed allocation.
+        summary = "cannot write to storage" if isinstance(error, MemoryError) else "disk failure"
+        self._lifecycle.fail(f"{summary}: {describe_error(error)}")
 
     def _on_full(self, is_full: bool) -> None:
         log.warn("disk is {status}", status="full" if is_full else "no longer full")

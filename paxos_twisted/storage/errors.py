@@ -20,9 +20,11 @@ def describe_error(error: BaseException) -> str:
 
     SQLite reports an exceeded quota (EDQUOT) like a failed disk (EIO), so neither may be retried [rule 50].
     """
+    if isinstance(error, MemoryError):
+        return "out of memory; raise the limit of the process, or give the host more memory"
     if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_IOERR:
         return f"{error}; check whether a disk quota is exceeded (`quota -s`), and the kernel log for disk errors"
-    return str(error)
+    return str(error) or type(error).__name__
 
 
 class StoreError(Exception):

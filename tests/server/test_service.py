@@ -702,6 +702,19 @@ def test_write_error_stops_node_and_mentions_quota(
     assert write.call_count == 1
 
 
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [(MemoryError(), "cannot write to storage: out of memory"), (OSError(), "disk failure: OSError")],
+)
+def test_storage_error_without_a_message_is_named(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch, error: Exception, message: str
+) -> None:
+    monkeypatch.setattr(SqliteStore, "_run_write_loop", Mock(side_effect=error))
+    cluster.start(1, init=True)
+    cluster.pump(lambda: 1 in cluster.failures)
+    assert cluster.failures[1].startswith(message)
+
+
 def test_command_after_reconfiguration_is_redirected_to_same_node(cluster: InProcessCluster) -> None:
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
