@@ -565,7 +565,10 @@ def _make_context(protocol: int, ca_pem: bytes) -> ssl.SSLContext:
     context.check_hostname = False  # `Identity.verify` checks the SPIFFE URI instead.
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= VERIFY_FLAGS
-    context.set_ecdh_curve("prime256v1")  # OpenSSL 3.0's default makes handshakes two to three times slower.
+    # The `ssl` module can select either one group or OpenSSL's default list. With that list, an anonymous client could
+    # choose P-384, which costs the node four times as much per handshake in OpenSSL 3.0. P-256 is the one group that
+    # every TLS 1.3 client must support [RFC 8446, 9.1].
+    context.set_ecdh_curve("prime256v1")
     if ca_pem:
         context.load_verify_locations(cadata=ca_pem.decode("ascii"))
     return context
