@@ -78,8 +78,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     state_quota_mib: float = 512
     """Default quota for the application state.
 
-    Small rows take two to five times their accounted size in memory, and two snapshots coexist on disk. The default
-    suits a host with 4 GB.
+    A node needs 3 GiB of memory for the default (see `estimate_memory_mib`), and two snapshots coexist on disk.
     """
     session_window: int = 1024
     """Maximum number of unacknowledged requests per session, and thus of results cached for deduplication.
@@ -353,6 +352,17 @@ STATE_QUOTA_MIB_MAX: Final = 65_536
 ROW_OVERHEAD_BYTES: Final = 100
 """Fixed per-row overhead in quota accounting."""
 
+MEMORY_PER_QUOTA_MIB: Final = 5
+"""Peak memory per MiB of state quota.
+
+The quota undercounts small rows, and ignores the row that records the owner of each. The smallest rows of the built-in
+applications take up to four times their charge, and installing a snapshot can take a quarter more than serving.
+docs/guarantees.md has the measurements.
+"""
+
+MEMORY_BASE_MIB: Final = 512
+"""Memory that does not depend on the quota: the interpreter, the retained log, queues and connections."""
+
 DUE_OPERATIONS_MAX: Final = 256
 """Maximum number of due operations proposed at once. The rest follow 100 ms later."""
 
@@ -457,3 +467,8 @@ assert LIMITS.frame_bytes < PEER_BUFFER_BYTES_MAX
 assert REDIAL_MIN_S < REDIAL_MAX_S
 assert SUBSCRIPTION_BUFFER_BYTES + CLIENT_FRAME_BYTES_MAX < CLIENT_BUFFER_BYTES_MAX
 assert SNAPSHOT_INTERVAL_SLOTS_MIN < SNAPSHOT_INTERVAL_SLOTS_MAX
+
+
+def estimate_memory_mib(state_quota_mib: int) -> int:
+    """Return the memory to allow for a node whose state quota is full of small rows."""
+    return MEMORY_PER_QUOTA_MIB * state_quota_mib + MEMORY_BASE_MIB

@@ -22,6 +22,7 @@ from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.assemble import NodeComponents, peer_message_type
 from paxos_twisted.server.flight_recorder import FlightRecorder
 from paxos_twisted.server.health import HealthMonitor
+from paxos_twisted.server.memory import MemoryCheck, find_memory_limit
 from paxos_twisted.server.storage_service import StorageService
 from paxos_twisted.server.web.live_ui import LiveUi
 from paxos_twisted.statemachine.state_machine import StateMachine
@@ -47,6 +48,10 @@ class MonitorService(Service):
         self.metrics.collector.before_scrape.append(self.refresh_metrics)
         self.events = EventReporter(node, self.metrics, time.monotonic, time.time_ns)
         self.live_ui = LiveUi(config, clock, self._get_node_health)
+        self.memory = MemoryCheck(find_memory_limit())
+        # Warn before the state is loaded, which a node with too little memory does not survive. The replicated quota
+        # is not known until then, so begin with the initial one.
+        self.memory.update(config.shared.state_quota_mib * 2**20)
         self._health = HealthMonitor(self.metrics, time.monotonic())
         self._storage = storage
         self._identity = identity
@@ -66,6 +71,7 @@ class MonitorService(Service):
 
     def on_tick(self, components: NodeComponents) -> None:
         self._health.on_tick(time.monotonic(), components)
+        self.memory.update(components.driver.state.settings.state_quota_bytes)
         self.events.on_tick()
         self.live_ui.on_tick()
 

@@ -139,7 +139,9 @@ def make_node(
     replica = ReplicaService(
         factory, reactor, lifecycle, storage, (monitor, listener, peers, *front_ends), tune_gc=tune_gc
     )
-    status = NodeStatusProvider(config.shared.cluster, reactor, lifecycle, replica, storage, monitor.events)
+    status = NodeStatusProvider(
+        config.shared.cluster, reactor, lifecycle, replica, storage, monitor.events, monitor.memory
+    )
 
     auxiliaries: list[Service] = []
     if (http_address := node.http_listen or node.http) is not None:

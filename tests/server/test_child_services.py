@@ -92,7 +92,7 @@ def test_loaded_replica_uses_the_network_only_once_its_siblings_start(config: Co
     listener, peers = ListenerService(NODE, config.node(NODE).listen, network, lifecycle), PeerService()
     factory = ComponentFactory(config, NODE, application, inputs, network, monitor.metrics, monitor.events)
     replica = ReplicaService(factory, reactor, lifecycle, storage, (monitor, listener, peers))
-    status = NodeStatusProvider("demo", reactor, lifecycle, replica, storage, monitor.events)
+    status = NodeStatusProvider("demo", reactor, lifecycle, replica, storage, monitor.events, monitor.memory)
     assert status.not_ready_reason() == "the node is recovering its log"
     try:
         replica.load(wait_for(pump, Deferred.fromCoroutine(storage.recover())))

@@ -348,10 +348,9 @@ def test_help_of_both_commands(workdir: Path) -> None:
 
 @pytest.mark.integration
 def test_node_starts_logs_json_and_exits_on_sigterm(workdir: Path) -> None:
+    settings = "security: plaintext\nstate_quota_mib: 1"  # The default quota causes a warning on a small host.
     port, http = allocate_ports(2)
-    Path("one.yml").write_text(
-        make_config(0, ports=[(port, http)], extra_config=f"{RELAXED_CONFIG}security: plaintext")
-    )
+    Path("one.yml").write_text(make_config(0, ports=[(port, http)], extra_config=f"{RELAXED_CONFIG}{settings}"))
     command = [*NODE_COMMAND, "--config", "one.yml", "--node-id", "1", "--init", "--json-log"]
     with subprocess.Popen(command, cwd=workdir, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as node:
         assert node.stdout is not None
@@ -374,9 +373,7 @@ def test_node_starts_logs_json_and_exits_on_sigterm(workdir: Path) -> None:
     assert code == 2
     assert "node 1 has already joined a cluster with it. To restart the node, run it without --init" in err
     Path("one.yml").write_text(
-        make_config(0, ports=[(port, http)], extra_config="security: plaintext").replace(
-            "application: bank", "application: kv"
-        )
+        make_config(0, ports=[(port, http)], extra_config=settings).replace("application: bank", "application: kv")
     )
     code, out, _ = run([argument for argument in command if argument != "--init"], workdir)
     assert code == 70

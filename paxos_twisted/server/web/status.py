@@ -20,6 +20,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.state_access import Outlet
 from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.lifecycle import Lifecycle
+from paxos_twisted.server.memory import MemoryCheck
 from paxos_twisted.server.peers.faults import format_rule
 from paxos_twisted.server.readiness import not_ready_reason
 from paxos_twisted.server.replica_service import ReplicaService
@@ -39,6 +40,7 @@ class NodeStatusProvider:
         replica: ReplicaService,
         storage: StorageService,
         events: EventReporter,
+        memory: MemoryCheck,
     ) -> None:
         self._cluster = cluster
         self._clock = clock
@@ -46,6 +48,7 @@ class NodeStatusProvider:
         self._replica = replica
         self._storage = storage
         self._events = events
+        self._memory = memory
         self._started_s = clock.seconds()
 
     def not_ready_reason(self) -> str | None:
@@ -124,6 +127,7 @@ class NodeStatusProvider:
             "supported_application_versions": driver.state.installed_versions.supported,
             "settings": config.shared.join_settings,
             "replicated_settings": SettingsStatus.from_state(driver.state.settings),
+            "memory_warning": self._memory.warning,
             "incarnation": driver.state.incarnation,
             "recovery_id": driver.status.metadata.forced_recovery_id,
             "address": str(config.node(driver.node).address),

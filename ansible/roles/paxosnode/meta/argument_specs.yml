@@ -24,7 +24,9 @@ argument_specs:
         description: How long the reactor may be blocked before systemd restarts the node, as a systemd time span.
       paxosnode_memory_max:
         type: str
-        description: Memory limit (systemd's MemoryMax), such as 1G. The node is killed and restarted if it exceeds the limit.
+        description: >-
+          Memory limit (systemd's MemoryMax), such as 4G. The node is killed and restarted if it exceeds the limit.
+          The playbooks warn if it is too low for the state quota.
       paxosnode_ready_timeout:
         type: int
         description: Time to wait for a node to become ready and catch up, or for a membership change, in seconds.

@@ -1,4 +1,7 @@
 ---
+- name: Check the node's memory
+  ansible.builtin.import_tasks: memory.yml
+
 - name: Read the systemd unit's exposure score
   ansible.builtin.command:
     argv: [systemd-analyze, security, --no-pager, "{{ cluster_unit }}"]
