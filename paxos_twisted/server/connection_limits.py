@@ -47,9 +47,11 @@ class HandshakeCapacity(NamedTuple):
     """The file descriptors that are set aside for unauthenticated connections, by purpose."""
 
     native: int = HANDSHAKES_MAX
+    native_members: int = HANDSHAKES_MAX // 4
     etcd: int = HANDSHAKES_MAX
     http: int = HANDSHAKES_MAX // 4
-    members: int = HANDSHAKES_MAX // 8
+    http_members: int = HANDSHAKES_MAX // 8
+    http_plaintext: int = HANDSHAKES_MAX // 4
     waiting: int = HANDSHAKES_MAX // 2
     """The connections that can wait even if all clients' places are taken."""
     evicted: int = 3 * ACCEPTS_PER_TURN_MAX
@@ -113,7 +115,7 @@ class ConnectionLimiter:
     """
 
     def __init__(self, rejections: RejectionLog, fd_limit: int) -> None:
-        available_fds = max(fd_limit - DESCRIPTORS_RESERVED - OPERATOR_CONNECTIONS_MAX, 24)
+        available_fds = max(fd_limit - DESCRIPTORS_RESERVED - OPERATOR_CONNECTIONS_MAX, 32)
         scale = min(available_fds / 2 / HANDSHAKE_FDS, 1.0)  # At least half of the descriptors remain for clients.
         self.handshake_capacity = HandshakeCapacity(*(max(int(scale * count), 2) for count in HandshakeCapacity()))
         # This pool never evicts, because the handshake scheduler admits fewer connections.

@@ -40,13 +40,22 @@ class ConnectionRegistry:
         self.rejections = RejectionLog(rejection_counts)
         self.limiter = ConnectionLimiter(self.rejections, fd_limit)
         self._handshakes = HandshakeScheduler(clock, turn.has_work, self.limiter.get_waiting_capacity)
-        self._member_lane = self._handshakes.add_lane(self.limiter.handshake_capacity.members)
         self._close_waiters: list[Deferred[None]] = []
 
-    def make_gate(self, side: str, capacity: int) -> Gate:
-        """Create the gate of a port that has room for `capacity` handshakes, and counts rejections under `side`."""
-        lane = self._handshakes.add_lane(capacity)
-        return Gate(self._handshakes, lane, self._member_lane, partial(self.record_rejection, side))
+    def make_gate(self, side: str, capacity: int, *, members: int = 0, plaintext: int = 0) -> Gate:
+        """Create the gate of a port.
+
+        Args:
+            side: The label under which its rejections are counted.
+            capacity: The number of handshakes for which the port has room.
+            members: The room in a separate lane for other nodes, or 0 for no such lane.
+            plaintext: The same for clients without TLS.
+        """
+        scheduler = self._handshakes
+        lane = scheduler.add_lane(capacity)
+        member_lane = scheduler.add_lane(members) if members else lane
+        plaintext_lane = scheduler.add_lane(plaintext) if plaintext else lane
+        return Gate(scheduler, lane, member_lane, plaintext_lane, partial(self.record_rejection, side))
 
     def add(self, connection: Connection) -> None:
         """Register a new connection."""

@@ -71,7 +71,8 @@ class ListenerService(Service):
         self.port: IListeningPort | None = None
         """The listening port, while it is open."""
         self.connections = network.connections
-        self._gate = self.connections.make_gate("client", self.connections.limiter.handshake_capacity.native)
+        capacity = self.connections.limiter.handshake_capacity
+        self._gate = self.connections.make_gate("client", capacity.native, members=capacity.native_members)
         self._node = node
         self._network = network
         self._lifecycle = lifecycle

@@ -158,7 +158,11 @@ def make_node(
         abort_requests = site.abort_requests
         if identity is not None:
             site = OptionalTlsServerFactory(site, identity)
-        site = GateFactory(site, connections.make_gate("http", connections.limiter.handshake_capacity.http))
+        capacity = connections.limiter.handshake_capacity
+        gate = connections.make_gate(
+            "http", capacity.http, members=capacity.http_members, plaintext=capacity.http_plaintext
+        )
+        site = GateFactory(site, gate)
         auxiliaries.append(WebService(network.sockets, http_address, site, abort_requests, lifecycle.fail))
     auxiliaries.append(LagProbe(reactor, monitor.metrics.reactor_lag.observe))
     notifier = SystemdNotifier(environ or {})

@@ -22,10 +22,13 @@ from paxos_twisted.protocol.frames import HEADER_BYTES
 from paxos_twisted.protocol.handshake import PeerHello
 from paxos_twisted.security.identity import MEMBER_SERVER_NAME
 from paxos_twisted.transport.handshake_scheduler import Handshake, HandshakeScheduler, Lane, Step
-from paxos_twisted.transport.tls import HANDSHAKE_RECORD_TYPE, TLS_HANDSHAKE_BYTES_MAX
+from paxos_twisted.transport.tls import HANDSHAKE_RECORD_TYPE
 
 STEP_BYTES: Final = 2048
 """Input that is passed on in one step."""
+
+READ_BYTES: Final = 4096
+"""Size of a read before authentication. A connection buffers at most two, so thousands of them can wait."""
 
 
 class Gate(NamedTuple):
@@ -36,19 +39,27 @@ class Gate(NamedTuple):
     lane: Lane
     """The port's own lane."""
     member_lane: Lane
-    """The lane for other nodes, which all ports share."""
+    """The lane for other nodes. It is the port's own if they have no use for the port."""
+    plaintext_lane: Lane
+    """The lane for clients without TLS. On the HTTP port, it keeps health checks from waiting for TLS handshakes."""
     on_rejection: Callable[[str, str], None]
     """Called with (reason, detail) for each connection that the gate closes. The reason is "full" or "timeout"."""
+
+    def select_lane(self, first_input: bytes | bytearray) -> Lane:
+        """Return the lane for a connection that begins with `first_input`."""
+        if claims_membership(first_input):
+            return self.member_lane
+        return self.lane if first_input.startswith(HANDSHAKE_RECORD_TYPE) else self.plaintext_lane
 
 
 def claims_membership(first_input: bytes | bytearray) -> bool:
     """Return whether the first bytes of a connection say that it comes from another node.
 
     The source address would not tell, because clients often run on the members' hosts. The claim is not verified, and
-    only selects the lane. A false one gains nothing but an equal share among the addresses in that lane.
+    only selects the lane. An attacker who makes it needs dozens of addresses to fill that lane.
     """
     if first_input.startswith(HANDSHAKE_RECORD_TYPE):
-        return MEMBER_SERVER_NAME.encode() in first_input[:STEP_BYTES]
+        return MEMBER_SERVER_NAME.encode() in first_input
     # Without TLS, the first frame holds a MessagePack array, whose first element is the message's tag.
     tag_offset = HEADER_BYTES + 1
     is_frame = first_input.startswith(b"\0") and len(first_input) > tag_offset
@@ -81,6 +92,7 @@ class _GatedProtocol(ProtocolWrapper):
     def set_authenticated(self) -> None:
         """Stop holding back input, because the client has presented valid credentials."""
         self._end_handshake()
+        self.transport.set_read_size(None)
 
     def run_before_authentication(self, step: Step) -> None:
         """Queue work that the wrapped protocol has postponed, so that it is scheduled like the input."""
@@ -112,6 +124,7 @@ class _GatedProtocol(ProtocolWrapper):
         """Start waiting. The inherited method, which connects the layers above, runs with the first step."""
         assert self._handshake is not None
         self.transport = transport
+        transport.set_read_size(READ_BYTES)
         self.factory.registerProtocol(self)
         self._silence_timer = self._scheduler.clock.callLater(HANDSHAKE_TIMEOUT_S, self._on_silence)
         self._scheduler.admit(self._handshake)
@@ -132,9 +145,7 @@ class _GatedProtocol(ProtocolWrapper):
         self._scheduler.run_later(handshake, self._pass_on_input)
         if handshake.started_at is None:
             self._cancel_silence_timer()
-            if claims_membership(self._input):
-                self._scheduler.change_lane(handshake, self._gate.member_lane)
-            self._scheduler.count_waiting_input(handshake, len(data))
+            self._scheduler.change_lane(handshake, self._gate.select_lane(self._input))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._stop()
@@ -153,7 +164,7 @@ class _GatedProtocol(ProtocolWrapper):
         request and then close its side.
         """
         is_tls = self._input.startswith(HANDSHAKE_RECORD_TYPE)
-        return self.wrappedProtocol is None and is_tls and len(self._input) <= TLS_HANDSHAKE_BYTES_MAX
+        return self.wrappedProtocol is None and is_tls and len(self._input) < READ_BYTES
 
     def _pass_on_input(self) -> bool:
         if not self._input:

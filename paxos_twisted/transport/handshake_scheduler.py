@@ -8,8 +8,8 @@ The policy is to decide before doing any work. A new connection *waits*, which c
 handshakes whenever it has nothing else to do, and otherwise for a quarter of its time. It first continues the *active*
 ones, which it has started and never evicts. Then it starts the newest connection of a randomly chosen address. A
 handshake that takes too long is *stalled*, and competes with the waiting connections again. When there is no room, the
-address with the most waiting or stalled connections loses its oldest. Each port has its own `Lane`, and so do the
-cluster's members, so a storm in one lane cannot fill another.
+address with the most waiting or stalled connections loses its oldest. Each port has its own `Lane`, and a further one
+for the cluster's members, so a storm of clients cannot take their places.
 
     accepted → waiting → active → authenticated
                   ↓       ↓  ↑
@@ -21,12 +21,15 @@ before its timeout, and then abandon the handshake that the node had started (Ma
 
 import random
 import time
-from collections import Counter, OrderedDict, deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+
+_log = Logger()
 
 BUSY_SHARE: Final = 0.25
 """The fraction of the reactor's CPU time that handshakes receive while the node has other work."""
@@ -52,18 +55,19 @@ REPLY_TIMEOUT_S: Final = 3.0
 HANDSHAKE_DURATION_S: Final = 10.0
 """Time after which a handshake is stalled, however promptly its client reacts."""
 
-ADDRESS_SHARE_FACTOR: Final = 4
-"""An address may start a handshake while it has fewer active ones than this multiple of the lane's remaining room.
+RESERVED_SHARE: Final = 0.25
+"""The part of a lane that is open only to addresses without an active handshake.
 
-One address thus gets at most four fifths of a lane. When the last place becomes free, only the addresses that have
-almost none may take it (Choudhury and Hahne, "Dynamic Queue Length Thresholds", ToN 1998).
+Without it, one address could take every place with handshakes that it never continues, and renew them as they stall.
 """
 
 FULL_LANE_RETRY_S: Final = 0.05
 """Interval at which a lane without room checks whether a handshake has stalled."""
 
-WAITING_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Maximum input of all waiting connections together."""
+WAITING_WARNING_COUNT: Final = 200
+"""Number of waiting connections at which the node logs a warning, at most once per `WARNING_INTERVAL_S`."""
+
+WARNING_INTERVAL_S: Final = 60.0
 
 Step = Callable[[], bool | None]
 """A function that does a bounded amount of work, and returns True if it must be called again."""
@@ -80,13 +84,15 @@ class Handshake:
     """Closes the connection, after the scheduler has forgotten it."""
     steps: deque[Step] = field(default_factory=deque)
     """The work that is ready to run."""
-    waiting_bytes: int = 0
-    """The input that has arrived while the connection waits."""
     used_s: float = 0.0
     started_at: float | None = None
     replied_at: float | None = None
     """The time of the node's latest output on this connection."""
     has_ended: bool = False
+
+    @property
+    def source(self) -> "Source":
+        return self.lane, self.address
 
     @property
     def is_expensive(self) -> bool:
@@ -99,16 +105,22 @@ class Handshake:
             return True
         if self.steps:  # The client is waiting for the node.
             return False
-        if self.replied_at is None:  # The client has sent only part of its first message, so no work would be lost.
+        if self.replied_at is None:  # The node has not answered anything, so no TLS work would be lost.
             return True
         return now >= min(self.replied_at + REPLY_TIMEOUT_S, self.started_at + HANDSHAKE_DURATION_S)
 
 
-class _ByAddress:
-    """A set of handshakes, grouped by address. Each group is ordered from the oldest addition to the newest."""
+Source = tuple["Lane", str]
+"""The unit of fairness: an address in one lane. A member thus never pays for the clients on its host."""
+
+
+class _BySource:
+    """A set of handshakes, grouped by source. Each group is ordered from the oldest addition to the newest."""
 
     def __init__(self) -> None:
-        self.groups: OrderedDict[str, OrderedDict[Handshake, None]] = OrderedDict()
+        self.groups: dict[Source, OrderedDict[Handshake, None]] = {}
+        # During a flood, every new connection needs a victim. Searching thousands of groups would double its cost.
+        self._sources_by_size: dict[int, OrderedDict[Source, None]] = {}
         self._count = 0
 
     def __len__(self) -> int:
@@ -116,36 +128,46 @@ class _ByAddress:
 
     def add(self, handshake: Handshake, *, as_oldest: bool = False) -> None:
         """Add a handshake, unless it is in the set already."""
-        group = self.groups.setdefault(handshake.address, OrderedDict())
+        group = self.groups.setdefault(handshake.source, OrderedDict())
         if handshake not in group:
             group[handshake] = None
             group.move_to_end(handshake, last=not as_oldest)
-            self._count += 1
+            self._on_resized(handshake.source, len(group) - 1, len(group))
 
     def discard(self, handshake: Handshake) -> None:
-        group = self.groups.get(handshake.address)
+        group = self.groups.get(handshake.source)
         if group is not None and handshake in group:
             del group[handshake]
-            self._count -= 1
-            if not group:
-                del self.groups[handshake.address]
+            self._on_resized(handshake.source, len(group) + 1, len(group))
 
     def pop_round_robin(self) -> Handshake:
-        """Remove and return the oldest handshake of the address whose turn it is."""
-        address, group = next(iter(self.groups.items()))
-        self.groups.move_to_end(address)
+        """Remove and return the oldest handshake of the source whose turn it is."""
+        source = next(iter(self.groups))
+        group = self.groups.pop(source)
+        self.groups[source] = group  # Now it is the last.
         handshake = next(iter(group))
         self.discard(handshake)
         return handshake
 
     def select_victim(self) -> Handshake:
-        """Return the oldest handshake of the address that has the most."""
-        largest_group = max(self.groups.values(), key=len)
-        return next(iter(largest_group))
+        """Return the oldest handshake of the source that has the most."""
+        largest_sources = self._sources_by_size[max(self._sources_by_size)]
+        return next(iter(self.groups[next(iter(largest_sources))]))
+
+    def _on_resized(self, source: Source, old_size: int, new_size: int) -> None:
+        self._count += new_size - old_size
+        if old_size:
+            del self._sources_by_size[old_size][source]
+            if not self._sources_by_size[old_size]:
+                del self._sources_by_size[old_size]
+        if new_size:
+            self._sources_by_size.setdefault(new_size, OrderedDict())[source] = None
+        else:
+            del self.groups[source]
 
 
 class Lane:
-    """The started handshakes of one port, or of the members, and the order in which their work runs.
+    """The started handshakes of one kind of caller at one port, and the order in which their work runs.
 
     Args:
         capacity: The maximum number of active and stalled handshakes, each of which holds the state of TLS.
@@ -155,9 +177,9 @@ class Lane:
     def __init__(self, capacity: int, rng: random.Random) -> None:
         self.capacity = capacity
         self.active: dict[Handshake, None] = {}
-        self.stalled = _ByAddress()
-        self._continuations = _ByAddress()  # The active handshakes that have work.
-        self._candidates = _ByAddress()  # The waiting and stalled ones that have work.
+        self.stalled = _BySource()
+        self._continuations = _BySource()  # The active handshakes that have work.
+        self._candidates = _BySource()  # The waiting and stalled ones that have work.
         self._visits_since_draw = 0
         self._rng = rng
 
@@ -199,21 +221,21 @@ class Lane:
         return self._continuations.pop_round_robin()
 
     def _draw(self, now: float) -> Handshake | None:
-        """Return the newest candidate of a random address that has not used up its share of the lane."""
+        """Return the newest candidate of a random address for which the lane has room."""
         if not self._candidates:
             return None
         for handshake in [handshake for handshake in self.active if handshake.is_stalled(now)]:
             self._mark_stalled(handshake)
-        share = ADDRESS_SHARE_FACTOR * (self.capacity - len(self.active))
-        if not share:
+        free_count = self.capacity - len(self.active)
+        if not free_count:
             return None
-        addresses = list(self._candidates.groups)
-        if len(self.active) >= share:  # Otherwise, no address can have reached its share.
-            counts = Counter(handshake.address for handshake in self.active)
-            addresses = [address for address in addresses if counts[address] < share]
-        if not addresses:
+        sources = list(self._candidates.groups)
+        if free_count <= RESERVED_SHARE * self.capacity:
+            active_sources = {handshake.source for handshake in self.active}
+            sources = [source for source in sources if source not in active_sources]
+        if not sources:
             return None
-        return next(reversed(self._candidates.groups[self._rng.choice(addresses)]))
+        return next(reversed(self._candidates.groups[self._rng.choice(sources)]))
 
     def _mark_stalled(self, handshake: Handshake) -> None:
         self.remove(handshake)
@@ -247,8 +269,8 @@ class HandshakeScheduler:
         self._timer = timer
         self._rng = rng or random.Random()
         self._lanes: deque[Lane] = deque()
-        self._waiting = _ByAddress()
-        self._waiting_bytes = 0
+        self._waiting = _BySource()
+        self._next_warning_at = clock.seconds()
         self._credit_s = SLICE_S
         self._credited_until_s: float | None = None  # A reading of `timer`, which must come from the reactor's thread.
         self._next_run: IDelayedCall | None = None
@@ -264,19 +286,23 @@ class HandshakeScheduler:
     def admit(self, handshake: Handshake) -> None:
         """Let a new connection wait. This may evict others."""
         self._waiting.add(handshake)
-        self._evict_excess_waiting()
-
-    def count_waiting_input(self, handshake: Handshake, size: int) -> None:
-        """Account for input that a waiting connection has buffered. This may evict any of them, including this one."""
-        handshake.waiting_bytes += size
-        self._waiting_bytes += size
-        self._evict_excess_waiting()
+        while len(self._waiting) > self._get_waiting_capacity():
+            self._evict(self._waiting.select_victim())
+        if len(self._waiting) >= WAITING_WARNING_COUNT and self.clock.seconds() >= self._next_warning_at:
+            self._next_warning_at = self.clock.seconds() + WARNING_INTERVAL_S
+            _log.warn(
+                "{count} new connections are waiting for their handshake; {address} has the most",
+                count=len(self._waiting),
+                address=self._waiting.select_victim().address,
+            )
 
     def change_lane(self, handshake: Handshake, lane: Lane) -> None:
         """Move a waiting connection to another lane."""
         assert handshake.started_at is None
         handshake.lane.remove(handshake)
+        self._waiting.discard(handshake)
         handshake.lane = lane
+        self._waiting.add(handshake)
         if handshake.steps:
             lane.enqueue(handshake)
 
@@ -293,24 +319,13 @@ class HandshakeScheduler:
         """Forget a connection that has authenticated or closed. Each of its queued steps is called once, later."""
         handshake.has_ended = True
         handshake.lane.remove(handshake)
-        self._stop_waiting(handshake)
+        self._waiting.discard(handshake)
         while handshake.steps:
             self.clock.callLater(0, handshake.steps.popleft())
-
-    # Eviction
-
-    def _evict_excess_waiting(self) -> None:
-        while len(self._waiting) > self._get_waiting_capacity() or self._waiting_bytes > WAITING_BYTES_MAX:
-            self._evict(self._waiting.select_victim())
 
     def _evict(self, handshake: Handshake) -> None:
         self.end(handshake)
         handshake.evict()
-
-    def _stop_waiting(self, handshake: Handshake) -> None:
-        self._waiting.discard(handshake)
-        self._waiting_bytes -= handshake.waiting_bytes
-        handshake.waiting_bytes = 0
 
     # Running steps
 
@@ -353,7 +368,7 @@ class HandshakeScheduler:
                 continue
             if handshake.started_at is None:
                 handshake.started_at = now
-                self._stop_waiting(handshake)
+                self._waiting.discard(handshake)
             if len(lane.active) + len(lane.stalled) > lane.capacity:
                 self._evict(lane.stalled.select_victim())
             return handshake

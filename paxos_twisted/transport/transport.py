@@ -34,7 +34,7 @@ ENDPOINT_TIMEOUT_S: Final = 30.0
 BACKLOG: Final = 2048
 """Connections that the kernel queues for a port, if `net.core.somaxconn` allows. Further clients try a second later."""
 
-ACCEPTS_PER_SECOND: Final = 2000
+ACCEPTS_PER_SECOND: Final = 1000
 """The rate at which a busy node accepts connections. It empties the backlog well within a peer's handshake timeout."""
 
 ACCEPTS_PER_TURN_MIN: Final = 8

@@ -54,6 +54,7 @@ class WriteThroughProtocol(ProtocolWrapper):
     def makeConnection(self, transport: Any) -> None:
         self._socket = transport.getHandle()
         self._buffer = _BufferMonitor(transport.bufferSize)
+        self._default_read_size = transport.bufferSize
         self._is_writable = True
         transport.registerProducer(self._buffer, True)
         super().makeConnection(transport)
@@ -62,6 +63,10 @@ class WriteThroughProtocol(ProtocolWrapper):
     def unsent_bytes(self) -> int:
         """An upper bound on the size of the transport's write buffer."""
         return self._buffer.size
+
+    def set_read_size(self, size: int | None) -> None:
+        """Limit the bytes that one read delivers, or restore the default."""
+        self.transport.bufferSize = size or self._default_read_size
 
     def write(self, data: bytes) -> None:
         """Send as much data as the socket accepts now, and buffer the rest."""

@@ -21,7 +21,7 @@ from tests.server.etcd.wire import InProcessNode, make_post
 pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
 FD_LIMIT = 1024
-"""A limit with which the node has room for about 100 handshakes per port, and for 336 clients."""
+"""A limit with which the node has room for at most 90 handshakes per port, and for about 340 clients."""
 
 STORM_SIZE = 300
 
@@ -87,7 +87,8 @@ def test_member_overtakes_a_storm_and_no_handshake_is_discarded(node: InProcessN
 
         # The port's lane is now full of handshakes that await their clients, all of which share the member's address.
         latecomer = stack.enter_context(closing(Client(address, operator, request)))
-        returning_member = stack.enter_context(closing(Client(address, member, request)))
+        member_address, member_request = targets["native" if port == "etcd" else port]
+        returning_member = stack.enter_context(closing(Client(member_address, member, member_request)))
         node.run_until(returning_member.is_served)
         assert not latecomer.is_served()
 

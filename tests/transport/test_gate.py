@@ -17,7 +17,7 @@ from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PeerHello
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import Identity
-from paxos_twisted.transport.gate import Gate, GateFactory, claims_membership
+from paxos_twisted.transport.gate import READ_BYTES, Gate, GateFactory, claims_membership
 from paxos_twisted.transport.handshake_scheduler import HandshakeScheduler
 from paxos_twisted.transport.tls import TlsClientFactory, TlsServerFactory
 from tests.transport.test_tls import SECRET, Loopback, MemoryTransport, RecordingProtocol, make_protocol
@@ -34,9 +34,8 @@ class Port:
         self.rejections: list[str] = []
         self.started: list[RecordingProtocol] = []
         scheduler = HandshakeScheduler(self.clock, lambda: False, lambda: 2, timer=lambda: 0.0)
-        self.gate = Gate(
-            scheduler, scheduler.add_lane(2), scheduler.add_lane(2), lambda reason, _: self.rejections.append(reason)
-        )
+        lane, member_lane, plaintext_lane = (scheduler.add_lane(4) for _ in range(3))
+        self.gate = Gate(scheduler, lane, member_lane, plaintext_lane, lambda reason, _: self.rejections.append(reason))
         self.factory = GateFactory(factory or Factory.forProtocol(self._start), self.gate)
 
     def _start(self) -> RecordingProtocol:
@@ -75,6 +74,26 @@ def test_client_that_gives_up_while_waiting_costs_nothing(port: Port) -> None:
     assert port.started == []
 
 
+def test_input_is_buffered_in_small_amounts_until_authentication(port: Port) -> None:
+    connection, transport = port.accept(CLIENT_HELLO)
+    connection.dataReceived(bytes(READ_BYTES))
+    assert (transport.read_size, transport.is_paused) == (READ_BYTES, True)
+    port.clock.advance(0)
+    connection.set_authenticated()
+    assert (transport.read_size, transport.is_paused) == (None, False)
+
+
+def test_health_check_does_not_wait_for_tls_handshakes_from_its_address(port: Port) -> None:
+    for _ in range(4):
+        connection, _ = port.accept(CLIENT_HELLO)
+        port.clock.advance(0)
+        connection.write(b"reply")
+    assert len(port.started) == 3
+    port.accept(b"GET /livez")
+    port.clock.advance(0)
+    assert port.started[-1].received == b"GET /livez"
+
+
 def test_request_is_processed_before_a_half_close_is_seen(port: Port) -> None:
     _, transport = port.accept(b"GET /livez")
     assert transport.is_paused
@@ -93,7 +112,7 @@ def test_output_makes_a_handshake_safe_from_eviction(port: Port) -> None:
     answered, unanswered = port.accept(CLIENT_HELLO), port.accept(CLIENT_HELLO)
     port.clock.advance(0)
     answered[0].write(b"reply")
-    for _ in range(3):
+    for _ in range(5):
         port.accept(CLIENT_HELLO)
         port.clock.advance(0)
     assert (answered[1].is_closing, unanswered[1].is_closing) == (False, True)

@@ -15,7 +15,6 @@ from paxos_twisted.transport.handshake_scheduler import (
     HANDSHAKE_DURATION_S,
     REPLY_TIMEOUT_S,
     SLICE_S,
-    WAITING_BYTES_MAX,
     Handshake,
     HandshakeScheduler,
     Lane,
@@ -275,9 +274,26 @@ def test_largest_address_loses_its_oldest_waiting_connection(node: Node) -> None
     assert [handshake for handshake in handshakes if handshake.has_ended] == handshakes[1:3]
 
 
-def test_input_of_waiting_connections_is_limited(node: Node) -> None:
-    handshakes = [Handshake(ATTACKER, node.port, lambda: None) for _ in range(5)]
-    for handshake in handshakes:
-        node.scheduler.admit(handshake)
-        node.scheduler.count_waiting_input(handshake, WAITING_BYTES_MAX // 3)
-    assert [handshake.has_ended for handshake in handshakes] == [True, True, False, False, False]
+def test_client_on_a_members_host_does_not_evict_that_member(node: Node) -> None:
+    for number in range(WAITING_CAPACITY):
+        node.scheduler.admit(Handshake(f"10.0.0.{number}", node.port, lambda: None))
+    member = Handshake(OTHER, node.port, lambda: None)
+    node.scheduler.admit(member)
+    node.scheduler.change_lane(member, node.members)
+    node.scheduler.admit(Handshake(OTHER, node.port, lambda: None))
+    assert not member.has_ended
+
+
+def test_a_few_addresses_cannot_fill_a_lane_one_after_another(node: Node) -> None:
+    for number in range(CAPACITY // 4 - 1):
+        node.flood(CAPACITY, f"10.0.0.{number}", round_trip_s=3600, retries=False)
+        node.run(0.1)
+    assert node.serve([node.connect(Client(OTHER, retries=False))], 0.1)
+
+
+def test_many_waiting_connections_are_logged_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.transport.handshake_scheduler.WAITING_WARNING_COUNT", 10)
+    with capturedLogs() as events:
+        node.connect(Client(OTHER))
+        node.flood(WAITING_CAPACITY)
+    assert [(event["count"], event["address"]) for event in events] == [(10, ATTACKER)]

@@ -83,6 +83,9 @@ class MemoryTransport:
     def set_authenticated(self) -> None:
         pass
 
+    def set_read_size(self, size: int | None) -> None:
+        self.read_size = size
+
     def pauseProducing(self) -> None:
         self.is_paused = True
 
