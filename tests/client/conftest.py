@@ -1,10 +1,12 @@
 """Shared fixtures for the client tests."""
 
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
 from tests.client.harness import ClientHarness
+from tests.client.scripted_cluster import Behavior, MakeCluster, ScriptedCluster
 
 
 @pytest.fixture
@@ -13,3 +15,16 @@ def harness() -> Iterator[ClientHarness]:
     harness = ClientHarness()
     yield harness
     harness.end()
+
+
+@pytest.fixture
+def make_cluster() -> Iterator[MakeCluster]:
+    clusters: list[ScriptedCluster] = []
+
+    def make(*behaviors: Behavior, **options: Any) -> ScriptedCluster:
+        clusters.append(ScriptedCluster(*behaviors, **options))
+        return clusters[-1]
+
+    yield make
+    for cluster in clusters:
+        cluster.harness.end()
