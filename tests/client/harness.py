@@ -15,7 +15,16 @@ from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankRes
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.protocol.client import EnableForwarding, NoLeader, OpReply, ReadRequestBatch, Redirect, RequestBatch
+from paxos_twisted.protocol.client import (
+    EnableForwarding,
+    NoLeader,
+    OpReply,
+    ReadRequestBatch,
+    Redirect,
+    RequestBatch,
+    Unsubscribe,
+    Watch,
+)
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome
@@ -27,7 +36,13 @@ from paxos_twisted_client.core.timeouts import Timeouts
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(
-    Command[Bank.op_type] | RequestBatch[Bank.op_type] | ReadRequestBatch[Bank.op_type] | ClientHello | EnableForwarding
+    Command[Bank.op_type]
+    | RequestBatch[Bank.op_type]
+    | ReadRequestBatch[Bank.op_type]
+    | ClientHello
+    | EnableForwarding
+    | Watch
+    | Unsubscribe
 ).decode
 
 OP = BankOp(DEPOSIT, 17, 100)
@@ -204,6 +219,7 @@ class ClientHarness:
         self,
         nodes: int = 3,
         *,
+        application: str = "bank",
         is_encrypted: bool = False,
         configured: int | None = None,
         forward: bool = False,
@@ -213,11 +229,11 @@ class ClientHarness:
         self.clock = Clock()
         self.nodes = [FakeNode(self, index) for index in range(nodes)]
         self.unknown_addresses: list[Address] = []
-        self.pool = Pool(
+        self.make_pool = lambda: Pool(
             [node.address for node in self.nodes[:configured]],
             view=ClusterView(forwarding=ForwardingState(is_forced=forward)),
             cluster="demo",
-            application="bank",
+            application=application,
             timeouts=Timeouts(**timeouts),
             max_staleness_ms=max_staleness_ms,
             identity=cast(Any, SimpleNamespace(token="", explain_rejection=lambda reason: reason))
@@ -227,6 +243,7 @@ class ClientHarness:
                 self.clock, rng=Random(1), now_ns=lambda: round(self.clock.seconds() * 1e9), endpoint=self._get_endpoint
             ),
         )
+        self.pool = self.make_pool()
 
     def _get_endpoint(self, address: Address) -> Any:
         for node in self.nodes:

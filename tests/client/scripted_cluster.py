@@ -14,7 +14,7 @@ READ = BankOp(BALANCE, 17, 0)
 
 Call = Command[Any] | ReadRequest[Any]
 Behavior = Callable[[FakeNode, Call], Any]
-"""A function that returns a node's reply to a request."""
+"""A function that returns a node's reply to a request, or None if it sends none."""
 
 
 def serve(node: FakeNode, call: Call) -> OpReply[BankResult]:
@@ -59,7 +59,8 @@ class ScriptedCluster:
                     calls = [message for message in node.read_messages() if isinstance(message, Command | ReadRequest)]
                     received.extend(calls)
                     for call in calls:
-                        node.send(behavior(node, call))
+                        if (reply := behavior(node, call)) is not None:
+                            node.send(reply)
 
 
 MakeCluster = Callable[..., ScriptedCluster]

@@ -17,6 +17,9 @@ successor on a standby connection, and otherwise after the read timeout. An anno
 
 A node that keeps rejecting requests does not redirect either. The pool then runs a round without it; see
 `RejectionTimer`.
+
+While no node accepts requests, each round sends only one of those that are waiting; see `RetryGate`. Likewise, it moves
+only one subscription from node to node.
 """
 
 from collections import deque
@@ -52,8 +55,9 @@ from paxos_twisted_client.core.incarnation import RECOVERED, IncarnationTracker,
 from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
 from paxos_twisted_client.core.leader_discovery import LeaderFinder
 from paxos_twisted_client.core.rejections import RejectionTimer
+from paxos_twisted_client.core.retry_gate import RetryGate
 from paxos_twisted_client.core.route import Route
-from paxos_twisted_client.core.session import Session
+from paxos_twisted_client.core.session import Request, Session
 from paxos_twisted_client.core.subscription import RangeWatch, Subscriber, Subscription
 from paxos_twisted_client.core.timeouts import AdaptiveTimeouts, Timeouts
 from paxos_twisted_client.limits import (
@@ -67,6 +71,9 @@ from paxos_twisted_client.limits import (
 
 STANDBY_CLIENT_ID: Final = ClientId(0)
 """The client ID in the handshake of a standby connection, which belongs to no session."""
+
+FREE_DEPARTURES: Final = 2
+"""The number of times in a row that all subscriptions follow the pool away from a node that is not the leader."""
 
 
 class ReconnectEvent(NamedTuple):
@@ -150,7 +157,10 @@ class Pool:
         """The active subscriptions, by ID."""
         self._subscription_ids = count()  # They are not reused, because events may still be in transit.
         rejection_timer = RejectionTimer(self.timeouts, io.rng)
-        self._route = Route(self.discover_leader, self.explain_delay, rejection_timer)
+        self._retry_gate = RetryGate[Request](io.now_ns, int(self.timeouts.read_s * NS_PER_S))
+        self._route = Route(self.discover_leader, self.explain_delay, rejection_timer, self._retry_gate)
+        self._departures = 0  # The number of times that the pool has left a non-leader since a node last served it.
+        self._settle_timer: Timer | None = None
         self.is_confirmed = False  # The current node has returned a result.
         self.reconnects = dict.fromkeys(ReconnectCause, 0)  # Counts by cause.
         self.reconnect_events: deque[ReconnectEvent] = deque(maxlen=RECONNECT_EVENTS_MAX)
@@ -312,6 +322,7 @@ class Pool:
                 self._drop(connection)
         if previous:
             # Callbacks may send requests, so they run only after every session has been restarted.
+            self._retry_gate.open()
             sessions = list(self.sessions.values())
             aborted = [session.restart(keep_unsent=not self.incarnations.has_results) for session in sessions]
             self.sessions = {session.client: session for session in sessions}
@@ -347,10 +358,10 @@ class Pool:
     def close(self, on_closed: Callable[[], object] = lambda: None) -> None:
         """Fail all requests and subscriptions, close all connections, and call `on_closed` once they are closed."""
         self.is_closed = True
-        for call in self._backoff_timer, self._standby_timer, self._probe_timer:
+        for call in self._backoff_timer, self._standby_timer, self._probe_timer, self._settle_timer:
             if call is not None:
                 call.cancel()
-        self._backoff_timer = self._standby_timer = self._probe_timer = None
+        self._backoff_timer = self._standby_timer = self._probe_timer = self._settle_timer = None
         for subscription in list(self.subscriptions.values()):
             subscription.fail("closed", "the client was closed")
         for session in list(self.sessions.values()):
@@ -401,6 +412,7 @@ class Pool:
         if self.on_served is not None:
             self.on_served()
         self._finder.confirm_leader(connection.address)
+        self._gather_subscriptions()
         view, now_ns = self._view, self.now_ns()
         view.addresses, view.leader, view.handshake_s = (
             self._finder.addresses,
@@ -450,6 +462,8 @@ class Pool:
         self._record_step(DiscoveryAction.WELCOME, connection.address)
         self._rejections.clear()
         self._route.current = connection
+        if isinstance(leader_hint, Redirect):
+            self._retry_gate.on_announcement(leader_hint)
         if connection.user_id != self.user_id:
             self.user_id = connection.user_id
             for client, session in list(self.sessions.items()):
@@ -474,23 +488,33 @@ class Pool:
         self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
     ) -> None:
         """Handle a reply without a result, or an unsolicited notice (seq 0) that the node is not the leader."""
-        if reply.seq == 0 and isinstance(reply, Redirect) and connection.uses_forwarding:
-            self._record_redirect(reply)
-            self._schedule_probe()
-            return
-        if reply.seq == 0 and isinstance(reply, Redirect):
-            is_current = connection is self.current
-            self._prefer_announced_leader(reply)
-            if not is_current:
-                self._leave_deposed_leader(reply)
+        if reply.seq != 0:
+            self._on_request_reply(connection, reply)
+        elif isinstance(reply, Redirect | NoLeader):
+            self._on_notice(connection, reply)
+        self._retry_gate.send_released()
+
+    def _on_notice(self, connection: NodeConnection, notice: Redirect | NoLeader) -> None:
+        if isinstance(notice, Redirect):
+            self._retry_gate.on_announcement(notice)
+            if connection.uses_forwarding:
+                self._record_redirect(notice)
+                self._schedule_probe()
                 return
-        if reply.seq == 0:
-            # Requests in flight get their own redirects, except for stale reads, which any node answers.
-            is_idle = _get_oldest_pending_ns(self.sessions, connection) is None
-            is_starved = isinstance(reply, NoLeader) and RangeWatch in map(type, self.subscriptions.values())
-            if isinstance(reply, Redirect | NoLeader) and (is_idle if self.max_staleness_ms is None else is_starved):
-                self._on_not_leader(connection, reply)
-            return
+            is_current = connection is self.current
+            self._prefer_announced_leader(notice)
+            if not is_current:
+                self._leave_deposed_leader(notice)
+                return
+        # Requests in flight get their own redirects, except for stale reads, which any node answers.
+        is_idle = _get_oldest_pending_ns(self.sessions, connection) is None
+        is_starved = isinstance(notice, NoLeader) and RangeWatch in map(type, self.subscriptions.values())
+        if is_idle if self.max_staleness_ms is None else is_starved:
+            self._on_not_leader(connection, notice)
+
+    def _on_request_reply(
+        self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
+    ) -> None:
         session = self.sessions.get(reply.client)
         if session is None:
             return
@@ -522,6 +546,9 @@ class Pool:
             self.incarnations.has_results = True
             if self.on_served is not None and connection is self.current:
                 self.on_served()
+            if self._departures > FREE_DEPARTURES and self._settle_timer is None and connection is self.current:
+                # A node without a leader also acknowledges a watch, but sends a notice right after that.
+                self._settle_timer = self._io.call_later(0, self._settle_subscriptions, self._departures)
             subscription.handle_events(events, connection.incarnation)
 
     def on_members(self, connection: NodeConnection, members: MembershipUpdate) -> None:
@@ -635,6 +662,7 @@ class Pool:
         address = connection.address
         self._route.current = None
         self._clear_confirmation()
+        self._departures += 1
         self._finder.tried.add(address)
         self._finder.leader_hint = None
         if connection.unserved_since_ns is None and not isinstance(reply, Redirect):
@@ -673,6 +701,7 @@ class Pool:
         may_be_balancer = address not in self._member_addresses
         if has_left and may_be_balancer and _get_oldest_pending_ns(self.sessions, connection) is None:
             self._drop(connection)
+            self._send_pending()  # It may have carried subscriptions.
 
     def _adopt_first_incarnation(self, connection: NodeConnection) -> None:
         """Accept the incarnation of a working node that had no leader during the handshake, if none is known yet."""
@@ -850,6 +879,22 @@ class Pool:
         for session in list(self.sessions.values()):
             if session.outstanding:
                 session.send_pending()
+        # During an outage, the pool changes nodes in every round. The first subscription follows it as a probe. The
+        # others stay on their connections, where they also receive events once that node has a leader again.
+        for index, subscription in enumerate(list(self.subscriptions.values())):
+            if index == 0 or subscription.connection is None or self._departures <= FREE_DEPARTURES:
+                subscription.resubscribe()
+
+    def _settle_subscriptions(self, departures: int) -> None:
+        """Move all subscriptions to the node that has accepted one, unless a request is about to test that node."""
+        self._settle_timer = None
+        current = self.current
+        has_stayed = departures == self._departures
+        if current is not None and has_stayed and _get_oldest_pending_ns(self.sessions, current) is None:
+            self._gather_subscriptions()
+
+    def _gather_subscriptions(self) -> None:
+        self._departures = 0
         for subscription in list(self.subscriptions.values()):
             subscription.resubscribe()
 

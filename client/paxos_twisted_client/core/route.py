@@ -2,9 +2,11 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from paxos_twisted_client.core.connection import NodeConnection
 from paxos_twisted_client.core.rejections import RejectionTimer
+from paxos_twisted_client.core.retry_gate import RetryGate
 
 
 @dataclass(slots=True)
@@ -17,5 +19,7 @@ class Route:
     """Describes the connection errors since a time in nanoseconds."""
     rejection_timer: RejectionTimer
     """Determines when to leave a node that rejects requests. Sessions report their results to it."""
+    retry_gate: RetryGate[Any]
+    """Holds back the requests that keep failing in the same way, while one of them retries."""
     current: NodeConnection | None = None
     """The open connection to the presumed leader."""

@@ -171,6 +171,9 @@ class Subscription:
         self._probe_timer = None
         if self.connection is None:
             return
+        if self._route.current not in (None, self.connection):  # The pool left it behind while looking for a leader.
+            self.resubscribe()
+            return
         # Resend even if a request is pending, since it or its reply may have been lost. The read timeout keeps running.
         pending_ns, self._requested_ns = self._requested_ns, None
         self._send_subscribe()

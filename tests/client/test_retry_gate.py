@@ -1,0 +1,269 @@
+"""Tests that count the requests that a client sends while nodes turn them away, in virtual time."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from paxos_twisted.apps.bank.state_machine import WITHDRAW, BankOp
+from paxos_twisted.common.types import ClientId
+from paxos_twisted.protocol.client import Changes, NoLeader, OutcomeUnknown, Watch
+from paxos_twisted_client.core.retry_gate import GRACE_RETRIES_MAX
+from paxos_twisted_client.core.session import Request
+from paxos_twisted_client.core.subscription import Subscriber
+from tests.client.harness import OP, ClientHarness, FakeNode
+from tests.client.scripted_cluster import (
+    READ,
+    Behavior,
+    Call,
+    MakeCluster,
+    ScriptedCluster,
+    reject,
+    serve,
+    serve_only_reads,
+)
+
+WITHDRAWAL = BankOp(WITHDRAW, 17, 1)
+
+
+def report_no_leader(node: FakeNode, call: Call) -> NoLeader:
+    return NoLeader(call.client, call.seq, 10, "no leader")
+
+
+def abandon(node: FakeNode, call: Call) -> OutcomeUnknown:
+    return OutcomeUnknown(call.client, call.seq, "no longer leads")
+
+
+def redirect_to_previous(node: FakeNode, call: Call) -> Any:
+    return node.make_redirect(node.harness.nodes[node.node - 2], call.client, call.seq)
+
+
+def hang_up(node: FakeNode, call: Call) -> None:
+    if node.is_connected:
+        node.close()
+
+
+def ignore(node: FakeNode, call: Call) -> None:
+    pass
+
+
+OUTAGES = {
+    "no leader": [report_no_leader] * 2,
+    "unknown outcome": [abandon] * 2,
+    "redirect loop": [redirect_to_previous] * 2,
+    "disk full": [reject("disk-full")] * 2,
+    "overloaded": [reject("overloaded")] * 2,
+    "lost connections": [hang_up] * 2,
+    "different answers": [reject("disk-full"), report_no_leader],
+}
+
+
+def count_attempts(cluster: ScriptedCluster) -> int:
+    return sum(map(len, cluster.received))
+
+
+def hold(cluster: ScriptedCluster, *ops: BankOp) -> list[Request]:
+    """Submit requests to a failing cluster, and run until all but the first are held."""
+    requests = [cluster.submit(op) for op in ops]
+    cluster.run(0.9)
+    return requests
+
+
+def list_outcomes(requests: list[Request]) -> list[str | None]:
+    return [request.outcome for request in requests]
+
+
+# Load
+
+
+@pytest.mark.parametrize("outage", OUTAGES)
+def test_outage_does_not_multiply_a_steady_load(make_cluster: MakeCluster, outage: str) -> None:
+    cluster = make_cluster(*OUTAGES[outage])
+    requests = []
+    for _ in range(40):
+        requests += [cluster.submit() for _ in range(3)]
+        cluster.run(0.1)
+    assert count_attempts(cluster) < 7 * len(requests)
+    cluster.behaviors[:] = serve, serve
+    cluster.run(0.3)
+    assert set(list_outcomes(requests)) == {"ok"}
+
+
+def test_sessions_of_one_pool_share_a_probe(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(report_no_leader)
+    requests = [cluster.harness.pool.open_session().submit(OP, lambda request: None) for _ in range(50)]
+    cluster.run(1)
+    cluster.received[0].clear()
+    cluster.run(2)
+    assert {call.client for call in cluster.received[0]} == {requests[0].client}
+    cluster.behaviors[0] = serve
+    cluster.run(0.3)
+    assert set(list_outcomes(requests)) == {"ok"}
+
+
+def test_large_backlog_ends_the_grace_period_early(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(report_no_leader)
+    hold(cluster, *[OP] * 500)
+    assert count_attempts(cluster) < 2 * 500 + GRACE_RETRIES_MAX + 20
+
+
+def test_served_reads_do_not_release_rejected_writes(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(serve_only_reads)
+    writes = hold(cluster, *[OP] * 10)
+    attempts = writes[-1].attempts
+    for _ in range(20):
+        read = cluster.submit(READ)
+        cluster.run(0.05)
+        assert read.outcome == "ok"
+    assert writes[-1].attempts <= attempts + 1
+
+
+# Failover
+
+
+def test_short_election_holds_no_request(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(report_no_leader, report_no_leader)
+    for _ in range(2):  # Each outage has its own grace period.
+        cluster.behaviors[:] = report_no_leader, report_no_leader
+        requests = [cluster.submit() for _ in range(20)]
+        cluster.run(0.25)
+        cluster.behaviors[:] = ignore, ignore
+        cluster.run(0.25)
+        assert all(request.connection for request in requests)
+        for request in requests:
+            cluster.session.cancel(request)
+        cluster.run(3)
+
+
+@pytest.mark.parametrize("is_announced", [False, True], ids=["redirect", "announcement"])
+def test_news_of_a_leader_releases_requests_before_the_probe_commits(
+    make_cluster: MakeCluster, is_announced: bool
+) -> None:
+    cluster = make_cluster(report_no_leader, report_no_leader)
+    requests = hold(cluster, *[OP] * 5)
+    leader, follower = cluster.nodes
+    cluster.behaviors[1] = redirect_to_previous
+    if is_announced:
+        follower.send(follower.make_redirect(leader))
+    else:
+        cluster.run(0.25)
+    cluster.behaviors[0] = ignore
+    cluster.run(0.25)
+    assert {request.connection and request.connection.address for request in requests} == {leader.address}
+
+
+def test_held_commands_are_resent_unchanged_and_in_order(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(report_no_leader)
+    hold(cluster, *[OP] * 5)
+    cluster.run(3)
+    cluster.behaviors[0] = serve
+    cluster.run(0.3)
+    assert cluster.received[0][-5:] == cluster.received[0][:5]
+
+
+# Probes that do not succeed
+
+
+def test_read_that_was_held_without_a_leader_passes_a_rejected_write(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(report_no_leader)
+    requests = hold(cluster, OP, OP, READ)
+    cluster.behaviors[0] = serve_only_reads
+    cluster.run(0.3)
+    assert list_outcomes(requests) == [None, None, "ok"]
+
+
+@pytest.mark.parametrize("treat_probe", [reject("disk-full"), ignore], ids=["rejected", "unanswered"])
+def test_stuck_probe_does_not_block_other_requests(make_cluster: MakeCluster, treat_probe: Behavior) -> None:
+    cluster = make_cluster(reject("disk-full") if treat_probe is not ignore else report_no_leader)
+    requests = hold(cluster, OP, WITHDRAWAL)
+    cluster.behaviors[0] = lambda node, call: treat_probe(node, call) if call.op == OP else serve(node, call)
+    for _ in range(6):
+        cluster.submit(READ)  # The connection never falls silent.
+        cluster.run(0.4)
+    assert list_outcomes(requests) == [None, "ok"]
+
+
+@pytest.mark.parametrize(
+    "end_probe",
+    [
+        pytest.param(lambda cluster, probe: cluster.session.cancel(probe), id="canceled"),
+        pytest.param(lambda cluster, probe: cluster.session.close(), id="session closed"),
+        pytest.param(lambda cluster, probe: cluster.run(1), id="timed out"),
+    ],
+)
+def test_another_request_takes_over_as_the_probe(
+    make_cluster: MakeCluster, end_probe: Callable[[ScriptedCluster, Request], None]
+) -> None:
+    cluster = make_cluster(report_no_leader)
+    probe = cluster.submit(timeout_s=1.5)
+    session = cluster.harness.pool.open_session()
+    requests = [session.submit(OP, lambda request: None) for _ in range(3)]
+    cluster.run(0.9)
+    attempts = requests[-1].attempts
+    end_probe(cluster, probe)
+    cluster.run(0.5)
+    assert probe.outcome is not None
+    assert requests[-1].attempts == attempts
+    cluster.behaviors[0] = serve
+    cluster.run(0.3)
+    assert list_outcomes(requests) == ["ok"] * 3
+
+
+def test_probe_is_sent_although_the_oldest_requests_keep_timing_out(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(reject("overloaded"), read_s=5)
+    requests = [cluster.submit(timeout_s=1 + index / 50) for index in range(100)]
+    cluster.run(1.5)
+    cluster.behaviors[0] = serve
+    cluster.run(0.25)
+    assert requests[-1].outcome == "ok"
+
+
+def test_held_requests_fail_definitely_when_they_are_canceled_in_turn(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(reject("disk-full"))
+    requests = hold(cluster, *[OP] * 5)
+    for request in requests:
+        cluster.session.cancel(request)
+    assert list_outcomes(requests[1:]) == ["failed"] * 4
+
+
+def test_held_requests_continue_in_a_restored_cluster(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(reject("disk-full"))
+    (node,) = cluster.nodes
+    node.incarnation = "1"
+    requests = hold(cluster, *[OP] * 5)
+    node.incarnation = "2"
+    node.close()
+    cluster.behaviors[0] = serve
+    cluster.received[0].clear()
+    cluster.run(0.3)
+    assert list_outcomes(requests) == ["ok"] * 5
+    assert [call.seq for call in cluster.received[0]] == [1, 2, 3, 4, 5]
+
+
+# Watches
+
+
+def test_only_one_watch_follows_the_search_for_a_leader() -> None:
+    harness = ClientHarness(2, application="etcd")
+    leaderless = set(harness.nodes)
+    received: list[Watch] = []
+
+    def run(seconds: float) -> None:
+        for _ in range(round(seconds / 0.01)):
+            harness.clock.advance(0.01)
+            for node in harness.dialed_nodes:
+                node.welcome()
+            for node in [node for node in harness.nodes if node.is_connected]:
+                watches = [message for message in node.read_messages() if isinstance(message, Watch)]
+                received.extend(watches)
+                notices = [NoLeader(ClientId(0), 0, 10, "no leader")] if watches and node in leaderless else []
+                node.send(*(Changes(watch.id, watch.cursor) for watch in watches), *notices)
+
+    watches = [harness.pool.watch(b"key", b"", (1, 0), Subscriber(lambda cursor, events: None)) for _ in range(50)]
+    run(1.5)
+    assert len(received) < 6 * len(watches)
+    (recovered,) = (node for node in harness.nodes if node.address != watches[-1].connection.address)
+    leaderless.remove(recovered)
+    run(0.3)
+    assert {watch.connection.address for watch in watches} == {recovered.address}
+    harness.end()
