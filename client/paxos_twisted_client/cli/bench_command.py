@@ -5,7 +5,7 @@ import os
 import secrets
 import signal
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,7 +16,7 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from twisted.internet import task
-from twisted.internet.defer import DeferredList
+from twisted.internet.defer import Deferred, DeferredList, gatherResults
 
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.common.address import Address
@@ -28,6 +28,7 @@ from paxos_twisted_client.cli.cli_options import ClientSettings
 from paxos_twisted_client.cli.pools import make_pool_factory
 from paxos_twisted_client.cli.reactor import run_reactor
 from paxos_twisted_client.cli.report import get_bench_exit_code, print_json, print_tables
+from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.history import HistoryWriter
 from paxos_twisted_client.latency_probe import sort_by_latency
 from paxos_twisted_client.node_selection import (
@@ -41,7 +42,9 @@ if TYPE_CHECKING:
 
 PROGRESS_PERIOD_S: Final = 0.1
 BENCH_CONNECT_TIMEOUT_S: Final = 2.0
-"""Maximum time that the benchmark waits for connections before it starts anyway."""
+"""Time without a new connection after which the benchmark starts anyway."""
+BENCH_CONNECTS_MAX: Final = 64
+"""Maximum number of pools that connect at the same time before the benchmark starts."""
 
 
 def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
@@ -95,8 +98,7 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         if exporter is not None:
             await exporter.wait_for_scrape()
         # Connect first, so that no round-trip time includes a dial. If the cluster is down, the requests fail.
-        connected = DeferredList([connect_pool(pool) for pool in pools], consumeErrors=True)
-        await connected.addTimeout(BENCH_CONNECT_TIMEOUT_S, reactor)
+        await connect_pools(reactor, pools, is_interrupted=lambda: bool(interrupted))
         if not interrupted:
             tune_garbage_collection()  # Default collection settings would dominate the cost of a request.
             bench.start()
@@ -122,6 +124,33 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         return EXIT_INTERRUPTED if interrupted else get_bench_exit_code(bench)
 
     run_reactor(run)
+
+
+async def connect_pools(reactor: Any, pools: Sequence[Pool], *, is_interrupted: Callable[[], bool]) -> None:
+    """Connect pools a few at a time, until all are connected or none has connected for `BENCH_CONNECT_TIMEOUT_S`.
+
+    All pools share one reactor. With thousands of TLS handshakes at once, each turn of it would take seconds, and the
+    nodes would close the handshakes as stalled.
+    """
+    remaining = iter(pools)
+    progress_s = reactor.seconds()
+
+    async def connect_in_turn() -> None:
+        nonlocal progress_s
+        for pool in remaining:
+            connected = connect_pool(pool)
+            while not connected.called:
+                wait_s = progress_s + BENCH_CONNECT_TIMEOUT_S - reactor.seconds()
+                if wait_s <= 0 or is_interrupted():
+                    return
+                pause = task.deferLater(reactor, wait_s)
+                await DeferredList([connected, pause], fireOnOneCallback=True, consumeErrors=True)
+                pause.cancel()
+            if is_interrupted():
+                return
+            progress_s = reactor.seconds()
+
+    await gatherResults([Deferred.fromCoroutine(connect_in_turn()) for _ in range(BENCH_CONNECTS_MAX)])
 
 
 def _make_address_resolver(
