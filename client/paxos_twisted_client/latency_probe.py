@@ -45,6 +45,10 @@ class LatencyProbe:
         """Stop probing after the first failure."""
         self.done.callback(None)
 
+    def on_slow_handshake(self, connection: NodeConnection, text: str, waited_s: float) -> bool:
+        """Give up, because a node that is this slow is not the nearest."""
+        return False
+
     def confirm_leader(self, connection: NodeConnection) -> None:
         pass
 

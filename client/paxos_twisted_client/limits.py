@@ -16,6 +16,15 @@ STANDBY_CONNECTIONS_MAX: Final = 2
 STANDBY_DIAL_DELAY_S: Final = 0.1
 """Delay between the first result and dialing standby connections. One-shot programs exit before it elapses."""
 
+STANDBY_DELAY_FACTOR: Final = 10
+"""The longest delay before dialing standby connections after a slow handshake, as a multiple of its duration."""
+
+HANDSHAKE_WAIT_S: Final = 15.0
+"""Time for which a handshake continues in the background, because an overloaded node may have queued it."""
+
+SHED_BACKOFF_MAX_S: Final = 5.0
+"""Maximum delay before redialing a node that keeps closing handshakes, unless the request timeout is short."""
+
 STANDBY_BACKOFF_RANGE_S: Final = (0.1, 30.0)
 """The minimum and maximum delay before redialing a standby connection.
 

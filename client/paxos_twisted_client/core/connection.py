@@ -1,5 +1,7 @@
 """A connection to one node, with handshake, framing and separate dial, read and write timeouts."""
 
+import errno
+import os
 from collections.abc import Callable, Container, Iterable, Mapping
 from math import inf
 from typing import Any, Final, Protocol
@@ -42,6 +44,7 @@ from paxos_twisted.protocol.handshake import (
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
 from paxos_twisted_client.core.timeouts import AdaptiveTimeouts
+from paxos_twisted_client.limits import HANDSHAKE_WAIT_S
 
 TIMEOUT_CAUSES: Final = frozenset(
     {ReconnectCause.TIMEOUT_DIAL, ReconnectCause.TIMEOUT_READ, ReconnectCause.TIMEOUT_WRITE}
@@ -58,6 +61,9 @@ HANDSHAKE_ROUND_TRIPS: Final = 4
 
 TIMEOUT_SLICES: Final = 4
 """The number of slices in a timeout. A stall in this process consumes only one slice of the dial timeout."""
+
+_RESET_ERROR: Final = os.strerror(errno.ECONNRESET).lower()
+"""A transport's error if the node accepts and resets a connection before this process sees that it was established."""
 
 
 class ResultReceiver(Protocol):
@@ -87,6 +93,14 @@ class ConnectionObserver(Protocol):
         Args:
             connection: The connection that opened.
             leader_hint: The notice that arrived with the handshake if the node is not the leader, or None.
+        """
+        ...
+
+    def on_slow_handshake(self, connection: "NodeConnection", text: str, waited_s: float) -> bool:
+        """Handle a dial timeout on an established TCP connection. This is repeated after each further dial timeout.
+
+        Returns:
+            True to continue the handshake, or False to abort it, in which case `on_lost` follows.
         """
         ...
 
@@ -175,7 +189,11 @@ class NodeConnection:
         self.incarnation = ""
         """The node's cluster incarnation, or "" if it has not joined a cluster."""
         self.handshake_s = 0.0
-        """The time from dialing to the end of the handshake."""
+        """The time from dialing to the end of the handshake, but at most the dial timeout."""
+        self.is_overdue = False
+        """Whether the handshake has taken longer than the dial timeout."""
+        self.was_shed = False
+        """Whether the node accepted the TCP connection, but ended the handshake for a reason that may pass."""
         self.uses_forwarding = False
         """Whether the node forwards this connection's requests to the leader."""
         self.unserved_since_ns: int | None = None
@@ -278,7 +296,10 @@ class NodeConnection:
         self._stop_timers()
         self.is_closed = True
         self._on_closed = on_closed
-        self._transport.close()
+        if self.is_overdue and not self._has_opened:  # An orderly close would wait for a node that may be hung.
+            self._transport.abort()
+        else:
+            self._transport.close()
 
     def close_as_foreign(self) -> None:
         """Abort the connection because the node appears to belong to another cluster with the same name."""
@@ -349,10 +370,14 @@ class NodeConnection:
 
     def on_disconnected(self, error: str = "", *, is_tls_error: bool = False) -> None:
         if not self.is_closed:
-            if not error:
-                expected = "running" if self.address in self._io.tunnel else "a Paxos node"
-                detail = "" if self._has_opened else f" before the handshake; check that it is {expected}"
-                self._abort(ReconnectCause.CLOSED, f"{self.address} closed the connection{detail}")
+            was_accepted = self._has_connected or not error or error == _RESET_ERROR
+            if was_accepted and not self._has_opened and not is_tls_error:
+                self.was_shed = True
+                alternative = "not running" if self.address in self._io.tunnel else "not a Paxos node"
+                text = f"{self.address} closed the connection before the handshake; it is overloaded, or {alternative}"
+                self._abort(ReconnectCause.ERROR if error else ReconnectCause.CLOSED, text)
+            elif not error:
+                self._abort(ReconnectCause.CLOSED, f"{self.address} closed the connection")
             else:
                 if is_tls_error:  # Retrying will not help.
                     self.rejection = HandshakeRejected("certificate", error)
@@ -384,6 +409,7 @@ class NodeConnection:
         reply = _handshake_decoder.decode(payload)
         if isinstance(reply, HandshakeRejected):
             self.rejection = reply
+            self.was_shed = reply.reason == "full"
             hint = "; with --endpoints, also pass --cluster NAME" if reply.reason == "cluster" else ""
             self._abort(ReconnectCause.ERROR, f"{self.address} rejected the connection: {reply.text}{hint}")
         elif reply.version != PROTOCOL_VERSION or reply.cluster != self._hello.cluster:
@@ -468,10 +494,17 @@ class NodeConnection:
         timeout_s = self._dial_timeout_s
         if not self._has_connected:
             text = f"{self.address}: connection timed out after {timeout_s:.3g} s"
-        else:
-            text = f"{self.address}: handshake timed out after {timeout_s:.3g} s; "
-            text += "the server is hung or is not a Paxos node"
-        self._abort(ReconnectCause.TIMEOUT_DIAL, text, timeout_s)
+            self._abort(ReconnectCause.TIMEOUT_DIAL, text, timeout_s)
+            return
+        text = f"{self.address}: handshake timed out after {timeout_s:.3g} s; "
+        text += "the server is overloaded, hung or not a Paxos node"
+        self.is_overdue = True
+        may_continue = self._now_ns() - self.dial_started_ns < HANDSHAKE_WAIT_S * NS_PER_S
+        if not (may_continue and self._observer.on_slow_handshake(self, text, timeout_s)):
+            self._abort(ReconnectCause.TIMEOUT_DIAL, text, timeout_s)
+        elif not self.is_closed:  # The observer may have closed the pool.
+            self._dial_timeout_s = max(timeout_s, self._timeouts.dial_s)
+            self._on_dial_tick(TIMEOUT_SLICES)
 
     def _on_write_timeout(self) -> None:
         self._write_timer = self._io.call_later(0, self._confirm_write_timeout)

@@ -9,6 +9,7 @@ from random import Random
 
 from paxos_twisted.common.address import Address
 from paxos_twisted_client.core.connection import NS_PER_S
+from paxos_twisted_client.core.dial_backoff import DialBackoff
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import HOPS_MAX
 
@@ -17,7 +18,12 @@ class LeaderFinder:
     """The known addresses of a cluster and the order in which to try them. Times are monotonic nanoseconds."""
 
     def __init__(
-        self, addresses: Sequence[Address], timeouts: Timeouts, rng: Random, is_usable: Callable[[Address], bool]
+        self,
+        addresses: Sequence[Address],
+        timeouts: Timeouts,
+        rng: Random,
+        is_usable: Callable[[Address], bool],
+        dial_backoff: DialBackoff,
     ) -> None:
         self.addresses = tuple(dict.fromkeys(addresses))
         """The discovered addresses, followed by the configured ones."""
@@ -29,6 +35,7 @@ class LeaderFinder:
         self._timeouts = timeouts
         self._rng = rng
         self._is_usable = is_usable
+        self._dial_backoff = dial_backoff
         self._backoff_s = timeouts.backoff_min_s
         self._last_index = -1  # Index into `addresses` of the most recent attempt.
         self._not_before_ns: dict[Address, int] = {}
@@ -60,6 +67,7 @@ class LeaderFinder:
         self.tried.discard(leader)
         self._not_before_ns.pop(leader, None)
         self._suspected_until_ns.pop(leader, None)
+        self._dial_backoff.reset(leader)
 
     def start_round_without(self, address: Address) -> None:
         """Start a round that tries the nodes after `address` in turn, and ignores redirects back to it.
@@ -92,6 +100,7 @@ class LeaderFinder:
             and leader_hint not in self.tried
             and self._is_usable(leader_hint)
             and self._suspected_until_ns.get(leader_hint, 0) <= now_ns
+            and self._dial_backoff.get_end_ns(leader_hint) <= now_ns
         ):
             if leader_hint in self.addresses:
                 self._last_index = self.addresses.index(leader_hint)
@@ -100,7 +109,7 @@ class LeaderFinder:
         for offset in range(1, count + 1):
             index = (self._last_index + offset) % count
             address = self.addresses[index]
-            if address not in self.tried and self._is_usable(address) and self._not_before_ns.get(address, 0) <= now_ns:
+            if address not in self.tried and self._is_usable(address) and self._get_not_before_ns(address) <= now_ns:
                 self._last_index = index
                 return address
         return None
@@ -109,5 +118,8 @@ class LeaderFinder:
         """Return the jittered delay before the next round, extended until at least one node may be retried."""
         wait_s = self._backoff_s * self._rng.uniform(0.5, 1)
         self._backoff_s = min(self._backoff_s * self._timeouts.backoff_factor, self._timeouts.backoff_max_s)
-        earliest_ns = min(self._not_before_ns.get(address, 0) for address in self.usable_addresses)
+        earliest_ns = min(map(self._get_not_before_ns, self.usable_addresses))
         return max(wait_s, (earliest_ns - now_ns) / NS_PER_S)
+
+    def _get_not_before_ns(self, address: Address) -> int:
+        return max(self._not_before_ns.get(address, 0), self._dial_backoff.get_end_ns(address))

@@ -18,6 +18,10 @@ successor on a standby connection, and otherwise after the read timeout. An anno
 A node that keeps rejecting requests does not redirect either. The pool then runs a round without it; see
 `RejectionTimer`.
 
+An overloaded node closes new connections, or queues their handshakes. The pool redials such a node less and less often;
+see `DialBackoff`. It cannot tell a queued handshake from a hung node, so it moves on after the dial timeout, but lets
+the handshake continue in the background.
+
 While no node accepts requests, each round sends only one of those that are waiting; see `RetryGate`. Likewise, it moves
 only one subscription from node to node.
 """
@@ -50,6 +54,7 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.connection import NS_PER_S, TIMEOUT_CAUSES, NodeConnection
+from paxos_twisted_client.core.dial_backoff import DialBackoff
 from paxos_twisted_client.core.forwarding import ForwardingPolicy, ForwardingState
 from paxos_twisted_client.core.incarnation import RECOVERED, IncarnationTracker, describe_recovery
 from paxos_twisted_client.core.interfaces import ClientIdentity, PoolIO, Timer
@@ -66,6 +71,7 @@ from paxos_twisted_client.limits import (
     RECONNECT_EVENTS_MAX,
     STANDBY_BACKOFF_RANGE_S,
     STANDBY_CONNECTIONS_MAX,
+    STANDBY_DELAY_FACTOR,
     STANDBY_DIAL_DELAY_S,
 )
 
@@ -177,7 +183,8 @@ class Pool:
         self._advertised_leader: tuple[int, Address] | None = None  # The node and address in the latest redirect.
         self._member_addresses: Sequence[Address] = ()  # As advertised in the latest membership update.
         self._probe_timer: Timer | None = None
-        self._finder = LeaderFinder(addresses, self.timeouts, io.rng, self._forwarding.is_usable)
+        self._dial_backoff = DialBackoff(self.timeouts, io.rng)
+        self._finder = LeaderFinder(addresses, self.timeouts, io.rng, self._forwarding.is_usable, self._dial_backoff)
         self._adopt_view()
         self.on_reconnect: Callable[[ReconnectEvent], None] | None = None
         """An observer that is called whenever the pool leaves a node or fails to reach one."""
@@ -187,6 +194,7 @@ class Pool:
         self._candidate: NodeConnection | None = None  # Becomes `current` when its handshake completes.
         self._standby_limit = STANDBY_CONNECTIONS_MAX if identity is not None and io.runs_while_idle else 0
         self._standby_timer: Timer | None = None
+        self._standby_delay_s = STANDBY_DIAL_DELAY_S  # Counts from the next node's first result.
         self._standby_outage_ns = (0, 0)  # Times of the first and latest consecutive standby failures.
         self._backoff_timer: Timer | None = None
         self._rejections: dict[Address, str] = {}
@@ -339,6 +347,8 @@ class Pool:
             if event.time_ns < time_ns:
                 break
             errors.setdefault(event.address, event.text)
+        for address, error in self._dial_backoff.list_errors(time_ns).items():  # It may not have been dialed since.
+            errors.setdefault(address, error)
         return "; ".join(errors.values()) or self.last_error or "no reply"
 
     def steps_since(self, time_ns: int) -> Sequence[DiscoveryStep]:
@@ -433,10 +443,12 @@ class Pool:
             if self.get_oldest_pending_ns(other) is None:
                 self._drop(other)
         self._standby_outage_ns = (self.now_ns(),) * 2
-        self._schedule_standby_dial(STANDBY_DIAL_DELAY_S)
+        self._schedule_standby_dial(self._standby_delay_s)
+        self._standby_delay_s = STANDBY_DIAL_DELAY_S
 
     def on_open(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
         """Make the candidate the current connection and send pending requests, unless the node is not the leader."""
+        self._dial_backoff.reset(connection.address)
         # A node that was started on another cluster's data directory reports that incarnation, but finds no leader.
         is_leaderless, latest = isinstance(leader_hint, NoLeader), self.incarnations.latest
         if connection.incarnation == latest:
@@ -453,6 +465,8 @@ class Pool:
             connection.close_as_outdated()
             return
         self.follow_incarnation()
+        if connection.is_overdue:
+            self._on_late_handshake(connection, leader_hint)
         if connection is not self._candidate:
             if isinstance(leader_hint, Redirect):
                 self._leave_deposed_leader(leader_hint)
@@ -483,6 +497,28 @@ class Pool:
             self._adaptive_timeouts.record_handshake(connection.handshake_s)
             self._send_pending()
             self._notify_connect_waiters()
+
+    def on_slow_handshake(self, connection: NodeConnection, text: str, waited_s: float) -> bool:
+        """Try the next node, and return whether the handshake should continue in the background.
+
+        Redialing would lose the connection's place in the queue of an overloaded node. If the node has answered, it
+        would also waste that work. Only a load balancer is redialed, because it may then avoid a hung node.
+        """
+        address = connection.address
+        has_answered = connection.principal is not None
+        if self._forwarding.may_be_balancer(address) and not has_answered:
+            return False
+        if connection is self._candidate:
+            self._candidate = None
+            self.last_error = text
+            self._finder.suspect(address, self.now_ns())
+            self._forwarding.record_failed_dial(address, self.now_ns(), was_costly=True)
+            if self._finder.leader_hint == address:
+                self._finder.leader_hint = None
+            self._record_reconnect(connection, ReconnectCause.TIMEOUT_DIAL, text, waited_s)
+            if self._needs_connection():
+                self._try_next_node()
+        return True
 
     def on_reply(
         self, connection: NodeConnection, reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
@@ -588,7 +624,9 @@ class Pool:
             self.last_error = text
         if cause in TIMEOUT_CAUSES:
             self._finder.suspect(address, self.now_ns())
-        if connection.rejection is not None and connection.rejection.reason != "full":
+        if connection.was_shed:
+            self._dial_backoff.record_closed_handshake(address, text, self.now_ns())
+        elif connection.rejection is not None:
             self._rejections[address] = text
         was_active = connection is self.current or connection is self._candidate
         if connection.welcome is None or not self._forwarding.is_trusted(address):
@@ -622,6 +660,24 @@ class Pool:
         if current is None or not self.is_confirmed or current.uses_forwarding or self.max_staleness_ms is not None:
             return None
         return current
+
+    def _on_late_handshake(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
+        """Use a connection that has opened after its dial timeout, if the pool is still looking for a node."""
+        if self.current is not None or not self._needs_connection():
+            return
+        can_serve = leader_hint is None or (isinstance(leader_hint, Redirect) and self._forwarding.is_active)
+        if not can_serve and self._candidate not in (None, connection):
+            return
+        self._candidate = connection  # The dial of any other node continues in the background.
+        if self._backoff_timer is not None:
+            self._backoff_timer.cancel()
+            self._backoff_timer = None
+            self._record_step(DiscoveryAction.RESUME)
+            self._finder.tried.clear()
+        # The node is probably working through a storm of clients. Their standby connections can wait until it is over.
+        duration_s = (self.now_ns() - connection.dial_started_ns) / NS_PER_S
+        delay_max_s = min(STANDBY_DELAY_FACTOR * duration_s, STANDBY_BACKOFF_RANGE_S[1])
+        self._standby_delay_s = delay_max_s * self.rng.uniform(0.5, 1)
 
     def _prefer_announced_leader(self, notice: Redirect) -> None:
         """During discovery, try a newly elected leader next, even if it was no leader earlier in this round.
@@ -842,8 +898,13 @@ class Pool:
 
     def _dial_missing(self, addresses: Sequence[Address], standby_limit: int) -> None:
         missing = [address for address in addresses if address not in self._connections]
+        missing.sort(key=self._dial_backoff.get_end_ns)
         for address in missing[: max(standby_limit + 1 - len(self._connections), 0)]:
-            self._dial(address, STANDBY_CLIENT_ID)
+            remaining_ns = self._dial_backoff.get_end_ns(address) - self.now_ns()
+            if remaining_ns > 0:
+                self._schedule_standby_dial(max(remaining_ns / NS_PER_S, STANDBY_DIAL_DELAY_S))
+            else:
+                self._dial(address, STANDBY_CLIENT_ID)
 
     def _end_round(self, now_ns: int) -> None:
         """Back off after an unsuccessful round, or fail all requests if every node rejected the handshake."""

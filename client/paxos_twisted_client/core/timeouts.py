@@ -12,7 +12,7 @@ class Timeouts:
     """A client's timeouts and retry backoff, in seconds. `AdaptiveTimeouts` extends the first three on slow links."""
 
     dial_s: float = 0.5
-    """The time limit for connecting, including the handshake."""
+    """The time for connecting, including the handshake, after which the client tries another node."""
     read_s: float = 1.0
     """The maximum time without data from a node while a request is in flight."""
     write_s: float = 1.0
@@ -22,7 +22,7 @@ class Timeouts:
     backoff_min_s: float = 0.010
     """The initial delay between leader discovery rounds. An election takes a small multiple of this."""
     backoff_max_s: float = 0.200
-    """The maximum delay between leader discovery rounds."""
+    """The maximum delay between leader discovery rounds, unless nodes close handshakes; see `DialBackoff`."""
     backoff_factor: float = 1.5
     """The multiplier for successive delays. At 1.5, backoff prolongs an outage by at most about half."""
 
