@@ -143,7 +143,7 @@ async def connect_pools(reactor: Any, pools: Sequence[Pool], *, is_interrupted: 
                 wait_s = progress_s + BENCH_CONNECT_TIMEOUT_S - reactor.seconds()
                 if wait_s <= 0 or is_interrupted():
                     return
-                pause = task.deferLater(reactor, wait_s)
+                pause: Deferred[None] = task.deferLater(reactor, wait_s)
                 await DeferredList([connected, pause], fireOnOneCallback=True, consumeErrors=True)
                 pause.cancel()
             if is_interrupted():
