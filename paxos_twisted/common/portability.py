@@ -173,6 +173,15 @@ def adopt_orphans() -> None:
         _prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
+def release_free_memory() -> None:
+    """Return the C allocator's free memory to the operating system. This does nothing unless the allocator is glibc's.
+
+    glibc keeps freed blocks resident, and reuses them only for allocations in the same thread's heap.
+    """
+    if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
+        trim(ctypes.c_size_t(0))
+
+
 def die_with_parent(parent_pid: int) -> None:
     """Arrange for this process to be killed when its parent exits, even if it is stopped or has called exec.
 

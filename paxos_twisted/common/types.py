@@ -59,7 +59,7 @@ class StateStatus(Label):
     DIVERGED = "diverged"
     """A majority of the members agree on another state."""
     UNVERIFIED = "unverified"
-    """The replay after a restart has not been compared with the stored checksum."""
+    """A snapshot is being loaded, or the replay after a restart has not been compared with the stored checksum."""
     LOST = "lost"
     """The snapshot was unreadable, and nothing has replaced its contents."""
     UNREPLAYED = "unreplayed"

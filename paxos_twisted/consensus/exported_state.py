@@ -1,6 +1,6 @@
 """Snapshots and log segments in the form in which they move between logs, nodes and archives."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
@@ -20,7 +20,8 @@ class InitialState(NamedTuple):
     """The snapshot from which a restored cluster or a new epoch starts."""
 
     snapshot: SnapshotCompleteRecord
-    chunks: Sequence[bytes]
+    chunks: Iterable[bytes]
+    """The chunks of the snapshot. They can be iterated repeatedly, but need not be in memory."""
     format: int = LATEST_FORMAT
     """Cluster format version."""
     application_version: ApplicationVersion | None = None
@@ -35,6 +36,29 @@ def make_initial_state(state: ReplicatedState) -> InitialState:
         state.application.format,
         state.application_version,
     )
+
+
+def stream_initial_state(state: ReplicatedState) -> InitialState:
+    """Like `make_initial_state`, but serialize `state` whenever the chunks are iterated. It must not change meanwhile.
+
+    If the rows are large, the list of chunks would take as much memory as the state itself.
+    """
+    builder = state.begin_snapshot()
+    chunk_count = sum(1 for _ in iter(builder.next_chunk, None))
+    snapshot = SnapshotCompleteRecord(state.applied, chunk_count, builder.digest())
+    chunks = _StateChunks(state, snapshot.digest)
+    return InitialState(snapshot, chunks, state.application.format, state.application_version)
+
+
+class _StateChunks:
+    def __init__(self, state: ReplicatedState, digest: str) -> None:
+        self._state = state
+        self._digest = digest
+
+    def __iter__(self) -> Iterator[bytes]:
+        builder = self._state.begin_snapshot()
+        yield from iter(builder.next_chunk, None)
+        assert builder.digest() == self._digest, "the state has changed, so the chunks must not be committed"
 
 
 def make_recovery_state(state: ReplicatedState) -> InitialState:

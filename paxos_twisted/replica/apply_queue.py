@@ -56,12 +56,20 @@ class ApplyQueue:
         self._remainder: tuple[Slot, Commands] | None = None  # Remainder of a partially dequeued run.
         self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()  # (dequeued count, callback)
         self._dequeued_count = 0
+        self._backlog_bytes = 0  # The remainder of what was queued while a snapshot was being loaded.
+
+    @property
+    def bytes_max(self) -> float:
+        """The memory limit. After a restart, the queue holds the whole log since the snapshot."""
+        return self._limits.log_retention_bytes * self._limits.compute_log_scale(self._state.snapshot_bytes)
 
     def add(self, run: DecidedRun, commands: Commands | None) -> None:
         """Append a run, with its decoded commands if they are available."""
         self._runs.append((run, commands))
         self.command_count += run.count
         self.size_bytes += len(run.body)
+        if self._state.is_discarded:
+            self._backlog_bytes = self.size_bytes
 
     def begin_turn(self) -> None:
         """Renew the cost budget."""
@@ -70,8 +78,8 @@ class ApplyQueue:
     def apply(self) -> Iterator[tuple[Slot, Commands, Sequence[Any]]]:
         """Apply commands until the budget is spent and the queue is within its memory limit [rule 74].
 
-        Commands after a reconfiguration are discarded, and their clients retry them. The caller must exhaust the
-        iterator.
+        Commands after a reconfiguration are discarded, and their clients retry them. Nothing is applied while a
+        snapshot is being loaded. The caller must exhaust the iterator.
 
         Yields:
             The first slot, the commands and the results of each batch, before the next batch is applied.
@@ -82,8 +90,11 @@ class ApplyQueue:
         state = self._state
         limits = self._limits
         metrics = self._metrics
-        # After a restart, the queue holds the whole log since the snapshot.
-        bytes_max = limits.log_retention_bytes * limits.compute_log_scale(state.snapshot_bytes)
+        if state.is_discarded:
+            return
+        # The backlog of a load can exceed the limit. It only must not grow: applying the excess at once would block
+        # the reactor.
+        bytes_max = max(self.bytes_max, self._backlog_bytes)
         # A pipelining leader can decide slots after a reconfiguration, and only some nodes learn of them before they
         # leave the epoch. If those nodes applied them, the members would start the next epoch with different states,
         # and a write could be acknowledged that the others never see [rule 32].
@@ -140,6 +151,7 @@ class ApplyQueue:
         if count == len(commands):
             self._remainder = None
             self.size_bytes -= len(self._runs.popleft()[0].body)
+            self._backlog_bytes = min(self._backlog_bytes, self.size_bytes)
         else:
             self._remainder = Slot(slot + count), commands[count:]
             commands = commands[:count]
@@ -167,6 +179,7 @@ class ApplyQueue:
         self._remainder = None
         self.command_count = 0
         self.size_bytes = 0
+        self._backlog_bytes = 0
 
     def _fit_prefix(self, commands: Commands, max_cost: int, may_exceed_budget: bool) -> tuple[int, int]:
         """Return the length and cost of the longest prefix that may be applied now."""

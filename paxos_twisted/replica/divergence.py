@@ -80,6 +80,9 @@ class DivergenceDetector:
 
     def on_tick(self, now_ms: int) -> bool:
         """Hash the next chunk, and return whether the caller should propose a checkpoint."""
+        if self._builder is not None and self._builder.is_abandoned:
+            self._builder = None
+            self._checkpoint = ""
         applied = self._state.applied
         has_changed = applied != self._idle_slot
         if has_changed:

@@ -63,7 +63,12 @@ from paxos_twisted.replica.state_access import Outlet, StateAccess
 from paxos_twisted.replica.status import ReplicaStatus, StatusReader
 from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.statemachine.failures import ApplicationFailed
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, UnsupportedCommandError
+from paxos_twisted.statemachine.replicated_state import (
+    ReplicatedState,
+    SnapshotBuilder,
+    SnapshotError,
+    UnsupportedCommandError,
+)
 from paxos_twisted.statemachine.users import UserChangeOutcome
 
 THROTTLE_DURATION_MS = 3 * TICK_MS
@@ -282,6 +287,11 @@ class Driver:
         self.join_guard.on_tick(now_ms)
         self._status_reader.on_tick(now_ms)
         self._recorder.on_tick(now_ms)
+        try:
+            self.snapshots.receiver.continue_load()
+        except SnapshotError as error:
+            self.host.stop(f"disk failure: {error}")
+            raise
 
     def _tick_engine(self) -> None:
         """Tell the engine about the disk and the traffic from its peers, and then run its timers."""
@@ -292,6 +302,9 @@ class Driver:
         for peer in self._peers:
             self.engine.on_received(peer, self._bytes_received(peer))
         self.engine.on_tick(self.now_ms)
+        if self.state.is_discarded:
+            # The engine has caught up and could lead, but its clients would get no result until the snapshot is loaded.
+            self.engine.resign(StepDownCause.DISK_SLOW)
 
     def _detect_outage(self) -> None:
         """Tell an application with deadlines if its clients may have been unable to renew them."""
@@ -317,7 +330,8 @@ class Driver:
     def _throttle_for_transfers(self) -> None:
         """Slow down the clients of all nodes if they outpace a node that is catching up, or a compaction."""
         is_outpacing_peer = self.snapshots.should_throttle_for_peer or self.tail.learners.should_throttle
-        if is_outpacing_peer or (not self._progress.quorum_has_space and self.snapshots.writer.must_block_writes):
+        is_outpacing_compaction = not self._progress.quorum_has_space and self.snapshots.writer.must_block_writes
+        if is_outpacing_peer or is_outpacing_compaction or self.snapshots.should_throttle_for_load:
             throttle = Throttle(self.node)
             self._on_throttle(throttle)
             self.join_guard.send(self._peers, throttle)
@@ -620,6 +634,8 @@ class Driver:
         # members would still confirm their leader, and the read would miss those writes [rule 40].
         if self.access.permits(Outlet.READ) and self.state.reconfiguration is None:
             self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
+        elif self.state.is_discarded:  # Another node can answer sooner. Subscriptions continue after the load.
+            self.reads.abort_pending()
         elif self.access.status is StateStatus.LOST:  # Unlike a replay, this may last indefinitely.
             self.reads.abort_pending()
             if self._subscriptions is not None:
@@ -630,7 +646,7 @@ class Driver:
 
     def _schedule_remaining_work(self) -> None:
         """Continue in the next turn if the budget has run out, so that heartbeats and votes get through in between."""
-        if self.apply_queue.command_count or self.reads.has_ready_reads:
+        if (self.apply_queue.command_count and not self.state.is_discarded) or self.reads.has_ready_reads:
             self.host.flush_soon()
 
     # The engine's output
@@ -735,6 +751,6 @@ class Driver:
             # The snapshot may include commands that were waiting to be applied. If they stayed pending until the end of
             # the epoch, the host would report that they were not applied.
             self._clients.abort_all(f"node {self.node} installed a snapshot; retry the request with the same seq")
-            self.tail.reset(self.state.applied)
+            self.tail.reset(self.snapshots.receiver.installed_slot)
             if self._subscriptions is not None:
                 self._subscriptions.on_installed()

@@ -270,6 +270,9 @@ class Learner:
         """Discard the replicated state, and report `reason` in the status and the log."""
         is_new = reason not in ("", self.status.error)
         self.status = LearnerStatus(error=reason)
+        if self.state is not None:
+            # The state is part of reference cycles, so it could still be in memory when the next one is fetched.
+            self.state.discard()
         self.release_state()
         if is_new:
             yield LogMessage(f"learner replication failed: {reason}", is_warning=True)

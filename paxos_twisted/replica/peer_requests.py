@@ -82,6 +82,8 @@ class SnapshotDownload(NamedTuple):
     make_empty_state: Callable[[], ReplicatedState]
     """Creates a state into which the chunks can be loaded."""
     application_version: ApplicationVersion | None = None
+    spool: Callable[[Iterable[bytes]], Iterable[bytes]] = list
+    """Stores chunks for later. A real node keeps them on its disk, because they can be as large as its state."""
 
 
 class QueryPeers(NamedTuple):

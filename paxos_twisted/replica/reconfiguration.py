@@ -17,7 +17,7 @@ import msgspec
 
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
-from paxos_twisted.consensus.exported_state import UNKNOWN_TIME_MS, InitialState, LogSegment, make_initial_state
+from paxos_twisted.consensus.exported_state import UNKNOWN_TIME_MS, InitialState, LogSegment, stream_initial_state
 from paxos_twisted.consensus.node_metadata import (
     LearnerStatus,
     NodeMetadata,
@@ -46,7 +46,7 @@ from paxos_twisted.replica.peer_requests import (
     merge_peers,
 )
 from paxos_twisted.replica.snapshots import TRANSITION_PREPARATION_TTL_MS
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, SnapshotVerifier
 
 MISSED_LOG_TIMEOUT_S: Final = 10.0
 """Timeout for each segment of the log that a lagging member fetches for its archivers."""
@@ -89,6 +89,8 @@ class ReplaceLog(NamedTuple):
     metadata: NodeMetadata
     build_state: Callable[[], InitialState]
     """Returns the new log's snapshot. It may run in another thread."""
+    learner_state: ReplicatedState | None = None
+    """The state of a promoted learner. Like that of the old driver, it is discarded before the new log is read."""
 
 
 class AnnounceMembers(NamedTuple):
@@ -461,7 +463,7 @@ class Reconfigurator:
             epoch, driver.tail.close_epoch(last_slot, state.applied), state.application_version
         )
         if (written := switch_epoch(driver, metadata, formats, previous_version)) is None:
-            yield ReplaceLog(metadata, partial(make_initial_state, state))
+            yield ReplaceLog(metadata, partial(stream_initial_state, state))
         else:
             yield from self._start_when_durable(written, None)
 
@@ -474,7 +476,7 @@ class Reconfigurator:
         snapshot = None if staged is None else staged.completion_record
         # A bootstrap during this poll may have discarded the staged chunks.
         if self._has_joined or staged is None or snapshot is None or snapshot.slot >= state.applied:
-            yield ReplaceLog(metadata, partial(make_initial_state, state))
+            yield ReplaceLog(metadata, partial(stream_initial_state, state), state)
         else:
             metadata = msgspec.structs.replace(metadata, epoch_base_slot=state.applied)
             written = switch_epoch_as_learner(self._driver, state, staged, metadata)
@@ -489,7 +491,7 @@ class Reconfigurator:
         """Enter a peer's epoch with its snapshot. This returns only if the download fails."""
         tail = self._driver.tail
         try:
-            state = yield FetchState(source.peer, partial(_read_initial_state, source.epoch.number))
+            state = yield FetchState(source.peer, partial(_read_initial_state, self._config, source.epoch.number))
         except RequestError as error:
             yield LogMessage(f"cannot fetch snapshot from node {source.peer.node}: {error}", is_warning=True)
             return
@@ -556,19 +558,29 @@ def _has_same_history(epoch: EpochInfo, metadata: NodeMetadata) -> bool:
     return epoch.forced_recovery_id == metadata.forced_recovery_id and len(incarnations) <= 1
 
 
-def _read_initial_state(epoch: int, download: SnapshotDownload) -> InitialState:
+def _read_initial_state(config: ReconfigurationConfig, epoch: int, download: SnapshotDownload) -> InitialState:
+    """Receive a snapshot, and verify that it can be loaded before it replaces this node's log."""
     check_epoch(download, epoch)
     if download.slot == NO_SLOT:
         # Every epoch after the first starts with a state, so this source has none to give. Entering the epoch with its
         # empty state would replace this node's log, and discard the acknowledged writes in it [rule 34].
         raise RequestError("it has lost its snapshot")
-    chunks = list(download.chunks)
-    return InitialState(
-        SnapshotCompleteRecord(download.slot, len(chunks), download.get_digest()),
-        chunks,
-        download.format,
-        download.application_version,
-    )
+    chunks = download.spool(download.chunks)
+    snapshot = SnapshotCompleteRecord(download.slot, sum(1 for _ in chunks), download.get_digest())
+    state = download.make_empty_state()
+    version = download.application_version
+    # Otherwise, the caller stops the node and asks for an upgrade.
+    if config.supports(download.format) and not state.installed_versions.describe_incompatibility(version):
+        state.application.format = download.format
+        state.activate_version(version)
+        verifier = SnapshotVerifier(state, snapshot.slot)
+        try:
+            for chunk in chunks:
+                verifier.add(chunk)
+            verifier.verify(snapshot.digest)
+        except SnapshotError as error:
+            raise RequestError(str(error)) from error
+    return InitialState(snapshot, chunks, download.format, version)
 
 
 def _fetch_missed_segments(source: Peer, position: LogPosition) -> Exchange[list[LogSegment]]:

@@ -1,14 +1,24 @@
 """Incremental creation of snapshots, and their transfer to and from peers.
 
 The messages are defined in `paxos_twisted.consensus.state_transfer`.
+
+A node may have memory for only one state, so it installs a peer's snapshot in the way that it restarts from its own::
+
+    download ──> verify ──> commit ──> discard the old state ──> load from the disk ──> apply the later commands
+
+Up to the commit, the old state serves clients, and a refused snapshot changes nothing. From the commit onward, a
+restart would load the new snapshot, so a crash loses nothing. The engine resumes from the snapshot's slot as soon as
+the old state is discarded. If it waited for the load, its source would take it for idle and compact the log again.
 """
 
 from collections.abc import Callable
+from functools import partial
 
 from paxos_twisted.common.limits import LOW_SPACE_LOG_BYTES, NODES_MAX, SNAPSHOT_FREE_BYTES_MIN
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
+from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import (
     FAILED_SOURCE_BACKOFF_MS,
     SnapshotData,
@@ -19,12 +29,18 @@ from paxos_twisted.consensus.state_transfer import (
     SnapshotUnavailable,
 )
 from paxos_twisted.replica.apply_queue import ApplyQueue
-from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
+from paxos_twisted.replica.catch_up_throttle import TRANSFER_WINDOW_MS, CatchUpThrottle
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.interfaces import Disk, LatencyRecorder, Network
 from paxos_twisted.replica.log_tail import LogTail
 from paxos_twisted.replica.write_barrier import WriteBarrier
-from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotBuilder, SnapshotError, SnapshotLoader
+from paxos_twisted.statemachine.replicated_state import (
+    ReplicatedState,
+    SnapshotBuilder,
+    SnapshotError,
+    SnapshotLoader,
+    SnapshotVerifier,
+)
 
 QUEUED_CHUNK_BYTES_MAX = 256 * 1024
 """Maximum size of the snapshot chunks queued for the disk, since they delay later writes such as votes.
@@ -40,6 +56,12 @@ SPARE_SNAPSHOTS_MIN = 4
 
 TRANSITION_PREPARATION_TTL_MS = 10_000
 """Time after the last request at which the preparation for a membership change expires."""
+
+LOAD_WINDOW_CHUNKS = 4
+"""Maximum number of outstanding reads while a snapshot is loaded. They may all complete in one reactor turn."""
+
+LOAD_ATTEMPTS_MAX = 10
+"""Number of ticks at which a chunk is read before it counts as corrupt. A busy disk can reject a read."""
 
 
 class SnapshotStore:
@@ -71,6 +93,10 @@ class SnapshotStore:
         self._backoff_ms = config.limits.snapshot_backoff_ms * (1 + (config.node - 1) % NODES_MAX)
         self._disk = disk
         self._writes = writes
+
+    def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
+        """Read a chunk of the durable snapshot. See `Disk.read_chunk`."""
+        self._disk.read_chunk(slot, index, callback)
 
     @property
     def is_state_lost(self) -> bool:
@@ -387,6 +413,73 @@ class SnapshotSender:
             self._network.send((peer,), SnapshotUnavailable(self._node, slot))
 
 
+class SnapshotLoad:
+    """The loading of a verified snapshot into a discarded state, a few chunks per reactor turn.
+
+    Args:
+        state: The discarded state.
+        snapshot: The snapshot to load.
+        read_chunk: Reads the chunk with an index, and passes it or None to a callback.
+    """
+
+    def __init__(
+        self,
+        state: ReplicatedState,
+        snapshot: SnapshotCompleteRecord,
+        read_chunk: Callable[[int, Callable[[bytes | None], None]], None],
+    ) -> None:
+        self.idle_ticks = 0
+        """Number of ticks since a chunk was last loaded."""
+        self._state = state
+        self._snapshot = snapshot
+        self._read_chunk = read_chunk
+        self._loader = SnapshotLoader(state, snapshot.slot)
+        self._loaded_count = 0
+        self._requested_count = 0
+        self._failed_attempts = 0
+        self._must_retry = False
+
+    def advance(self) -> None:
+        """Request the next chunks, or install the snapshot if all have been loaded."""
+        snapshot = self._snapshot
+        if self._loaded_count == snapshot.chunk_count:
+            self._loader.verify(snapshot.digest)
+            self._state.install_from(self._loader)
+        while self._requested_count < min(self._loaded_count + LOAD_WINDOW_CHUNKS, snapshot.chunk_count):
+            index = self._requested_count
+            self._requested_count += 1
+            self._read_chunk(index, partial(self._on_chunk, index))
+
+    def on_tick(self) -> None:
+        """Repeat a failed read, and those after it.
+
+        Raises:
+            SnapshotError: The disk has corrupted the snapshot. The node has no state left, so it must stop.
+        """
+        self.idle_ticks += 1
+        if not self._must_retry:
+            return
+        self._must_retry = False
+        self._failed_attempts += 1
+        if self._failed_attempts >= LOAD_ATTEMPTS_MAX:
+            raise SnapshotError(
+                f"cannot read back chunk {self._loaded_count} of the snapshot of slot {self._snapshot.slot}"
+            )
+        self._requested_count = self._loaded_count
+        self.advance()
+
+    def _on_chunk(self, index: int, data: bytes | None) -> None:
+        if index != self._loaded_count or self._loader.is_abandoned:
+            return  # An earlier read has failed, or the node has entered another epoch with another snapshot.
+        self._must_retry = data is None
+        if data is not None:
+            self._loader.add(data)
+            self._loaded_count += 1
+            self._failed_attempts = 0
+            self.idle_ticks = 0
+            self.advance()
+
+
 class SnapshotReceiver:
     """Downloader and installer of a peer's snapshot. `is_reachable` returns whether a peer can receive messages.
 
@@ -408,6 +501,10 @@ class SnapshotReceiver:
     ) -> None:
         self.is_ready_to_install = False
         """Whether a downloaded snapshot is durable, so that `install` must be called."""
+        self.installed_slot = NO_SLOT
+        """The slot of the latest snapshot that has replaced the state, or is being loaded to replace it."""
+        self.load: SnapshotLoad | None = None
+        """The loading of that snapshot, which may be done."""
         self._engine = recovered.engine
         self._partial_order_engine = recovered.partial_order_engine
         self._node = node
@@ -417,18 +514,24 @@ class SnapshotReceiver:
         self._network = network
         self._is_reachable = is_reachable
         self._download: SnapshotDownload | None = None
-        self._loader: SnapshotLoader  # Set when a download starts.
+        self._verifier: SnapshotVerifier  # Set when a download starts.
+        # The chunks of a download that the disk will not keep, by index, because it has lost a later snapshot. Such a
+        # node started with an empty state, so it has the memory for them.
+        self._unstored_chunks: dict[int, bytes] = {}
+        self._unstored_reads: list[Callable[[], None]] = []  # They complete at the next tick.
         self._committed: tuple[SnapshotCompleteRecord, bool] | None = None  # (snapshot, whether the disk keeps it)
         # (sender, slot, expiry time) of an offer to ignore.
         self._failed_offer: tuple[NodeId, Slot, int] = (NO_NODE, NO_SLOT, 0)
 
     @property
     def is_active(self) -> bool:
-        """Whether a snapshot is being downloaded or is waiting to be installed."""
-        return self._download is not None or self._committed is not None
+        """Whether a snapshot is being downloaded, is waiting to be installed or is being loaded."""
+        return self._download is not None or self._committed is not None or self._state.is_discarded
 
     def on_tick(self, now_ms: int) -> None:
         """Retry overdue chunk requests."""
+        if not self.is_active:
+            self._unstored_chunks.clear()
         download = self._download
         if download is not None and download.poll_retry(now_ms, self._engine.links):
             if download.retries_exhausted:
@@ -450,8 +553,10 @@ class SnapshotReceiver:
 
     def on_offer(self, offer: SnapshotOffer) -> None:
         """Start a download, unless the offer is obsolete or another download can still complete."""
-        if offer.slot <= self._engine.adu or self._committed is not None:
+        if offer.slot <= self._engine.adu:
             return
+        if self._committed is not None or self._state.is_discarded:
+            return  # Committing another snapshot would delete the chunks to be loaded. Catch-up will repeat the offer.
         failed_sender, slot, until_ms = self._failed_offer
         if (offer.sender, offer.slot) == (failed_sender, slot) and self._store.now_ms < until_ms:
             return
@@ -462,11 +567,12 @@ class SnapshotReceiver:
             if self._download.offer == offer or (source != offer.sender and self._is_reachable(source)):
                 return
         self._download = SnapshotDownload(offer, self._store.now_ms)
-        self._loader = SnapshotLoader(self._state, offer.slot)
+        self._verifier = SnapshotVerifier(self._state, offer.slot)
+        self._unstored_chunks.clear()
         self._advance_download(self._download)
 
     def _receive_chunks(self, download: SnapshotDownload, chunks: list[SnapshotChunkRecord]) -> None:
-        """Load and stage downloaded chunks. They take effect only when the snapshot is committed."""
+        """Verify and stage downloaded chunks. They take effect only when the snapshot is committed."""
         if download.offer.slot <= self._engine.adu:
             self._download = None
             return
@@ -476,10 +582,12 @@ class SnapshotReceiver:
             return
         for chunk in chunks:
             try:
-                self._loader.add(chunk.data)
+                self._verifier.add(chunk.data)
             except SnapshotError:
                 self._download = None  # The chunk is corrupt. Catch-up will trigger another offer.
                 return
+            if chunk.slot < self._store.min_slot:
+                self._unstored_chunks[chunk.index] = chunk.data
             self._writes.add(chunk)
             self._writes.call_when_durable(lambda: self._on_downloaded_chunk_durable(download))
         self._request_chunks(download)
@@ -492,7 +600,7 @@ class SnapshotReceiver:
     def _advance_download(self, download: SnapshotDownload) -> None:
         if download.is_complete:
             self._download = None
-            self._finish_download(download.offer, self._loader)
+            self._finish_download(download.offer, self._verifier)
         else:
             self._request_chunks(download)
 
@@ -501,18 +609,18 @@ class SnapshotReceiver:
         for index in download.next_chunks():
             self._network.send((offer.sender,), SnapshotRequest(self._node, offer.slot, index))
 
-    def _finish_download(self, offer: SnapshotOffer, loader: SnapshotLoader) -> None:
+    def _finish_download(self, offer: SnapshotOffer, verifier: SnapshotVerifier) -> None:
         """Verify a complete download and commit it to disk [rule 31]."""
         if offer.slot <= self._engine.adu:
             return
         try:
             # A damaged chunk can still be decodable. Without the digest, this node would install a wrong state and
             # serve it to clients.
-            loader.verify(offer.digest)
+            verifier.verify(offer.digest)
         except SnapshotError:
             return  # The snapshot is corrupt. Catch-up will trigger another offer.
         if self._partial_order_engine is not None:
-            if not self._partial_order_engine.accepts_snapshot(loader.engine_state):
+            if not self._partial_order_engine.accepts_snapshot(verifier.engine_state):
                 # EPaxos replicas execute commands in different orders, so a snapshot with more commands can still lack
                 # one that this node has executed and acknowledged. Installing it would undo that command here. A later
                 # snapshot will include it [rule 77].
@@ -531,13 +639,13 @@ class SnapshotReceiver:
         self.is_ready_to_install = True
 
     def install(self) -> bool:
-        """Adopt the downloaded snapshot, and return whether it replaced the state."""
+        """Adopt the downloaded snapshot, and return whether it replaces the state. If so, it starts to load."""
         assert self._committed is not None
         snapshot, is_retained = self._committed
-        loader = self._loader
+        verifier = self._verifier
         self._committed = None
         self.is_ready_to_install = False
-        self._store.latest_bytes = loader.size
+        self._store.latest_bytes = verifier.size
         self._store.is_requested = not is_retained
         if is_retained:  # Otherwise, it is older than an unreadable one, which a local snapshot will replace.
             self._store.on_durable(snapshot)
@@ -546,14 +654,34 @@ class SnapshotReceiver:
         # snapshot would remove their writes from this node's state [rule 30].
         is_ahead = snapshot.slot > self._engine.adu
         if is_ahead:
-            self._state.install_from(loader)
+            read_chunk = partial(self._store.read_chunk, snapshot.slot) if is_retained else self._take_unstored_chunk
+            self._state.discard()
+            self.installed_slot = snapshot.slot
+            self.load = SnapshotLoad(self._state, snapshot, read_chunk)
+            self.load.advance()
             self._store.lost_slot = None
             self._store.base_slot = snapshot.slot if is_retained else None
         if self._partial_order_engine is not None:
-            self._partial_order_engine.on_installed(snapshot.slot, loader.engine_state)
+            self._partial_order_engine.on_installed(snapshot.slot, verifier.engine_state)
         else:
             self._engine.on_installed(snapshot.slot)
         return is_ahead
+
+    def _take_unstored_chunk(self, index: int, callback: Callable[[bytes | None], None]) -> None:
+        self._unstored_reads.append(lambda: callback(self._unstored_chunks.pop(index)))
+
+    def continue_load(self) -> None:
+        """Do a tick's work for the snapshot that is being loaded, if any.
+
+        Raises:
+            SnapshotError: The disk has corrupted the snapshot.
+        """
+        if self.load is None or not self._state.is_discarded:
+            return
+        reads, self._unstored_reads = self._unstored_reads, []
+        for read in reads:
+            read()
+        self.load.on_tick()
 
 
 class SnapshotManager:
@@ -601,6 +729,17 @@ class SnapshotManager:
     def should_throttle_for_peer(self) -> bool:
         """Whether all nodes should throttle clients for a peer that is catching up from this node."""
         return self._store.catch_up_throttle.should_throttle(self.writer.unscaled_log_bytes)
+
+    @property
+    def should_throttle_for_load(self) -> bool:
+        """Whether all nodes should throttle clients, because too many commands wait for a snapshot to be loaded.
+
+        A hung disk must not slow down the cluster. Its writes are backlogged instead, which stops the engine.
+        """
+        load = self.receiver.load
+        if load is None or load.idle_ticks * TICK_MS >= TRANSFER_WINDOW_MS:
+            return False
+        return self._state.is_discarded and self._apply_queue.size_bytes > self._apply_queue.bytes_max
 
     def request_snapshot(self) -> None:
         """Request a snapshot regardless of the configured interval."""
@@ -658,7 +797,7 @@ class SnapshotManager:
                 self.receiver.on_unavailable(message)
 
     def install(self) -> bool:
-        """Adopt the downloaded snapshot, and return whether it replaced the state.
+        """Adopt the downloaded snapshot, and return whether it replaces the state. If so, it starts to load.
 
         The caller must first take all decisions from the engine, because they belong to the old state.
         """

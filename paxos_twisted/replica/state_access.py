@@ -17,6 +17,7 @@ from paxos_twisted.replica.snapshots import SnapshotStore
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 REPLAYING_REASON: Final = "the node is replaying its log"
+LOADING_REASON: Final = "the node is loading a snapshot"
 
 
 class Outlet(Label):
@@ -51,7 +52,8 @@ PERMITTED_OUTLETS: Final[Mapping[StateStatus, frozenset[Outlet]]] = {
     # The state is known to be wrong. A copy would spread the error, but the digest helps to diagnose it.
     StateStatus.DIVERGED: frozenset({Outlet.DIGEST}),
     # Changed application code may have replayed the log with other results than the clients were given. A read would
-    # contradict those results, and a stored snapshot would make the difference permanent.
+    # contradict those results, and a stored snapshot would make the difference permanent. While a snapshot is loaded,
+    # the tables are empty.
     StateStatus.UNVERIFIED: frozenset(),
     # The snapshot was unreadable, so a read or a copy would lack the acknowledged writes that it held.
     StateStatus.LOST: frozenset(),
@@ -102,6 +104,8 @@ class StateAccess:
         """The current status. It is derived on each access, so that no component has to announce a change."""
         is_participating = self._join_guard.is_participating
         applied = self._state.applied
+        if self._state.is_discarded:  # It has no status of its own, because release 0.5.0 could not decode one.
+            return StateStatus.UNVERIFIED
         if not is_participating and self._join_guard.metadata.is_diverged:
             return StateStatus.DIVERGED
         if self._verifier.is_pending(is_participating):
@@ -116,6 +120,11 @@ class StateAccess:
         if self._divergence.disputing_peers and self._find_disputing_peer() is not None:
             return StateStatus.DISPUTED
         return StateStatus.VERIFIED if is_complete else StateStatus.INCOMPLETE
+
+    @property
+    def unverified_reason(self) -> str:
+        """The explanation of the status `UNVERIFIED`."""
+        return LOADING_REASON if self._state.is_discarded else REPLAYING_REASON
 
     def permits(self, outlet: Outlet) -> bool:
         """Return whether the state may leave through `outlet` now."""
@@ -150,7 +159,7 @@ class StateAccess:
             case StateStatus.INCOMPLETE if self.has_lost_records:
                 problem = "has corrupt log records and has not caught up with a quorum"
             case StateStatus.INCOMPLETE | StateStatus.UNVERIFIED:
-                return REPLAYING_REASON
+                return self.unverified_reason
             case _:
                 return join_problem
         return (

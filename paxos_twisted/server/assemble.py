@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
+from paxos_twisted.common.portability import release_free_memory
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import Engine, LinkState
@@ -101,6 +102,7 @@ class ComponentFactory:
             shared.session_ttl_slots,
             is_ordered=ENGINES[shared.engine].is_totally_ordered,
             state_quota_mib=shared.state_quota_mib,
+            release_memory=release_free_memory,
         )
 
     def build(

@@ -24,6 +24,7 @@ from paxos_twisted.replica.reconfiguration import (
     LeaveEpoch,
     Output,
     Reconfigurator,
+    ReplaceLog,
     StartEpoch,
     SuspendDriver,
 )
@@ -83,7 +84,8 @@ class EpochRuntime(DriverHost, Protocol):
         """Perform the I/O of an output, before the host acts on it.
 
         Args:
-            output: The reconfigurator's output. After `ReplaceLog`, call `EpochHost.on_log_replaced`.
+            output: The reconfigurator's output. For `ReplaceLog`, call `EpochHost.on_log_written` once the new log is
+                durable, and `EpochHost.on_log_replaced` once it has been read back.
         """
         ...
 
@@ -164,6 +166,12 @@ class EpochHost:
         )
         driver.reads.abort_pending()
         clients.availability.is_removed = lambda: output.is_removed
+
+    def on_log_written(self, output: ReplaceLog) -> None:
+        """Free the state, which the new log has made obsolete, so that the snapshot is not loaded beside it."""
+        self.inputs.driver.state.discard()
+        if output.learner_state is not None:
+            output.learner_state.discard()
 
     def on_log_replaced(self, recovered: RecoveryResult, format_version: int) -> None:
         """Start the next epoch with the log that `ReplaceLog` requested, given the format of its snapshot."""

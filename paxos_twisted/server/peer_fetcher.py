@@ -2,12 +2,14 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient, NodeError, NodeStatus, fetch_statuses
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.format_version import OLDEST_FORMAT, describe_incompatibility
+from paxos_twisted.common.portability import release_free_memory
 from paxos_twisted.common.types import NO_NODE, NodeId, Role, StateStatus
 from paxos_twisted.config.config import ClusterSettings, Config, describe_mismatch
 from paxos_twisted.consensus.exported_state import LogSegment
@@ -28,6 +30,7 @@ from paxos_twisted.security.identity import Identity
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.archive import SegmentError, decode_segment
 from paxos_twisted.storage.backup import BackupError, BackupHeader, BackupReader
+from paxos_twisted.storage.spool import ChunkSpool, SpoolError
 
 SNAPSHOT_FETCH_TIMEOUT_S: Final = 10.0
 """Timeout for snapshot downloads. It is generous because the source may be busy and a restart is expensive."""
@@ -50,14 +53,20 @@ class PeerFetcher:
         node: This node's ID.
         settings: The cluster-wide settings.
         make_client: Returns the admin client for a peer and a timeout in seconds.
+        spool_directory: The directory in which a downloaded snapshot waits, or None for that of temporary files.
     """
 
     def __init__(
-        self, node: NodeId, settings: ClusterSettings, make_client: Callable[[Peer, float], AdminClient]
+        self,
+        node: NodeId,
+        settings: ClusterSettings,
+        make_client: Callable[[Peer, float], AdminClient],
+        spool_directory: Path | None = None,
     ) -> None:
         self._node = node
         self._settings = settings
         self._make_client = make_client
+        self._spool_directory = spool_directory
         self._is_stopped = False
 
     def stop(self) -> None:
@@ -76,7 +85,7 @@ class PeerFetcher:
                     return self._fetch_log(request)
                 case Compute():
                     return request.function()
-        except (NodeError, BackupError, SegmentError, RequestError) as error:
+        except (NodeError, BackupError, SegmentError, SpoolError, RequestError) as error:
             return RequestError(str(error))
 
     def _query(self, peers: Sequence[Peer]) -> list[PeerReport]:
@@ -121,6 +130,7 @@ class PeerFetcher:
                     lambda: backup.digest,
                     partial(_make_empty_state, header),
                     header.application_version,
+                    partial(ChunkSpool, self._spool_directory),
                 )
             )
 
@@ -142,5 +152,9 @@ def _make_empty_state(header: BackupHeader) -> ReplicatedState:
     application.format = header.format
     is_ordered = ENGINES[header.engine].is_totally_ordered
     return ReplicatedState(
-        application, header.session_ttl_slots, is_ordered=is_ordered, state_quota_mib=header.state_quota_mib
+        application,
+        header.session_ttl_slots,
+        is_ordered=is_ordered,
+        state_quota_mib=header.state_quota_mib,
+        release_memory=release_free_memory,
     )

@@ -107,7 +107,10 @@ class ReplicaService(Service):
         self._turn = factory.network.connections.turn
         self.flush_soon: Callable[[], None] = self._turn.schedule_flush
         self._fetcher = PeerFetcher(
-            self.node, factory.file_config.shared, partial(make_peer_client, factory.network.identity)
+            self.node,
+            factory.file_config.shared,
+            partial(make_peer_client, factory.network.identity),
+            storage.store.path,
         )
         self._seen_metadata: NodeMetadata | None = None
         # Every tick ends a turn, even between epochs, so that the request pause can time out.
@@ -292,7 +295,12 @@ class ReplicaService(Service):
 
     async def _replace_log(self, previous: NodeComponents, output: ReplaceLog) -> None:
         initial_state = await run_in_thread(self._reactor, output.build_state)
-        recovered = await self._storage.replace_log(previous.driver.status.storage_id, output.metadata, initial_state)
+        recovered = await self._storage.replace_log(
+            previous.driver.status.storage_id,
+            output.metadata,
+            initial_state,
+            partial(self._host.on_log_written, output),
+        )
         if recovered is None:
             return
         if recovered.lost_snapshot_slot is not None:

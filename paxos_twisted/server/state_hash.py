@@ -84,6 +84,10 @@ class StateHasher:
         builder = self._builder
         if builder is None:
             return
+        if builder.is_abandoned:
+            self._builder = None
+            self._notify_waiters()
+            return
         started_at = self._clock.seconds()
         chunk = builder.next_chunk()  # Takes at most a few milliseconds.
         now = self._clock.seconds()

@@ -95,9 +95,12 @@ class StorageService(Service):
         return recovered
 
     async def replace_log(
-        self, storage_id: str, metadata: NodeMetadata, initial_state: InitialState
+        self, storage_id: str, metadata: NodeMetadata, initial_state: InitialState, on_written: Callable[[], None]
     ) -> RecoveryResult | None:
-        """Replace the log with that of a new epoch, waiting for space if necessary, and return it like `recover`."""
+        """Replace the log with that of a new epoch, waiting for space if necessary, and return it like `recover`.
+
+        `on_written` is called when the new log is durable, before its snapshot is read into memory.
+        """
 
         def write_log(last_seq: int) -> None:
             with DirectoryLock(self._path):
@@ -116,6 +119,7 @@ class StorageService(Service):
                         self._lifecycle.fail(f"disk failure: {describe_error(error)}")
                         break
                 else:
+                    on_written()
                     self.store = self._make_store()
                     return await self._open()
                 if not has_warned:

@@ -86,6 +86,8 @@ class Application:
         Commands may modify only those attributes that this method assigns, and must leave them as it would. If one of
         them is mutable, it also runs after every `Rejected`. A method that declares keys must not use what other keys
         contribute to them. An exception stops the node.
+
+        Before a snapshot is loaded, it also runs on empty tables to free the old data. An exception is then ignored.
         """
 
     def on_recovery(self) -> None:

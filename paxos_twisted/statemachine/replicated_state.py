@@ -3,6 +3,7 @@
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Annotated, Any, Final, cast
+from weakref import WeakSet
 from zlib import crc32
 
 import msgspec
@@ -63,6 +64,10 @@ class SnapshotError(Exception):
     """A snapshot could not be decoded or has the wrong digest. The state is unchanged."""
 
 
+class SnapshotAbandonedError(Exception):
+    """A snapshot cannot be completed, because the state that it copies has been discarded."""
+
+
 class UnsupportedCommandError(Exception):
     """A log contains a command that this version of the application cannot decode."""
 
@@ -106,6 +111,8 @@ class ReplicatedState:
             generations.
         state_quota_mib: Initial limit on `StateMachine.size`, or None for the default.
         limits: Resource limits.
+        release_memory: Returns freed memory to the operating system, after the state has been discarded. The
+            allocator may not reuse it for the next state, for example if another thread loads that one.
     """
 
     def __init__(
@@ -116,6 +123,7 @@ class ReplicatedState:
         is_ordered: bool = True,
         state_quota_mib: float | None = None,
         limits: Limits = LIMITS,
+        release_memory: Callable[[], None] = lambda: None,
     ) -> None:
         self.application = application
         """The active version of the application. The instance is replaced when the version changes."""
@@ -166,6 +174,11 @@ class ReplicatedState:
         self._undo_log: list[UndoEntry] = []  # Rows modified by the current operation.
         self.failures: list[ApplicationFailed] = []
         """Application exceptions that have not been reported yet. The consumer clears the list."""
+        self._release_memory = release_memory
+        self.is_discarded = False
+        """Whether `discard` has emptied the tables, and no snapshot has been installed since."""
+        self.row_holders: WeakSet[SnapshotBuilder | SnapshotLoader] = WeakSet()
+        """The builders and loaders of this state, which keep rows in memory that are not in its tables."""
         self._attach_application()
 
     def _attach_application(self) -> None:
@@ -213,6 +226,7 @@ class ReplicatedState:
             no local client awaits. The list ends early at a reconfiguration.
         """
         assert slot == self.applied + 1, f"slot {slot} does not follow slot {self.applied}"
+        assert not self.is_discarded
         is_ordered, apply_command, execute = self.is_ordered, self._apply_command, self._select_executor()
         # Without a total order, slots differ between replicas, so the state may depend only on the generation.
         generation = NO_SLOT if is_ordered else self.sessions.generation
@@ -254,6 +268,7 @@ class ReplicatedState:
 
     def read(self, op: Any, client: int, wall_time_ms: Callable[[], int]) -> Any:
         """Execute a read against the applied state. Return a `Rejection` if it is forbidden or raises."""
+        assert not self.is_discarded
         try:
             if self.application.uses_time:
                 self.application.time_ms = wall_time_ms()
@@ -552,6 +567,26 @@ class ReplicatedState:
         """Record that a restart begins with a snapshot that was taken when the state had `checksum`."""
         self.checksum_base = ChecksumBase(slot, digest[:16], checksum)
 
+    def discard(self) -> None:
+        """Free the memory of the state, so that a snapshot can be loaded without holding two states at once.
+
+        Until that snapshot is installed, nothing may be applied, read or copied. Copies in progress are abandoned,
+        because a slow consumer, such as the client of a backup, would keep the old rows in memory.
+
+        The users, the settings and the counters stay, like those of any node that is behind. They are small, and the
+        node still needs them: without its users, it would take the cluster for one that has no access control.
+        """
+        self.is_discarded = True
+        for holder in list(self.row_holders):
+            holder.abandon()
+        self.row_holders.clear()
+        for table in (self.sessions.table, *self.application.tables(), self.idempotency.records, self.quotas.table):
+            table.replace_contents(table.make_empty())
+        self.application.release_indexes()
+        self._undo_log.clear()
+        self.idempotency.rebuild_indexes()
+        self._release_memory()
+
     def install(self, slot: Slot, chunks: Iterable[Chunk], digest: str) -> None:
         """Atomically replace the state with a snapshot.
 
@@ -567,7 +602,8 @@ class ReplicatedState:
     def install_from(self, loader: "SnapshotLoader") -> None:
         """Replace the state with the contents of a loader whose snapshot has been verified."""
         for table_id, table in self.tables().items():
-            table.replace_contents(loader.tables[table_id])
+            table.replace_contents(loader.tables.pop(table_id))
+        self.is_discarded = False
         self._rebuild_indexes()
         self.users.rebuild_indexes()
         self.quotas.rebuild_indexes()
@@ -592,10 +628,19 @@ class SnapshotLoader:
         """Digest of the snapshot, set by `verify`."""
         self.size = 0
         """Total size of the chunks in bytes."""
+        self.is_abandoned = False
+        """Whether the state was discarded after the loading began, so that it must not continue."""
         self._hasher = StateDigest(slot)
         self._engine_state_parts: list[bytes] = []
         self._partial: list[bytes] = []  # The pieces of a split section.
-        self._error: Exception | None = None  # First error from loading a row.
+        # The first error from loading a row. The exception's traceback would form a cycle that keeps the tables alive.
+        self._problem: str | None = None
+        state.row_holders.add(self)
+
+    def abandon(self) -> None:
+        """Free the rows that have been loaded."""
+        self.is_abandoned = True
+        self.tables.clear()
 
     def add(self, chunk: Chunk) -> None:
         """Load the next chunk.
@@ -606,7 +651,7 @@ class SnapshotLoader:
         try:
             sections = _decode_chunk(chunk)
         except _DECODE_ERRORS as error:
-            raise self._make_decode_error(error) from error
+            raise self._make_decode_error(str(error)) from error
         self.size += len(chunk)
         self._hasher.add(sections)
         try:
@@ -615,13 +660,16 @@ class SnapshotLoader:
                     self._engine_state_parts.append(body)
                 elif not count:
                     self._partial.append(body)
-                elif self._error is None:
+                elif self._problem is None:
                     if table_id not in self.tables:
                         raise ValueError(f"this version does not support table {table_id}; {_OTHER_VERSION_HINT}")
-                    self.tables[table_id].load((count, b"".join((*self._partial, body))))
+                    self._load_rows(table_id, (count, b"".join((*self._partial, body))))
                     self._partial.clear()
         except (*_DECODE_ERRORS, KeyError) as error:
-            self._error = error  # Deferred, since the digest distinguishes corruption from incompatibility.
+            self._problem = str(error)  # Deferred, since the digest distinguishes corruption from incompatibility.
+
+    def _load_rows(self, table_id: int, rows: EncodedRows) -> None:
+        self.tables[table_id].load(rows)
 
     def verify(self, digest: str) -> None:
         """Validate the snapshot after all chunks have been added.
@@ -632,16 +680,24 @@ class SnapshotLoader:
         self.digest = self._hasher.digest()
         if self.digest != digest:
             raise SnapshotError(f"the snapshot of slot {self.slot} does not match digest {digest}")
-        if self._error is not None:
-            raise self._make_decode_error(self._error) from self._error
+        if self._problem is not None:
+            raise self._make_decode_error(self._problem)
 
     @property
     def engine_state(self) -> bytes:
         """The engine state in the snapshot, or empty bytes if there is none."""
         return b"".join(self._engine_state_parts)
 
-    def _make_decode_error(self, error: Exception) -> SnapshotError:
-        return SnapshotError(f"the snapshot of slot {self.slot} cannot be decoded: {error}")
+    def _make_decode_error(self, problem: str) -> SnapshotError:
+        return SnapshotError(f"the snapshot of slot {self.slot} cannot be decoded: {problem}")
+
+
+class SnapshotVerifier(SnapshotLoader):
+    """A loader that keeps no rows. It shows whether a snapshot can be loaded, without the memory for a second state."""
+
+    def _load_rows(self, table_id: int, rows: EncodedRows) -> None:
+        super()._load_rows(table_id, rows)
+        self.tables[table_id] = self.tables[table_id].make_continuation()
 
 
 class SnapshotBuilder:
@@ -652,13 +708,22 @@ class SnapshotBuilder:
     """
 
     def __init__(self, state: ReplicatedState, slot: Slot) -> None:
+        assert not state.is_discarded
         self.slot = slot
         self.checksum = state.checksum
+        self.is_abandoned = False
+        """Whether the state has been discarded, so that `next_chunk` raises."""
         self._chunk_bytes = state.limits.chunk_bytes
         self._tables = [(table_id, table.freeze()) for table_id, table in state.tables().items()]
         self._hasher = StateDigest(self.slot)
         self._pieces: deque[_Section] = deque()  # The rest of a split section.
         self._engine_state = memoryview(b"")  # A view, so that taking a chunk does not copy the rest.
+        state.row_holders.add(self)
+
+    def abandon(self) -> None:
+        """Free the rows that have not been serialized yet."""
+        self.is_abandoned = True
+        self._tables.clear()
 
     def set_engine_state(self, engine_state: bytes) -> None:
         """Include the engine's state ahead of the tables. Call this before the first `next_chunk`."""
@@ -668,7 +733,12 @@ class SnapshotBuilder:
         """Serialize and return the next chunk, or None when the snapshot is complete.
 
         A chunk takes a few milliseconds. Smaller chunks would prolong the snapshot, during which writes are slower.
+
+        Raises:
+            SnapshotAbandonedError: The state has been discarded.
         """
+        if self.is_abandoned:
+            raise SnapshotAbandonedError(f"the state of slot {self.slot} has been replaced by a peer's snapshot")
         sections: list[_Section] = []
         size = 0
         if self._engine_state:

@@ -5,6 +5,7 @@ The bank, key-value and etcd applications implement it directly. For the others,
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, ClassVar, NamedTuple, get_args
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
@@ -105,6 +106,16 @@ class StateMachine(ABC):
         The outcome must be the same as if the current rows had been written by `apply`.
         """
         return
+
+    def release_indexes(self) -> None:
+        """Free derived data after the tables were emptied to make room for a snapshot.
+
+        An index would otherwise keep the old rows in memory. No operation runs until the snapshot is loaded and
+        `rebuild_indexes` has been called. By default, this rebuilds the indexes from the empty tables.
+        """
+        # The application may rely on a row that every real state has. Its indexes then stay until the next rebuild.
+        with suppress(Exception):
+            self.rebuild_indexes()
 
     def on_recovery(self, time_ms: int) -> None:
         """Adjust the tables after a restore, import or forced recovery, which may have lost acknowledged writes.

@@ -151,6 +151,14 @@ class ShardedTable(Generic[Key, Row]):
         """
         raise NotImplementedError
 
+    def make_continuation(self) -> Self:
+        """Create a table in which `load` accepts the same rows as in this one, but which has few rows or none.
+
+        Returns:
+            A table with the same type and settings as this one.
+        """
+        return self.make_empty()
+
     def load(self, rows: EncodedRows) -> None:
         """Append rows in the order in which `freeze` produced them.
 
@@ -479,6 +487,12 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     def make_empty(self) -> Self:
         table = type(self)(self.name, *get_args(self.row_type), validate=self._normalize is not None)
         table.shard_rows = self.shard_rows
+        return table
+
+    def make_continuation(self) -> Self:
+        table = self.make_empty()
+        if shard := self._shards[-1]:
+            table._append([max(shard.items(), key=_get_key)])  # The next rows must sort after this one.
         return table
 
     def replace_contents(self, other: Self) -> None:

@@ -3,7 +3,7 @@
 import errno
 import mmap
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -81,7 +81,7 @@ def create(path: Path, store_header: bytes, end_marker: bytes) -> None:
 
 
 def write_initial_snapshot(
-    path: Path, codec: ChecksumCodec, snapshot: SnapshotCompleteRecord, chunks: Sequence[bytes], last_seq: int = 0
+    path: Path, codec: ChecksumCodec, snapshot: SnapshotCompleteRecord, chunks: Iterable[bytes], last_seq: int = 0
 ) -> None:
     """Durably store a snapshot in a newly created database.
 

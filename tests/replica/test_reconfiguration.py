@@ -52,7 +52,7 @@ from paxos_twisted.replica.reconfiguration import (
     WriteTransition,
     may_be_outdated,
 )
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
 from tests.replica.exchanges import run_exchange
 from tests.replica.test_driver import InMemoryCluster, start_cluster
 
@@ -163,6 +163,20 @@ def test_learner_installs_backup_only_from_reported_epoch(backup_epoch: int) -> 
     learner, report = Learner(CONFIG), make_report(1, 20, epoch=2)
     run_exchange(learner.fetch_state(report, PEERS), serve([report], epoch=backup_epoch))
     assert (learner.state is not None) == (backup_epoch == 2)
+
+
+def test_snapshot_that_cannot_be_loaded_does_not_replace_the_log() -> None:
+    chunks = [msgspec.msgpack.encode([(1, 1, msgspec.msgpack.encode([5, "not a balance"]))])]
+    outputs = poll(make_report(1, 20), chunks=chunks, get_digest=lambda: compute_snapshot_digest(20, chunks))
+    assert types_of(outputs) == [LogMessage]
+
+
+def test_learner_frees_the_state_that_it_gives_up() -> None:
+    learner, report = Learner(CONFIG), make_report(1, 20)
+    run_exchange(learner.fetch_state(report, PEERS), serve([report]))
+    state = learner.state
+    list(learner.discard_state())
+    assert state.is_discarded
 
 
 def test_source_without_snapshot_is_ignored() -> None:
@@ -618,7 +632,8 @@ def test_member_without_a_usable_snapshot_replaces_its_log() -> None:
     driver.tail.reset(driver.state.applied)
     machine.on_reconfiguration(driver.state.reconfiguration)
     machine.on_response(drain(machine)[-1])
-    assert drain(machine)[-1].build_state() == make_initial_state(driver.state)
+    initial_state = drain(machine)[-1].build_state()
+    assert initial_state._replace(chunks=list(initial_state.chunks)) == make_initial_state(driver.state)
 
 
 def test_learner_fetches_segments_until_it_has_caught_up() -> None:

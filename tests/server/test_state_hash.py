@@ -47,3 +47,11 @@ def test_hasher_pauses_only_while_commands_are_applied(
 def test_process_stall_does_not_inflate_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     _, pauses = run_hasher(monkeypatch, 60, is_busy=True)
     assert max(pauses) <= WAIT_TIMEOUT_S
+
+
+def test_caller_gets_the_previous_hash_if_the_state_is_discarded() -> None:
+    clock, state, hashes = Clock(), ReplicatedState(Bank(), 1000), []
+    StateHasher(cast(Any, clock), state).get().addCallback(hashes.append)
+    state.discard()
+    clock.advance(0)
+    assert [state_hash.digest for state_hash in hashes] == [""]

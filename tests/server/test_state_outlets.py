@@ -30,8 +30,8 @@ GUARDS = ("access.open", "access.permits", "_open_state")
 REVIEWED = {
     "connects components": """ClientPort.__init__ ClientPort.attach ComponentFactory.build
         ComponentFactory.make_empty_state EpochHost._build EpochHost._start_epoch
-        EpochHost.on_log_replaced EtcdApi.__init__ EtcdApi.on_epoch_started ReplicaService._leave_epoch
-        EtcdApi._attach_state NativeWatches.__init__ ReplicaService.stopService""",
+        EpochHost.on_log_replaced EpochHost.on_log_written EtcdApi.__init__ EtcdApi.on_epoch_started
+        ReplicaService._leave_epoch EtcdApi._attach_state NativeWatches.__init__ ReplicaService.stopService""",
     "checks requests": "PendingRequests.add_commands PendingRequests.check_reads PendingRequests.reject_read",
     "handles results that the driver has released": """PendingRequests._classify_result
         PendingRequests.send_read_results EtcdApi._on_election EtcdApi._on_result EtcdApi._read_range

@@ -243,10 +243,6 @@ class SimulatedBackend:
         status = driver.describe()
         peers = status.get("peers", {})
         status["commands"]["from_snapshot"] = state.slots_from_snapshot
-        # Bypass the instrumented override, which notifies the checker.
-        snapshot = ReplicatedState.begin_snapshot(state)
-        while snapshot.next_chunk() is not None:
-            pass
         extra_fields = {
             "cluster": self.config.shared.cluster,
             "node": host.node,
@@ -259,8 +255,13 @@ class SimulatedBackend:
                 if peer != host.node
             },
             "leader_changes": events.leader_changes,
-            "state_hash": {"slot": snapshot.slot, "digest": snapshot.digest()},
         }
+        if not state.is_discarded:
+            # Bypass the instrumented override, which notifies the checker.
+            snapshot = ReplicatedState.begin_snapshot(state)
+            while snapshot.next_chunk() is not None:
+                pass
+            extra_fields["state_hash"] = {"slot": snapshot.slot, "digest": snapshot.digest()}
         return msgspec.convert(status | extra_fields, NodeStatus)
 
 

@@ -16,6 +16,7 @@ from paxos_twisted.consensus.events import StepDownCause
 from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.server.peers.faults import FaultRule
+from paxos_twisted.statemachine.replicated_state import SnapshotAbandonedError
 from paxos_twisted.storage.backup import BackupReader
 from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, WorkloadProfile
 from paxos_twisted_lab.simulator.cluster import SimCluster
@@ -583,7 +584,7 @@ class Nemesis:
 
     def _inject_backups(self) -> None:
         cluster, host = self.cluster, self.cluster.nodes[self._choose_node()]
-        if host.driver is None or host.is_paused:
+        if host.driver is None or host.is_paused or host.driver.state.is_discarded:
             return
         state = host.driver.state
         expected_digest, restored_state = (
@@ -593,7 +594,11 @@ class Nemesis:
         records, file = host.backup(), bytearray()
 
         def read() -> None:
-            if data := b"".join(islice(records, 4)):
+            try:
+                data = b"".join(islice(records, 4))
+            except SnapshotAbandonedError:  # The node has installed a snapshot, so the backup fails.
+                return
+            if data:
                 file.extend(data)
                 self._scheduler.after(10, read)
                 return

@@ -674,6 +674,7 @@ class SimNode:
         self._env.membership.on_epoch_entered(
             self.node, self.disk.storage_id, output.metadata, initial_state.snapshot.slot
         )
+        self._host.on_log_written(output)
         self._host.on_log_replaced(self.disk.open(self), initial_state.format)
 
     # Clients

@@ -139,6 +139,9 @@ class Etcd(StateMachine):
     def rebuild_indexes(self) -> None:
         self.store.load_counters()
 
+    def release_indexes(self) -> None:
+        self.store.on_discarded()  # The indexes belong to the tables, and have been freed with them.
+
     def find_invalid_rows(self) -> Iterator[InvalidRow]:
         """Yield the rows that violate a limit or contradict other rows."""
         return find_invalid_rows(self.store, self.leases)

@@ -130,6 +130,8 @@ class Store:
     """The position of the oldest change that has not been freed."""
     end_position: int
     """The position of the next change."""
+    is_discarded: bool
+    """Whether the tables are empty only because a snapshot is being loaded."""
 
     def __init__(self) -> None:
         self.keys: IndexedTable[bytes, KeyValue, KeyIndex] = IndexedTable("keys", bytes, KeyValue, KeyIndex)
@@ -155,6 +157,12 @@ class Store:
         self._committed = counters = self.counters.get(0) or Counters()
         self.revision, self.compact_revision = counters.revision, counters.compact_revision
         self.start_position, self.end_position = counters.start_position, counters.end_position
+        self.is_discarded = False
+
+    def on_discarded(self) -> None:
+        """Treat the whole history as freed. The revision stays, because response headers must not go backward."""
+        self.start_position = self.end_position
+        self.is_discarded = True
 
     # Reads
 

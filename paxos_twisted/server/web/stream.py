@@ -7,6 +7,8 @@ from typing import Final
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.web.server import Request
 
+from paxos_twisted.statemachine.replicated_state import SnapshotAbandonedError
+
 STALL_TIMEOUT_S: Final = 30.0
 """Time after which a client that has stopped reading is disconnected."""
 
@@ -43,6 +45,9 @@ class StreamingBody:
         self._timer = None
         try:
             chunk = next(self._chunks, None)
+        except SnapshotAbandonedError:  # The node has installed a snapshot during a backup, which is not a bug.
+            self._disconnect()
+            return
         except Exception:
             self._disconnect()  # The client detects the truncated response.
             raise

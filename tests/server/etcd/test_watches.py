@@ -12,9 +12,9 @@ from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.server.clients.watches import hub
-from paxos_twisted.server.clients.watches.history import HistoryReader
+from paxos_twisted.server.clients.watches.history import KEYS_PER_STEP, HistoryReader
 from paxos_twisted.server.etcd import pb
-from paxos_twisted.server.etcd.calls import LazyMessage
+from paxos_twisted.server.etcd.calls import LazyMessage, RpcError
 from paxos_twisted.server.etcd.conversion import ResponseFactory
 from paxos_twisted.server.etcd.elections import ObserveStream
 from paxos_twisted.server.etcd.protobuf_codec import encode_in_steps
@@ -253,6 +253,16 @@ def test_snapshot_that_skips_events_cancels_watchers_and_wakes_listeners(node: N
     node.hub.push()
     assert [(reply.watch_id, reply.compact_revision) for reply in client.responses if reply.canceled] == [(0, 4)]
     assert (client.list_events(0), client.list_events(1), wakeups) == ([], [(4, b"k")], [True])
+
+
+def test_range_in_progress_fails_instead_of_reading_a_discarded_state(node: Node) -> None:
+    node.apply(*(ops.Put(b"k%d" % number) for number in range(2 * KEYS_PER_STEP)))
+    revision, batches = node.store.revision, node.history.scan(b"k", b"l", node.store.end_position)
+    assert len(next(batches)) == KEYS_PER_STEP
+    node.state.discard()
+    with pytest.raises(RpcError):
+        next(batches)
+    assert (node.store.revision, node.store.keys.index.by_key) == (revision, {})
 
 
 def test_one_connection_cannot_take_all_watchers(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -511,7 +511,7 @@ def _executes_during_install(patch: Any) -> None:
     install = SnapshotReceiver.install
 
     def mutated(self: Any) -> bool:
-        if self._engine.accepts_snapshot(self._loader.engine_state):
+        if self._engine.accepts_snapshot(self._verifier.engine_state):
             return install(self)
         self._store.on_durable(self._committed[0])
         self._committed, self.is_ready_to_install = None, False

@@ -499,6 +499,7 @@ def _empty_state_exported(patch: Any) -> None:
     """Disable the checks of both the source and the receiver, since either is sufficient."""
     patch(SnapshotStore, "is_state_lost", property(lambda self: False))
     patch(reconfiguration, "NO_SLOT", None)
+    patch(EpochHost, "on_log_written", lambda self, output: None)  # The new log has no snapshot to load.
 
 
 @mutant(

@@ -65,6 +65,8 @@ class HistoryReader:
     def start_position(self) -> int:
         """The oldest position that can be read."""
         start = self.store.start_position
+        if self.store.is_discarded:  # The retained changes can be read only together with the later ones.
+            return start
         return self._first if self._first < start <= self._end else start
 
     def keep_from(self, position: int) -> None:
@@ -130,6 +132,8 @@ class HistoryReader:
 
     def get_before(self, key: bytes, position: int) -> KeyValue | None:
         """Return a key's version before the change at a readable position, or None if it was absent."""
+        if self.store.is_discarded:  # Every key would seem to be absent.
+            raise RpcError(Code.UNAVAILABLE, OVERTAKEN)
         if position < self.store.start_position and (change := self._index.find_next(key, position)):
             return change.previous
         return self.store.get_before(key, position)
@@ -177,5 +181,5 @@ class HistoryReader:
         return [candidate for keys in ranges for candidate in islice(keys, KEYS_PER_STEP)]
 
     def _check_readable(self, position: int) -> None:
-        if position < self.start_position:
+        if position < self.start_position or self.store.is_discarded:
             raise RpcError(Code.UNAVAILABLE, OVERTAKEN)

@@ -1,0 +1,58 @@
+"""Tests of freeing the replicated state before a snapshot is loaded."""
+
+from paxos_twisted.api import Application, Table, command
+from paxos_twisted.protocol.command import UserChange
+from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest, iter_snapshot_chunks
+from tests.statemachine.test_application import Replica
+
+
+class Directory(Application):
+    """An application with an index in memory."""
+
+    def __init__(self) -> None:
+        self.names: Table[int, str] = Table("names", int, str)
+
+    def rebuild_indexes(self) -> None:
+        self.numbers = {name: number for number, name in self.names.items()}
+
+    @command
+    def add(self, number: int, name: str) -> None:
+        self.names[number] = name
+        self.numbers[name] = number
+
+
+class SeededDirectory(Directory):
+    """Its index cannot be built from empty tables."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.names[0] = "root"
+
+    def rebuild_indexes(self) -> None:
+        self.root = self.names[0]
+        super().rebuild_indexes()
+
+
+def discard(replica: Replica) -> list[bytes]:
+    """Write a row and discard the state. Return the chunks of its snapshot."""
+    replica.apply(replica.make_op(Directory.add, 1, "ann"))
+    chunks = list(iter_snapshot_chunks(replica.state))
+    replica.state.discard()
+    return chunks
+
+
+def test_rows_and_indexes_are_freed_but_access_control_stays() -> None:
+    replica = Replica(Directory)
+    replica.state.users.apply(UserChange("", 1, "set", "bob", permissions=()))
+    discard(replica)
+    assert (len(replica.app.names), replica.app.numbers, len(replica.state.sessions)) == (0, {}, 0)
+    assert replica.state.users.has_users
+    assert replica.state.users.get_name(1) == "bob"
+
+
+def test_index_that_needs_a_row_does_not_prevent_the_installation() -> None:
+    replica = Replica(SeededDirectory)
+    chunks = discard(replica)
+    replica.state.install(0, chunks, compute_snapshot_digest(0, chunks))
+    replica.apply(replica.make_op(Directory.add, 2, "bob"))
+    assert replica.app.numbers == {"root": 0, "ann": 1, "bob": 2}
