@@ -1,8 +1,9 @@
 """Single faults in the data directories of real nodes: `make disk-faults FAULTS=N`.
 
 A cluster of each engine runs under load, and its data directories are copied after `kill -9`, after a membership change
-and another `kill -9`, and after a clean stop. Each trial damages one file of one copy and starts a store on it. The
-directories of killed nodes get N faults. Stopped nodes and interrupted checkpoints get another quarter of that number.
+and another `kill -9`, and after a clean stop. One node is also killed when it has just committed a peer's snapshot.
+Each trial damages one file of one copy and starts a store on it. The directories of the killed clusters get N faults.
+The other copies, which include interrupted checkpoints, get another 30% of that number.
 
 The expected contents are read from the undamaged copy with plain SQLite and MessagePack. A trial passes if the store
 returns all of them, reports exactly what Multi-Paxos must repair, or refuses to start and changes no file. The
@@ -31,6 +32,7 @@ from unittest.mock import patch
 
 from msgspec.msgpack import decode, encode
 
+from paxos_twisted.admin.admin_client import make_admin_clients
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.records import PromiseRecord
 from paxos_twisted.consensus.registry import ENGINES
@@ -41,6 +43,7 @@ from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.integration.lagging_node import has_snapshot, outrun_log_retention, request_snapshots
 from tests.relaxed_timeouts import RELAXED_CONFIG
 from tests.storage.stores import CLUSTER, make_small_store
 
@@ -127,6 +130,20 @@ async def kill_under_load(cluster: LocalCluster, writes: int, rng: Random) -> No
             writer.cancel()
 
 
+def kill_during_installation(cluster: LocalCluster, lagging: NodeId) -> None:
+    """Start all nodes, but `lagging` only once it needs a snapshot. Kill them when it has committed that snapshot."""
+    apis = make_admin_clients(cluster.config, TIMEOUT_S)
+    others = [node for node in cluster.members if node != lagging]
+    cluster.start(*others)
+    cluster.wait_ready(*others)
+    outrun_log_retention(cluster.config_path)
+    slot = request_snapshots(apis[node] for node in others)
+    cluster.wait_until(lambda: all(has_snapshot(apis[node], slot) for node in others), TIMEOUT_S, "no snapshots")
+    cluster.start(lagging)
+    cluster.wait_until(lambda: has_snapshot(apis[lagging], slot), TIMEOUT_S, "the snapshot was not downloaded")
+    cluster.kill_all()
+
+
 def record_images(directory: Path, engine: str, rng: Random) -> list[Image]:
     """Run a cluster, and return copies of its data directories."""
     images: list[Image] = []
@@ -157,6 +174,10 @@ def record_images(directory: Path, engine: str, rng: Random) -> list[Image]:
         cluster.wait_ready()
         cluster.stop(*cluster.members, timeout_s=TIMEOUT_S)
         copy_directories("after a clean stop")
+        lagging = cluster.config.nodes[0]
+        kill_during_installation(cluster, lagging.id)
+        name = f"{engine} node {lagging.id} while installing a snapshot"
+        images.append(Image(name, engine, lagging.id, read_files(lagging.data_dir), latest[lagging.id]))
     return [*images, *(interrupt_checkpoint(image, rng) for image in images[:3])]
 
 

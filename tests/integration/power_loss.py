@@ -40,6 +40,7 @@ from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.server.options import main as paxosnode
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.ports import allocate_ports
+from tests.integration.lagging_node import has_snapshot, outrun_log_retention, request_snapshots
 
 EXT4_IOC_SHUTDOWN = 0x8004_587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
@@ -216,6 +217,28 @@ class Experiment:
             durable_slot = before[node].applied if is_done else get_snapshot_slot(before[node])
             assert get_snapshot_slot(status) >= durable_slot, f"node {node} lost its snapshot of slot {durable_slot}"
 
+    def install_snapshot(self) -> None:
+        """Cut the power as soon as a lagging node has committed a snapshot, and in later runs at a random point."""
+        lagging, *others = self._config.members
+        self._processes.kill(f"node-{lagging}")
+        self._processes.wait(self._processes.start("filler", outrun_log_retention, self._config_path))
+        slot = request_snapshots(self._apis[node] for node in others)
+        self._processes.wait_until(lambda: all(has_snapshot(self._apis[node], slot) for node in others), "snapshots")
+        self._start_load()
+        self._start_node(lagging)
+        self._fetch_statuses()
+        started, key = time.monotonic(), ("install",)
+        if key in self._durations_s:
+            time.sleep(random.uniform(0, self._durations_s[key]))
+        else:
+            self._processes.wait_until(lambda: has_snapshot(self._apis[lagging], slot), "the download", 0.001)
+            self._durations_s[key] = time.monotonic() - started
+        was_committed = has_snapshot(self._apis[lagging], slot)
+        self._cut_power()
+        status = self._recover()[lagging]
+        assert get_snapshot_slot(status) >= slot or not was_committed, f"node {lagging} lost the installed snapshot"
+        self._wait_until_quiescent()  # This compares the states.
+
     def remove_members(self) -> None:
         self._reconfigure(self._one_node_path)
 
@@ -334,7 +357,13 @@ class Experiment:
         assert is_quiescent, f"the nodes did not converge: {statuses}"
 
 
-MAINTENANCE = (Experiment.snapshot, Experiment.remove_members, Experiment.add_members, Experiment.back_up)
+MAINTENANCE = (
+    Experiment.snapshot,
+    Experiment.install_snapshot,
+    Experiment.remove_members,
+    Experiment.add_members,
+    Experiment.back_up,
+)
 ROUNDS = (Experiment.bootstrap, *MAINTENANCE, Experiment.restore, *MAINTENANCE, Experiment.append, *MAINTENANCE)
 """The life of one cluster. The next cluster uses the next engine."""
 

@@ -3,6 +3,7 @@
 import gzip
 import os
 import shutil
+from collections.abc import Sequence
 from contextlib import closing
 from io import BytesIO
 from pathlib import Path
@@ -11,13 +12,15 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
+from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.cli.backup_commands import download_backup
 from paxos_twisted.cli.main import cli as paxosctl
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import make_config
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.records import PromiseRecord, TruncationRecord
+from paxos_twisted.consensus.records import PromiseRecord, Record, TruncationRecord
 from paxos_twisted.server.web.audit import AuditEntry, AuditLog
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
 from paxos_twisted.storage.archive import read_segments
 from paxos_twisted.storage.directory import (
     DATABASE_FILE,
@@ -30,6 +33,7 @@ from paxos_twisted.storage.directory import (
 )
 from paxos_twisted.storage.member_cache import load_last_known_members, save_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
+from tests.replica.test_snapshot_load import LaggingNode
 from tests.storage.stores import CHUNKS, CLUSTER, NODE, StoreHarness, make_small_store, make_snapshot, make_vote
 from tests.storage.sync_recorder import SyncRecorder
 from tests.storage.test_archive import FakeNode
@@ -105,6 +109,45 @@ def test_log_snapshot_and_transition_are_synced_before_on_durable(disk: SyncReco
         is_current = (records, recovered.snapshot, recovered.metadata.epoch) in states[write_no:]
         assert is_current, f"write {write_no} was lost"
         assert recovered.chunks == (list(CHUNKS) if recovered.snapshot else [])
+
+
+def test_old_state_is_discarded_only_once_a_restart_would_load_the_new_one(disk: SyncRecorder) -> None:
+    """A lagging node's driver writes to a real store, and loads the snapshot from it."""
+    node = LaggingNode()
+    driver, host = node.driver, node.host
+    old_records, discard = list(host.records), driver.state.discard
+    create(disk.root, CLUSTER, NODE)
+
+    def acknowledge_and_discard() -> None:
+        disk.acknowledge()
+        discard()
+
+    def workload() -> None:
+        with closing(make_small_store(disk.root)) as store:
+
+            def submit(write_no: int, records: Sequence[Record]) -> None:
+                store.write(*records)
+                host.pending.append(write_no)
+
+            store.open()
+            store.write(*old_records)
+            host.submit = submit
+            host.read_chunk = lambda slot, index, callback: callback(store.read_chunk(slot, index))
+            driver.state.discard = acknowledge_and_discard
+            node.start_load()
+            node.finish_load()
+
+    outcomes = set()
+    for root, is_discarded in disk.power_losses(workload):
+        recovered, state = recover(root), ReplicatedState(Bank(), 10**6, limits=driver.limits)
+        recovered.restore_state(state)
+        if recovered.snapshot is None:
+            assert not is_discarded
+            assert recovered.end_marker.count == recovered.last_seq, "the log was compacted too early"
+        else:
+            assert list(iter_snapshot_chunks(state)) == list(iter_snapshot_chunks(node.source.state))
+        outcomes.add(recovered.snapshot is None)
+    assert outcomes == {True, False}
 
 
 def test_recovered_records_are_synced(disk: SyncRecorder, tmp_path: Path) -> None:
