@@ -53,33 +53,59 @@ def run(harness: ClientHarness, seconds: float, *policies: DialPolicy) -> None:
 
 @pytest.mark.parametrize("shed", [close, reset, reset_at_once, reject_as_full])
 def test_only_the_shedding_node_is_dialed_less_often(harness: ClientHarness, shed: DialPolicy) -> None:
-    request = harness.submit(harness.pool.open_session(), OP)
-    run(harness, 7, shed, FakeNode.refuse, FakeNode.refuse)
+    request = harness.pool.open_session().submit(OP, lambda request: None, timeout_s=60)
+    run(harness, 20, shed, FakeNode.refuse, FakeNode.refuse)
     shedding, down, _ = harness.nodes
-    assert shedding.dial_count <= 13
+    shedding.dial_count = down.dial_count = 0
+    run(harness, 7, shed, FakeNode.refuse, FakeNode.refuse)
+    assert shedding.dial_count <= 7
     assert down.dial_count >= 30
     run(harness, 2.8, FakeNode.welcome, FakeNode.refuse, FakeNode.refuse)
     assert request.attempts
 
 
 def test_delays_are_jittered_and_bounded() -> None:
-    harness = ClientHarness(1, request_s=60)
+    harness = ClientHarness(1, request_s=100)
     harness.submit(harness.pool.open_session(), OP)
-    run(harness, 40, close)
+    run(harness, 90, close)
     delays_s = [(later.time_ns - event.time_ns) / 1e9 for event, later in pairwise(harness.pool.reconnect_events)]
     assert all(2.5 <= delay_s <= 5.1 for delay_s in delays_s[-5:])
     assert len({round(delay_s, 1) for delay_s in delays_s[-5:]}) > 2
 
 
-def test_redirects_do_not_bypass_the_backoff(harness: ClientHarness) -> None:
+@pytest.mark.parametrize("outage_s", [1, 2, 3, 4, 5, 8])
+def test_backoff_prolongs_the_outage_of_a_proxy_only_slightly(outage_s: int) -> None:
+    harness = ClientHarness(1, request_s=60)
+    request = harness.submit(harness.pool.open_session(), OP)
+    run(harness, outage_s, close)
+    run(harness, max(outage_s / 10, 0.2) + 2 * STEP_S, FakeNode.welcome)
+    assert request.attempts
+
+
+def test_earlier_outage_is_forgotten() -> None:
+    harness = ClientHarness(1)
+    session = harness.pool.open_session()
+    harness.submit(session, OP)
+    run(harness, 13, close)
+    harness.clock.advance(3600)
+    request = harness.submit(session, OP)
+    run(harness, STEP_S, close)
+    run(harness, 0.25, FakeNode.welcome)
+    assert request.attempts
+
+
+def test_redirects_do_not_bypass_the_backoff() -> None:
+    harness = ClientHarness(request_s=60)
     leader, follower, _ = harness.nodes
     harness.submit(harness.pool.open_session(), OP)
-    run(harness, 0.05, close, FakeNode.welcome, FakeNode.refuse)
+    run(harness, 20, close, FakeNode.refuse, FakeNode.refuse)
+    leader.dial_count = 0
+    run(harness, 0.25, close, FakeNode.welcome, FakeNode.refuse)
     for _ in range(100):
         for command in follower.read_commands():
             follower.redirect(command, leader)
         run(harness, 0.05, close, FakeNode.welcome, FakeNode.refuse)
-    assert leader.dial_count <= 12
+    assert leader.dial_count <= 6
 
 
 @pytest.mark.parametrize("shed", [close, reset, reset_at_once])
@@ -111,8 +137,10 @@ def test_standby_connections_back_off_too() -> None:
     harness = ClientHarness(2, is_encrypted=True)
     leader, follower = harness.nodes
     harness.establish_session(leader)
-    run(harness, 10, close, close)
-    assert follower.dial_count <= 15
+    run(harness, 20, close, close)
+    follower.dial_count = 0
+    run(harness, 5, close, close)
+    assert follower.dial_count <= 5
     run(harness, 3, close, FakeNode.welcome)
     assert follower.is_connected
 

@@ -2,26 +2,33 @@
 
 An overloaded node sheds new connections in this way. If thousands of clients redialed it in every round of leader
 discovery, which is at least five times per second, they would sustain the overload. The delay before the next dial of
-such a node therefore doubles up to several seconds, with jitter. It starts as low as the delay between rounds,
-because a crashing node or a load balancer with a dead backend also closes a handshake, and that failover must not be
-slower.
+such a node therefore grows to several seconds, with jitter.
+
+A proxy whose backend is restarting closes handshakes in the same way, and a client that returns late may lose its
+leases. The delay is therefore only a small fraction of the time for which the address has been closing handshakes, and
+prolongs an outage by at most that fraction. For the first seconds, it is shorter than the delay between rounds.
 
 Other nodes are not affected. Neither is a node that refuses connections: a refusal costs it nothing, and clients should
 find it quickly when it restarts.
 """
 
 from random import Random
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from paxos_twisted.common.address import Address
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.limits import ADDRESSES_MAX, SHED_BACKOFF_MAX_S
 
+OUTAGE_FRACTION: Final = 0.1
+"""The longest delay, as a fraction of the time for which an address has been closing handshakes."""
+
+FORGET_AFTER_NS: Final = 10 * NS_PER_S
+"""The time from the end of a delay after which another closed handshake counts as a new outage."""
+
 
 class _Backoff(NamedTuple):
-    delay_s: float
-    """The latest delay, before jitter."""
+    outage_started_ns: int
     ends_ns: int
     error: str
 
@@ -37,11 +44,15 @@ class DialBackoff:
         self._backoffs: dict[Address, _Backoff] = {}
 
     def record_closed_handshake(self, address: Address, error: str, now_ns: int) -> None:
-        """Delay the next dial of `address`, by about twice as much as the last time."""
+        """Delay the next dial of `address`."""
         previous = self._backoffs.pop(address, None)
-        delay_s = self._delay_min_s if previous is None else min(2 * previous.delay_s, self._delay_max_s)
+        started_ns = now_ns
+        if previous is not None and now_ns - previous.ends_ns <= FORGET_AFTER_NS:
+            started_ns = previous.outage_started_ns
+        outage_s = (now_ns - started_ns) / NS_PER_S
+        delay_s = min(max(OUTAGE_FRACTION * outage_s, self._delay_min_s), self._delay_max_s)
         ends_ns = now_ns + int(delay_s * self._rng.uniform(0.5, 1) * NS_PER_S)
-        self._backoffs[address] = _Backoff(delay_s, ends_ns, error)
+        self._backoffs[address] = _Backoff(started_ns, ends_ns, error)
         if len(self._backoffs) > ADDRESSES_MAX:  # Redirects can name any number of addresses.
             del self._backoffs[next(iter(self._backoffs))]
 
