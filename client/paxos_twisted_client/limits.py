@@ -20,7 +20,7 @@ STANDBY_DELAY_FACTOR: Final = 10
 """The longest delay before dialing standby connections after a slow handshake, as a multiple of its duration."""
 
 HANDSHAKE_WAIT_S: Final = 15.0
-"""Time for which a handshake continues in the background, because an overloaded node may have queued it."""
+"""Time for which a slow handshake continues in the background, provided that the node has answered."""
 
 SHED_BACKOFF_MAX_S: Final = 5.0
 """Maximum delay before redialing a node that keeps closing handshakes, unless the request timeout is short."""

@@ -145,13 +145,36 @@ def test_standby_connections_back_off_too() -> None:
     assert follower.is_connected
 
 
-# Queued handshakes
+# Slow handshakes
+
+
+def answer(node: FakeNode) -> None:
+    """Complete the TLS handshake, but send no welcome yet."""
+    cast(Any, node.accept().transport).principal = Principal("demo", NODE, str(node.node), 0)
+
+
+def test_silent_connections_do_not_block_their_addresses() -> None:
+    harness = ClientHarness(request_s=30)
+    request = harness.submit(harness.pool.open_session(), OP)
+    run(harness, 2, *[FakeNode.accept] * 3)
+    run(harness, 1, *[FakeNode.welcome] * 3)
+    assert request.attempts
+
+
+@pytest.mark.parametrize("node_count", [1, 3])
+def test_silent_nodes_are_redialed_seconds_apart(node_count: int) -> None:
+    harness = ClientHarness(node_count)
+    harness.pool.open_session().submit(OP, lambda request: None, timeout_s=60)
+    run(harness, 25, *[FakeNode.accept] * node_count)
+    harness.nodes[0].dial_count = 0
+    run(harness, 20, *[FakeNode.accept] * node_count)
+    assert 1 <= harness.nodes[0].dial_count <= 4
 
 
 @pytest.mark.parametrize("first", range(3))
-def test_queued_handshakes_keep_their_places_and_the_first_is_used(harness: ClientHarness, first: int) -> None:
+def test_answered_handshakes_continue_and_the_first_is_used(harness: ClientHarness, first: int) -> None:
     request = harness.submit(harness.pool.open_session(), OP)
-    run(harness, 6, *[FakeNode.accept] * 3)
+    run(harness, 6, *[answer] * 3)
     assert [node.dial_count for node in harness.nodes] == [1, 1, 1]
     node = harness.nodes[first].welcome()
     node.send_result(*node.read_commands())
@@ -162,7 +185,7 @@ def test_late_follower_does_not_interrupt_the_dial_of_another_node(harness: Clie
     follower, leader, _ = harness.nodes
     session = harness.pool.open_session()
     harness.submit(session, OP)
-    run(harness, 0.7, *[FakeNode.accept] * 3)
+    run(harness, 0.7, *[answer] * 3)
     follower.welcome(NoLeader(session.client, 0, 10, "no leader"))
     assert leader.welcome().read_commands()
 
@@ -170,18 +193,15 @@ def test_late_follower_does_not_interrupt_the_dial_of_another_node(harness: Clie
 def test_handshake_is_abandoned_in_the_end() -> None:
     harness = ClientHarness(request_s=60)
     harness.submit(harness.pool.open_session(), OP)
-    run(harness, HANDSHAKE_WAIT_S + 12, *[FakeNode.accept] * 3)
+    run(harness, HANDSHAKE_WAIT_S + 12, *[answer] * 3)
     assert harness.nodes[0].dial_count == 2
 
 
 @pytest.mark.parametrize(("has_answered", "dial_count"), [(False, 4), (True, 1)])
 def test_load_balancer_is_redialed_unless_a_node_has_answered(has_answered: bool, dial_count: int) -> None:
-    def accept(node: FakeNode) -> None:
-        cast(Any, node.accept().transport).principal = Principal("demo", NODE, "1", 0) if has_answered else None
-
     harness = ClientHarness(1)
     harness.submit(harness.pool.open_session(), OP)
-    run(harness, 3, accept)
+    run(harness, 3, answer if has_answered else FakeNode.accept)
     assert harness.nodes[0].dial_count == dial_count
 
 
@@ -189,7 +209,7 @@ def test_standby_connections_wait_after_a_slow_handshake() -> None:
     harness = ClientHarness(is_encrypted=True)
     leader = harness.nodes[0]
     harness.submit(harness.pool.open_session(), OP)
-    run(harness, 1, FakeNode.accept, FakeNode.refuse, FakeNode.refuse)
+    run(harness, 1, answer, FakeNode.refuse, FakeNode.refuse)
     leader.welcome().send_result(*leader.read_commands())
     dial_count = harness.nodes[1].dial_count
     run(harness, 4.9, *[FakeNode.welcome] * 3)

@@ -97,7 +97,7 @@ class ConnectionObserver(Protocol):
         ...
 
     def on_slow_handshake(self, connection: "NodeConnection", text: str, waited_s: float) -> bool:
-        """Handle a dial timeout on an established TCP connection. This is repeated after each further dial timeout.
+        """Handle a dial timeout after the node has answered with its certificate. Each further timeout repeats this.
 
         Returns:
             True to continue the handshake, or False to abort it, in which case `on_lost` follows.
@@ -499,7 +499,10 @@ class NodeConnection:
         text = f"{self.address}: handshake timed out after {timeout_s:.3g} s; "
         text += "the server is overloaded, hung or not a Paxos node"
         self.is_overdue = True
-        may_continue = self._now_ns() - self.dial_started_ns < HANDSHAKE_WAIT_S * NS_PER_S
+        # A connection on which the node has said nothing may be dead, for example behind a proxy, and waiting for it
+        # would block its address. Redialing costs little, because a node starts its newest connections first.
+        has_answered = self.principal is not None
+        may_continue = has_answered and self._now_ns() - self.dial_started_ns < HANDSHAKE_WAIT_S * NS_PER_S
         if not (may_continue and self._observer.on_slow_handshake(self, text, timeout_s)):
             self._abort(ReconnectCause.TIMEOUT_DIAL, text, timeout_s)
         elif not self.is_closed:  # The observer may have closed the pool.

@@ -53,18 +53,9 @@ class ForwardingPolicy:
     def redial_after_ns(self) -> int:
         """The time after which to reconnect to an address whose node does not serve requests.
 
-        A load balancer may then pick a better node.
+        A load balancer may then pick a better node. Three or more addresses are more likely to be the nodes themselves.
         """
-        return NS_PER_S if self.is_active or self._has_few_addresses else 5 * NS_PER_S
-
-    @property
-    def _has_few_addresses(self) -> bool:
-        """Whether the caller may have supplied load balancers. Three or more addresses are more likely to be nodes."""
-        return len(self._configured) < 3
-
-    def may_be_balancer(self, address: Address) -> bool:
-        """Return whether a new connection to `address` is likely to reach another node than the last one did."""
-        return self._has_few_addresses and address in self._configured
+        return NS_PER_S if self.is_active or len(self._configured) < 3 else 5 * NS_PER_S
 
     def is_trusted(self, address: Address) -> bool:
         """Return whether `address` is configured or has led to this cluster before."""

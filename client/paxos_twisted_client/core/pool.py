@@ -19,8 +19,8 @@ A node that keeps rejecting requests does not redirect either. The pool then run
 `RejectionTimer`.
 
 An overloaded node closes new connections, or queues their handshakes. The pool redials such a node less and less often;
-see `DialBackoff`. It cannot tell a queued handshake from a hung node, so it moves on after the dial timeout, but lets
-the handshake continue in the background.
+see `DialBackoff`. It cannot tell a queued handshake from a hung node, so it moves on after the dial timeout, which grows
+with each failed round; see `AdaptiveTimeouts`. A handshake that the node has answered continues in the background.
 
 While no node accepts requests, each round sends only one of those that are waiting; see `RetryGate`. Likewise, it moves
 only one subscription from node to node.
@@ -499,15 +499,11 @@ class Pool:
             self._notify_connect_waiters()
 
     def on_slow_handshake(self, connection: NodeConnection, text: str, waited_s: float) -> bool:
-        """Try the next node, and return whether the handshake should continue in the background.
+        """Try the next node, and let the handshake continue in the background.
 
-        Redialing would lose the connection's place in the queue of an overloaded node. If the node has answered, it
-        would also waste that work. Only a load balancer is redialed, because it may then avoid a hung node.
+        The node has already spent processor time on this handshake, and redialing would waste that work.
         """
         address = connection.address
-        has_answered = connection.principal is not None
-        if self._forwarding.may_be_balancer(address) and not has_answered:
-            return False
         if connection is self._candidate:
             self._candidate = None
             self.last_error = text
