@@ -181,6 +181,18 @@ def test_answered_handshakes_continue_and_the_first_is_used(harness: ClientHarne
     assert request.outcome == OK
 
 
+@pytest.mark.parametrize("round_trip_s", [1.2, 1.8, 2.5])
+def test_late_handshake_extends_the_read_timeout(harness: ClientHarness, round_trip_s: float) -> None:
+    leader = harness.nodes[0]
+    request = harness.submit(harness.pool.open_session(), OP)
+    run(harness, 1.5 * round_trip_s, *[answer] * 3)
+    commands = leader.welcome().read_commands()
+    run(harness, round_trip_s, *[answer] * 3)
+    assert leader.is_connected
+    leader.send_result(*commands)
+    assert (request.outcome, request.attempts) == (OK, 1)
+
+
 def test_late_follower_does_not_interrupt_the_dial_of_another_node(harness: ClientHarness) -> None:
     follower, leader, _ = harness.nodes
     session = harness.pool.open_session()

@@ -189,7 +189,7 @@ class NodeConnection:
         self.incarnation = ""
         """The node's cluster incarnation, or "" if it has not joined a cluster."""
         self.handshake_s = 0.0
-        """The time from dialing to the end of the handshake, but at most the dial timeout."""
+        """The time from dialing to the end of the handshake, bounded so that a local stall does not inflate it."""
         self.is_overdue = False
         """Whether the handshake has taken longer than the dial timeout."""
         self.was_shed = False
@@ -215,6 +215,7 @@ class NodeConnection:
         self._flush_call: Timer | None = None
         self.dial_started_ns = 0
         self._dial_timeout_s = timeouts.dial_s
+        self._expired_dial_timeouts_s = 0.0  # The sum of the dial timeouts that the handshake has outlasted.
         self._dial_timer: Timer | None = None
         self._read_timer: Timer | None = None
         self._write_timer: Timer | None = None
@@ -479,7 +480,9 @@ class NodeConnection:
     # - A local stall of any length counts as at most one slice of a timeout.
 
     def _get_dial_duration_s(self) -> float:
-        return min((self._now_ns() - self.dial_started_ns) / NS_PER_S, self._dial_timeout_s)
+        # Other timeouts are fitted to this duration, so an overdue handshake must not raise them without bound.
+        allowed_s = min(self._expired_dial_timeouts_s + self._dial_timeout_s, self._timeouts.configured.request_s / 2)
+        return min((self._now_ns() - self.dial_started_ns) / NS_PER_S, max(allowed_s, self._dial_timeout_s))
 
     def _on_dial_tick(self, slices_left: int) -> None:
         if slices_left:
@@ -506,6 +509,7 @@ class NodeConnection:
         if not (may_continue and self._observer.on_slow_handshake(self, text, timeout_s)):
             self._abort(ReconnectCause.TIMEOUT_DIAL, text, timeout_s)
         elif not self.is_closed:  # The observer may have closed the pool.
+            self._expired_dial_timeouts_s += timeout_s
             self._dial_timeout_s = max(timeout_s, self._timeouts.dial_s)
             self._on_dial_tick(TIMEOUT_SLICES)
 

@@ -465,8 +465,11 @@ class Pool:
             connection.close_as_outdated()
             return
         self.follow_incarnation()
-        if connection.is_overdue:
-            self._on_late_handshake(connection, leader_hint)
+        if connection.is_overdue and not self.is_confirmed:
+            # The link may be slow. The pool may use this connection later, even if it is trying another node now.
+            self._adaptive_timeouts.record_handshake(connection.handshake_s)
+            self._postpone_standbys(connection)
+            self._adopt_late_connection(connection, leader_hint)
         if connection is not self._candidate:
             if isinstance(leader_hint, Redirect):
                 self._leave_deposed_leader(leader_hint)
@@ -657,7 +660,7 @@ class Pool:
             return None
         return current
 
-    def _on_late_handshake(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
+    def _adopt_late_connection(self, connection: NodeConnection, leader_hint: Redirect | NoLeader | None) -> None:
         """Use a connection that has opened after its dial timeout, if the pool is still looking for a node."""
         if self.current is not None or not self._needs_connection():
             return
@@ -670,8 +673,10 @@ class Pool:
             self._backoff_timer = None
             self._record_step(DiscoveryAction.RESUME)
             self._finder.tried.clear()
-        # The node is probably working through a storm of clients. Their standby connections can wait until it is over.
-        duration_s = (self.now_ns() - connection.dial_started_ns) / NS_PER_S
+
+    def _postpone_standbys(self, late_connection: NodeConnection) -> None:
+        """Delay the standby connections, because a slow node is probably working through a storm of clients."""
+        duration_s = (self.now_ns() - late_connection.dial_started_ns) / NS_PER_S
         delay_max_s = min(STANDBY_DELAY_FACTOR * duration_s, STANDBY_BACKOFF_RANGE_S[1])
         self._standby_delay_s = delay_max_s * self.rng.uniform(0.5, 1)
 
