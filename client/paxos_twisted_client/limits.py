@@ -47,12 +47,6 @@ DISCOVERY_STEPS_MAX: Final = 10_000
 RESEND_FACTOR: Final = 3
 """Number of read timeouts after which an unanswered request is resent on a connection that is otherwise active."""
 
-HOLD_AGE_FACTOR: Final = 2
-"""The longest wait of a rejected request behind a probe, as a multiple of the request's age at its last attempt.
-
-The wait is at least one read timeout. With the defaults, the request is thus resent after about 1, 3, 9 and 27 seconds.
-"""
-
 REJECTION_WAIT_FACTOR_RANGE: Final = (2, 8)
 """The first and the longest wait at a node that only rejects requests, in read timeouts. Jitter can halve them."""
 

@@ -183,6 +183,20 @@ def test_stuck_probe_does_not_block_other_requests(make_cluster: MakeCluster, tr
     assert list_outcomes(requests) == [None, "ok"]
 
 
+@pytest.mark.parametrize(("rejected_s", "timeout_s"), [(4.5, 60), (12, 60), (6.5, 10), (9.5, 10), (0.3, 0.8)])
+def test_rejected_request_is_resent_soon_and_before_its_deadline(
+    make_cluster: MakeCluster, rejected_s: float, timeout_s: float
+) -> None:
+    cluster = make_cluster(reject("disk-full"))
+    cluster.submit(timeout_s=60)
+    cluster.run(1)
+    request = cluster.submit(WITHDRAWAL, timeout_s)
+    cluster.run(rejected_s)
+    cluster.behaviors[0] = lambda node, call: reject("disk-full")(node, call) if call.op == OP else serve(node, call)
+    cluster.run(2.1)
+    assert request.outcome == "ok"
+
+
 @pytest.mark.parametrize(
     "end_probe",
     [

@@ -12,8 +12,16 @@ A request that fails in the same way twice therefore stops retrying on its own. 
   there was no leader, because a full cluster can serve them.
 
 An *answer* is anything that makes a request retry: a redirect to a certain node, "no leader", an unknown outcome, a
-rejection with a certain reason, or a lost connection. Each request is thus sent about twice for each distinct answer,
-however long the outage lasts. A new request is never held, so reads, deletions and lease renewals pass rejected writes.
+rejection with a certain reason, or a lost connection. Without a leader, each request is thus sent about twice for
+each distinct answer, however long the outage lasts. A new request is never held, so reads, deletions and lease renewals
+pass rejected writes.
+
+The probe may have a problem that the others do not have, so the sessions, which own the timers, also end holds; see
+`Session._limit_hold`:
+
+- When a node has kept the probe for a read timeout without turning it away, all held requests are resent.
+- A rejection can depend on the request, so a rejected request is resent after one to two read timeouts, and once more
+  shortly before its deadline.
 
 Waiting for the probe's result would make an ordinary failover slower by one commit. An outage therefore begins with a
 grace period in which no request is held. It is limited both in time and in the number of retries.
