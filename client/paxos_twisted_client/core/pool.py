@@ -23,7 +23,7 @@ see `DialBackoff`. It cannot tell a queued handshake from a hung node, so it mov
 with each failed round; see `AdaptiveTimeouts`. A handshake that the node has answered continues in the background.
 
 While no node accepts requests, each round sends only one of those that are waiting; see `RetryGate`. Likewise, it moves
-only one subscription from node to node.
+only one subscription from node to node; see `SubscriptionMover`.
 """
 
 from collections import deque
@@ -64,6 +64,7 @@ from paxos_twisted_client.core.retry_gate import RetryGate
 from paxos_twisted_client.core.route import Route
 from paxos_twisted_client.core.session import Request, Session
 from paxos_twisted_client.core.subscription import RangeWatch, Subscriber, Subscription
+from paxos_twisted_client.core.subscription_mover import SubscriptionMover
 from paxos_twisted_client.core.timeouts import AdaptiveTimeouts, Timeouts
 from paxos_twisted_client.limits import (
     DISCOVERY_STEPS_MAX,
@@ -77,9 +78,6 @@ from paxos_twisted_client.limits import (
 
 STANDBY_CLIENT_ID: Final = ClientId(0)
 """The client ID in the handshake of a standby connection, which belongs to no session."""
-
-FREE_DEPARTURES: Final = 2
-"""The number of times in a row that all subscriptions follow the pool away from a node that is not the leader."""
 
 
 class ReconnectEvent(NamedTuple):
@@ -165,8 +163,7 @@ class Pool:
         rejection_timer = RejectionTimer(self.timeouts, io.rng)
         self._retry_gate = RetryGate[Request](io.now_ns, int(self.timeouts.read_s * NS_PER_S))
         self._route = Route(self.discover_leader, self.explain_delay, rejection_timer, self._retry_gate)
-        self._departures = 0  # The number of times that the pool has left a non-leader since a node last served it.
-        self._settle_timer: Timer | None = None
+        self._subscription_mover = SubscriptionMover(self.subscriptions, io, self._is_connected_and_idle)
         self.is_confirmed = False  # The current node has returned a result.
         self.reconnects = dict.fromkeys(ReconnectCause, 0)  # Counts by cause.
         self.reconnect_events: deque[ReconnectEvent] = deque(maxlen=RECONNECT_EVENTS_MAX)
@@ -368,10 +365,11 @@ class Pool:
     def close(self, on_closed: Callable[[], object] = lambda: None) -> None:
         """Fail all requests and subscriptions, close all connections, and call `on_closed` once they are closed."""
         self.is_closed = True
-        for call in self._backoff_timer, self._standby_timer, self._probe_timer, self._settle_timer:
+        for call in self._backoff_timer, self._standby_timer, self._probe_timer:
             if call is not None:
                 call.cancel()
-        self._backoff_timer = self._standby_timer = self._probe_timer = self._settle_timer = None
+        self._backoff_timer = self._standby_timer = self._probe_timer = None
+        self._subscription_mover.close()
         for subscription in list(self.subscriptions.values()):
             subscription.fail("closed", "the client was closed")
         for session in list(self.sessions.values()):
@@ -422,7 +420,7 @@ class Pool:
         if self.on_served is not None:
             self.on_served()
         self._finder.confirm_leader(connection.address)
-        self._gather_subscriptions()
+        self._subscription_mover.move_all()
         view, now_ns = self._view, self.now_ns()
         view.addresses, view.leader, view.handshake_s = (
             self._finder.addresses,
@@ -581,9 +579,8 @@ class Pool:
             self.incarnations.has_results = True
             if self.on_served is not None and connection is self.current:
                 self.on_served()
-            if self._departures > FREE_DEPARTURES and self._settle_timer is None and connection is self.current:
-                # A node without a leader also acknowledges a watch, but sends a notice right after that.
-                self._settle_timer = self._io.call_later(0, self._settle_subscriptions, self._departures)
+            if connection is self.current:
+                self._subscription_mover.on_acknowledged()
             subscription.handle_events(events, connection.incarnation)
 
     def on_members(self, connection: NodeConnection, members: MembershipUpdate) -> None:
@@ -719,7 +716,7 @@ class Pool:
         address = connection.address
         self._route.current = None
         self._clear_confirmation()
-        self._departures += 1
+        self._subscription_mover.record_departure()
         self._finder.tried.add(address)
         self._finder.leader_hint = None
         if connection.unserved_since_ns is None and not isinstance(reply, Redirect):
@@ -941,24 +938,10 @@ class Pool:
         for session in list(self.sessions.values()):
             if session.outstanding:
                 session.send_pending()
-        # During an outage, the pool changes nodes in every round. The first subscription follows it as a probe. The
-        # others stay on their connections, where they also receive events once that node has a leader again.
-        for index, subscription in enumerate(list(self.subscriptions.values())):
-            if index == 0 or subscription.connection is None or self._departures <= FREE_DEPARTURES:
-                subscription.resubscribe()
+        self._subscription_mover.follow_pool()
 
-    def _settle_subscriptions(self, departures: int) -> None:
-        """Move all subscriptions to the node that has accepted one, unless a request is about to test that node."""
-        self._settle_timer = None
-        current = self.current
-        has_stayed = departures == self._departures
-        if current is not None and has_stayed and _get_oldest_pending_ns(self.sessions, current) is None:
-            self._gather_subscriptions()
-
-    def _gather_subscriptions(self) -> None:
-        self._departures = 0
-        for subscription in list(self.subscriptions.values()):
-            subscription.resubscribe()
+    def _is_connected_and_idle(self) -> bool:
+        return self.current is not None and _get_oldest_pending_ns(self.sessions, self.current) is None
 
     def _drop(self, connection: NodeConnection) -> None:
         self._connections.pop(connection.address, None)

@@ -91,7 +91,10 @@ class RetryGate(Generic[RequestT]):
     """The probe and the held requests of all sessions of one pool.
 
     Releasing a request only queues it in its session, because the pool may be about to leave the current node.
-    `send_released` then sends it.
+    `admit_retry`, `on_announcement`, `on_completed`, `open` and `release` can all release requests of any session.
+    The handler of the event that led to such a call must therefore end with `send_released`, as `Pool.on_reply`,
+    `Session.end` and the session's timer do. When a connection opens or ends, the pool instead sends the queues of all
+    sessions as soon as it has a node.
 
     Args:
         now_ns: A monotonic clock.
@@ -112,7 +115,10 @@ class RetryGate(Generic[RequestT]):
 
     def admit_retry(self, request: RequestT, sender: Sender[RequestT], answer: str) -> bool:
         """Record an answer to a request. Return True if the sender should retry it, or False if it is now held."""
-        is_free = answer not in request.answers or self._use_grace()
+        is_repeated = answer in request.answers
+        if is_repeated:
+            self._record_repeated_answer()
+        is_free = not is_repeated or self._is_in_grace_period()
         request.answers |= {answer}
         if request is self.probe:
             self._release_unless_answered(answer)
@@ -174,15 +180,17 @@ class RetryGate(Generic[RequestT]):
         for sender in senders:
             sender.send_pending()
 
-    def _use_grace(self) -> bool:
-        """Record a repeated answer, and return whether it falls within the grace period of its outage."""
+    def _record_repeated_answer(self) -> None:
+        """Begin or extend an outage, and count a retry against its grace period."""
         now_ns = self._now_ns()
         if now_ns >= self._outage_ends_ns and self.probe is None:
             self._grace_ends_ns = now_ns + GRACE_PERIOD_NS
             self._grace_retries = 0
         self._outage_ends_ns = now_ns + OUTAGE_GAP_NS
         self._grace_retries += 1
-        return now_ns < self._grace_ends_ns and self._grace_retries <= GRACE_RETRIES_MAX
+
+    def _is_in_grace_period(self) -> bool:
+        return self._now_ns() < self._grace_ends_ns and self._grace_retries <= GRACE_RETRIES_MAX
 
     def _release_unless_answered(self, answer: str) -> None:
         for request in [held for held in self._held if answer not in held.answers]:
