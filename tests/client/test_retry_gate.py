@@ -89,7 +89,7 @@ def test_outage_does_not_multiply_a_steady_load(make_cluster: MakeCluster, outag
     assert set(list_outcomes(requests)) == {"ok"}
 
 
-def test_sessions_of_one_pool_share_a_probe(make_cluster: MakeCluster) -> None:
+def test_sessions_of_one_pool_share_a_pilot(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(report_no_leader)
     requests = [cluster.harness.pool.open_session().submit(OP, lambda request: None) for _ in range(50)]
     cluster.run(1)
@@ -136,7 +136,7 @@ def test_short_election_holds_no_request(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.parametrize("is_announced", [False, True], ids=["redirect", "announcement"])
-def test_news_of_a_leader_releases_requests_before_the_probe_commits(
+def test_news_of_a_leader_releases_requests_before_the_pilot_commits(
     make_cluster: MakeCluster, is_announced: bool
 ) -> None:
     cluster = make_cluster(report_no_leader, report_no_leader)
@@ -161,7 +161,7 @@ def test_held_commands_are_resent_unchanged_and_in_order(make_cluster: MakeClust
     assert cluster.received[0][-5:] == cluster.received[0][:5]
 
 
-# Probes that do not succeed
+# Pilots that do not succeed
 
 
 def test_read_that_was_held_without_a_leader_passes_a_rejected_write(make_cluster: MakeCluster) -> None:
@@ -172,11 +172,11 @@ def test_read_that_was_held_without_a_leader_passes_a_rejected_write(make_cluste
     assert list_outcomes(requests) == [None, None, "ok"]
 
 
-@pytest.mark.parametrize("treat_probe", [reject("disk-full"), ignore], ids=["rejected", "unanswered"])
-def test_stuck_probe_does_not_block_other_requests(make_cluster: MakeCluster, treat_probe: Behavior) -> None:
-    cluster = make_cluster(reject("disk-full") if treat_probe is not ignore else report_no_leader)
+@pytest.mark.parametrize("treat_pilot", [reject("disk-full"), ignore], ids=["rejected", "unanswered"])
+def test_stuck_pilot_does_not_block_other_requests(make_cluster: MakeCluster, treat_pilot: Behavior) -> None:
+    cluster = make_cluster(reject("disk-full") if treat_pilot is not ignore else report_no_leader)
     requests = hold(cluster, OP, WITHDRAWAL)
-    cluster.behaviors[0] = lambda node, call: treat_probe(node, call) if call.op == OP else serve(node, call)
+    cluster.behaviors[0] = lambda node, call: treat_pilot(node, call) if call.op == OP else serve(node, call)
     for _ in range(6):
         cluster.submit(READ)  # The connection never falls silent.
         cluster.run(0.4)
@@ -198,32 +198,32 @@ def test_rejected_request_is_resent_soon_and_before_its_deadline(
 
 
 @pytest.mark.parametrize(
-    "end_probe",
+    "end_pilot",
     [
-        pytest.param(lambda cluster, probe: cluster.session.cancel(probe), id="canceled"),
-        pytest.param(lambda cluster, probe: cluster.session.close(), id="session closed"),
-        pytest.param(lambda cluster, probe: cluster.run(1), id="timed out"),
+        pytest.param(lambda cluster, pilot: cluster.session.cancel(pilot), id="canceled"),
+        pytest.param(lambda cluster, pilot: cluster.session.close(), id="session closed"),
+        pytest.param(lambda cluster, pilot: cluster.run(1), id="timed out"),
     ],
 )
-def test_another_request_takes_over_as_the_probe(
-    make_cluster: MakeCluster, end_probe: Callable[[ScriptedCluster, Request], None]
+def test_another_request_takes_over_as_the_pilot(
+    make_cluster: MakeCluster, end_pilot: Callable[[ScriptedCluster, Request], None]
 ) -> None:
     cluster = make_cluster(report_no_leader)
-    probe = cluster.submit(timeout_s=1.5)
+    pilot = cluster.submit(timeout_s=1.5)
     session = cluster.harness.pool.open_session()
     requests = [session.submit(OP, lambda request: None) for _ in range(3)]
     cluster.run(0.9)
     attempts = requests[-1].attempts
-    end_probe(cluster, probe)
+    end_pilot(cluster, pilot)
     cluster.run(0.5)
-    assert probe.outcome is not None
+    assert pilot.outcome is not None
     assert requests[-1].attempts == attempts
     cluster.behaviors[0] = serve
     cluster.run(0.3)
     assert list_outcomes(requests) == ["ok"] * 3
 
 
-def test_probe_is_sent_although_the_oldest_requests_keep_timing_out(make_cluster: MakeCluster) -> None:
+def test_pilot_is_sent_although_the_oldest_requests_keep_timing_out(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(reject("overloaded"), read_s=5)
     requests = [cluster.submit(timeout_s=1 + index / 50) for index in range(100)]
     cluster.run(1.5)

@@ -4,10 +4,10 @@ Requests pile up during an outage. If every attempt to reach the cluster resent 
 requests per second would send 5,000 per second after ten seconds, just when the nodes need their processors to recover.
 
 A request that fails in the same way twice therefore stops retrying on its own. The first such request becomes the
-*probe*, and keeps retrying. The others are *held*, and the probe represents them:
+*pilot*, and keeps retrying. The others are *held*, and the pilot represents them:
 
-- When the probe gets a result, all held requests are resent.
-- When the probe gets another answer, the held requests that have not had that answer yet are resent. For example, a
+- When the pilot gets a result, all held requests are resent.
+- When the pilot gets another answer, the held requests that have not had that answer yet are resent. For example, a
   redirect to a new leader releases all of them at once. Likewise, "disk-full" releases the reads that were held while
   there was no leader, because a full cluster can serve them.
 
@@ -16,14 +16,14 @@ rejection with a certain reason, or a lost connection. Without a leader, each re
 each distinct answer, however long the outage lasts. A new request is never held, so reads, deletions and lease renewals
 pass rejected writes.
 
-The probe may have a problem that the others do not have, so the sessions, which own the timers, also end holds; see
+The pilot may have a problem that the others do not have, so the sessions, which own the timers, also end holds; see
 `Session._limit_hold`:
 
-- When a node has kept the probe for a read timeout without turning it away, all held requests are resent.
+- When a node has kept the pilot for a read timeout without turning it away, all held requests are resent.
 - A rejection can depend on the request, so a rejected request is resent after one to two read timeouts, and once more
   shortly before its deadline.
 
-Waiting for the probe's result would make an ordinary failover slower by one commit. An outage therefore begins with a
+Waiting for the pilot's result would make an ordinary failover slower by one commit. An outage therefore begins with a
 grace period in which no request is held. It is limited both in time and in the number of retries.
 
 Requests that are pending at the same time may be applied in any order, so holding some of them affects no guarantee.
@@ -88,7 +88,7 @@ def classify_reply(reply: RequestRejected | Redirect | NoLeader | OutcomeUnknown
 
 
 class RetryGate(Generic[RequestT]):
-    """The probe and the held requests of all sessions of one pool.
+    """The pilot and the held requests of all sessions of one pool.
 
     Releasing a request only queues it in its session, because the pool may be about to leave the current node.
     `admit_retry`, `on_announcement`, `on_completed`, `open` and `release` can all release requests of any session.
@@ -98,14 +98,14 @@ class RetryGate(Generic[RequestT]):
 
     Args:
         now_ns: A monotonic clock.
-        probe_lifetime_min_ns: The time that a request should have left until its deadline to take over as the probe.
+        pilot_lifetime_min_ns: The time that a request should have left until its deadline to take over as the pilot.
     """
 
-    def __init__(self, now_ns: Callable[[], int], probe_lifetime_min_ns: int) -> None:
-        self.probe: RequestT | None = None
+    def __init__(self, now_ns: Callable[[], int], pilot_lifetime_min_ns: int) -> None:
+        self.pilot: RequestT | None = None
         """The request that retries for the held ones. It is set whenever any request is held."""
         self._now_ns = now_ns
-        self._probe_lifetime_min_ns = probe_lifetime_min_ns
+        self._pilot_lifetime_min_ns = pilot_lifetime_min_ns
         self._held: dict[RequestT, Sender[RequestT]] = {}  # In the order in which they were held.
         self._senders_due: dict[Sender[RequestT], None] = {}  # The sessions whose released requests are still queued.
         self._announcements: set[str] = set()  # Since the gate last opened.
@@ -120,19 +120,19 @@ class RetryGate(Generic[RequestT]):
             self._record_repeated_answer()
         is_free = not is_repeated or self._is_in_grace_period()
         request.answers |= {answer}
-        if request is self.probe:
+        if request is self.pilot:
             self._release_unless_answered(answer)
-        elif not is_free and self.probe is None:
-            self.probe = request
+        elif not is_free and self.pilot is None:
+            self.pilot = request
         elif not is_free:
             self._held[request] = sender
             return False
         return True
 
     def on_announcement(self, notice: Redirect) -> None:
-        """Treat a node's notice of a leader as an answer to the probe.
+        """Treat a node's notice of a leader as an answer to the pilot.
 
-        The probe may go straight to the winner of an election, and would then never be redirected. A node repeats its
+        The pilot may go straight to the winner of an election, and would then never be redirected. A node repeats its
         notice in every handshake, so only the first one counts.
         """
         answer = classify_reply(notice)
@@ -141,23 +141,23 @@ class RetryGate(Generic[RequestT]):
             self._release_unless_answered(answer)
 
     def on_completed(self, request: RequestT, *, has_result: bool) -> None:
-        """Forget a request. If it was the probe, open the gate after a result, and otherwise choose a successor."""
+        """Forget a request. If it was the pilot, open the gate after a result, and otherwise choose a successor."""
         self.discard(request)
-        if request is not self.probe:
+        if request is not self.pilot:
             return
         if has_result or not self._held:
             self.open()
             return
         # Under a steady load, the oldest request is always about to time out, and would do so before it is answered.
-        cutoff_ns = self._now_ns() + self._probe_lifetime_min_ns
+        cutoff_ns = self._now_ns() + self._pilot_lifetime_min_ns
         newest = next(reversed(self._held))
-        self.probe = next((held for held in self._held if held.deadline_ns >= cutoff_ns), newest)
+        self.pilot = next((held for held in self._held if held.deadline_ns >= cutoff_ns), newest)
         # The caller may be canceling many requests. Sending each in turn would make all of their outcomes unknown.
-        self._held.pop(self.probe).retry_later(self.probe)
+        self._held.pop(self.pilot).retry_later(self.pilot)
 
     def open(self) -> None:
-        """Release all held requests, and make the probe an ordinary request again."""
-        self.probe = None
+        """Release all held requests, and make the pilot an ordinary request again."""
+        self.pilot = None
         self._announcements.clear()
         for request in list(self._held):
             self.release(request)
@@ -183,7 +183,7 @@ class RetryGate(Generic[RequestT]):
     def _record_repeated_answer(self) -> None:
         """Begin or extend an outage, and count a retry against its grace period."""
         now_ns = self._now_ns()
-        if now_ns >= self._outage_ends_ns and self.probe is None:
+        if now_ns >= self._outage_ends_ns and self.pilot is None:
             self._grace_ends_ns = now_ns + GRACE_PERIOD_NS
             self._grace_retries = 0
         self._outage_ends_ns = now_ns + OUTAGE_GAP_NS
