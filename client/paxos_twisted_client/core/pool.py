@@ -19,8 +19,9 @@ A node that keeps rejecting requests does not redirect either. The pool then run
 `RejectionTimer`.
 
 An overloaded node closes new connections, or queues their handshakes. The pool redials such a node less and less often;
-see `DialBackoff`. It cannot tell a queued handshake from a hung node, so it moves on after the dial timeout, which grows
-with each failed round; see `AdaptiveTimeouts`. A handshake that the node has answered continues in the background.
+see `DialBackoff`. It cannot tell a queued handshake from a hung node, so it moves on after the dial timeout, which
+grows with each failed round; see `AdaptiveTimeouts`. A handshake that the node has answered continues in the
+background.
 
 While no node accepts requests, each round sends only one of those that are waiting; see `RetryGate`. Likewise, it moves
 only one subscription from node to node; see `SubscriptionMover`.

@@ -150,8 +150,9 @@ class RetryGate(Generic[RequestT]):
             return
         # Under a steady load, the oldest request is always about to time out, and would do so before it is answered.
         cutoff_ns = self._now_ns() + self._pilot_lifetime_min_ns
-        newest = next(reversed(self._held))
-        self.pilot = next((held for held in self._held if held.deadline_ns >= cutoff_ns), newest)
+        self.pilot = next((held for held in self._held if held.deadline_ns >= cutoff_ns), None)
+        if self.pilot is None:
+            self.pilot = max(self._held, key=lambda held: held.deadline_ns)
         # The caller may be canceling many requests. Sending each in turn would make all of their outcomes unknown.
         self._held.pop(self.pilot).retry_later(self.pilot)
 
