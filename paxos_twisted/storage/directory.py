@@ -28,7 +28,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import NodeMetadata, extract_backup_digest
 from paxos_twisted.storage import database
-from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, StoreHeader, encode_store_header
+from paxos_twisted.storage.checksum import ChecksumCodec, LastCommit, LogEndMarker, StoreHeader, encode_store_header
 from paxos_twisted.storage.errors import (
     REPLACEMENT_ADVICE,
     ChecksumError,
@@ -273,6 +273,28 @@ def read_format_and_metadata(path: Path) -> tuple[int, NodeMetadata]:
 def _read_header_and_metadata(path: Path) -> tuple[StoreHeader, NodeMetadata]:
     store_header, metadata = database.read_header_and_metadata(path / DATABASE_FILE)
     return store_header, ChecksumCodec(*store_header[1:], store_header.format).decode_metadata(metadata)
+
+
+def verify_last_commit(path: Path, codec: ChecksumCodec, end_marker: LogEndMarker) -> LastCommit:
+    """Check that the database in the data directory `path` has reached the recorded commit, and return that commit.
+
+    Raises:
+        StorageCorruptError: The database has lost commits that were durable.
+        OSError: The file cannot be read.
+    """
+    try:
+        last_commit = codec.decode_last_commit((path / LAST_COMMIT_FILE).read_bytes())
+    except (FileNotFoundError, ChecksumError):
+        return LastCommit()
+    # A marker without a commit number may be newer: the database was replaced for a new epoch.
+    if end_marker.seq < last_commit.seq or 0 < end_marker.commit_no < last_commit.commit_no:
+        problem = (
+            f"commit {last_commit.commit_no} (record {last_commit.seq}) was durable, but the log ends at commit "
+            f"{end_marker.commit_no} (record {end_marker.seq}): {WAL_FILE} or {DATABASE_FILE} is corrupt, truncated, "
+            "missing or outdated"
+        )
+        raise StorageCorruptError([problem])
+    return last_commit
 
 
 class DirectoryLock:

@@ -8,36 +8,15 @@ before that commit is reported, but is never synced itself. Hence:
 - After a process crash, it covers every reported commit.
 - After a power loss, it is as old as the kernel's last writeback. `verify_wal` checks the commits that follow.
 - If it is missing or corrupt, it is ignored.
+
+`paxos_twisted.storage.directory.verify_last_commit` compares the file with the database.
 """
 
 import os
 from pathlib import Path
 
-from paxos_twisted.storage.checksum import ChecksumCodec, LastCommit, LogEndMarker
-from paxos_twisted.storage.directory import DATABASE_FILE, LAST_COMMIT_FILE, WAL_FILE, is_disk_full_error
-from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
-
-
-def verify_last_commit(path: Path, codec: ChecksumCodec, end_marker: LogEndMarker) -> LastCommit:
-    """Check that the database in the data directory `path` has reached the recorded commit, and return that commit.
-
-    Raises:
-        StorageCorruptError: The database has lost commits that were durable.
-        OSError: The file cannot be read.
-    """
-    try:
-        last_commit = codec.decode_last_commit((path / LAST_COMMIT_FILE).read_bytes())
-    except (FileNotFoundError, ChecksumError):
-        return LastCommit()
-    # A marker without a commit number may be newer: the database was replaced for a new epoch.
-    if end_marker.seq < last_commit.seq or 0 < end_marker.commit_no < last_commit.commit_no:
-        problem = (
-            f"commit {last_commit.commit_no} (record {last_commit.seq}) was durable, but the log ends at commit "
-            f"{end_marker.commit_no} (record {end_marker.seq}): {WAL_FILE} or {DATABASE_FILE} is corrupt, truncated, "
-            "missing or outdated"
-        )
-        raise StorageCorruptError([problem])
-    return last_commit
+from paxos_twisted.storage.checksum import ChecksumCodec
+from paxos_twisted.storage.directory import LAST_COMMIT_FILE, is_disk_full_error
 
 
 class LastCommitWriter:

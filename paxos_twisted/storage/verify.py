@@ -9,9 +9,8 @@ from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.storage import database
 from paxos_twisted.storage.checksum import ChecksumCodec, LastCommit, StoreHeader
-from paxos_twisted.storage.directory import DATABASE_FILE, describe_obsolete_format
+from paxos_twisted.storage.directory import DATABASE_FILE, describe_obsolete_format, verify_last_commit
 from paxos_twisted.storage.errors import REPLACEMENT_ADVICE, StoreMismatchError, StoreMissingError
-from paxos_twisted.storage.last_commit import verify_last_commit
 from paxos_twisted.storage.recovery import RecoveryResult, recover
 
 
