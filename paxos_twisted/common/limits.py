@@ -353,11 +353,11 @@ ROW_OVERHEAD_BYTES: Final = 100
 """Fixed per-row overhead in quota accounting."""
 
 MEMORY_PER_QUOTA_MIB: Final = 5
-"""Peak memory per MiB of state quota.
+"""Memory to allow per MiB of state quota.
 
 The quota undercounts small rows, and ignores the row that records the owner of each. The smallest rows of the built-in
 applications take up to four times their charge, and installing a snapshot can take a quarter more than serving.
-docs/guarantees.md has the measurements.
+Rows that repeat a long name take more. docs/guarantees.md has the measurements.
 """
 
 MEMORY_BASE_MIB: Final = 512

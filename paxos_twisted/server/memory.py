@@ -2,7 +2,8 @@
 
 A cluster with too little memory works until its state has grown, and then all nodes are killed at about the same time,
 again at every restart. The node therefore warns while the state is still small. It does not refuse to start, because
-the estimate is for the worst case, and many clusters never fill their quota.
+the estimate assumes a quota full of small rows, and many clusters never fill theirs. Nor is the estimate an upper
+bound: docs/guarantees.md lists rows that take more.
 
 The playbooks show the same warning, which they read from `/status`. Only the node knows both the replicated quota and
 the cgroup that it really runs in.
@@ -42,24 +43,40 @@ class MemoryCheck:
         self._limit = limit
         self._quota_bytes = 0
 
+    def note_initial_quota(self, quota_mib: int) -> None:
+        """Leave a clue in the log before the state is loaded, which a node with too little memory does not survive.
+
+        This is not a warning, because the operator may have lowered the quota, and only the state says so.
+        """
+        if shortage := self._describe_shortage(quota_mib):
+            log.info(
+                "the initial state quota of {quota} MiB {shortage}; the current quota is checked after loading",
+                quota=quota_mib,
+                shortage=shortage,
+            )
+
     def update(self, quota_bytes: int) -> None:
-        """Compare a quota with the limit, and log the outcome if it has changed."""
-        if quota_bytes == self._quota_bytes or self._limit is None:
+        """Compare the current quota with the limit, and log the outcome if it has changed."""
+        if quota_bytes == self._quota_bytes:
             return
         self._quota_bytes = quota_bytes
         quota_mib = quota_bytes // MIB
-        needed_mib = estimate_memory_mib(quota_mib)
-        limit_mib = self._limit.size_bytes // MIB
-        if needed_mib > limit_mib:
+        if shortage := self._describe_shortage(quota_mib):
             self.warning = (
-                f"not enough memory for the state quota: a full quota of {quota_mib} MiB can need {needed_mib} MiB, "
-                f"but the limit is {limit_mib} MiB ({self._limit.source}); add memory, or lower the quota with "
-                "`paxosctl settings set --state-quota-mib`"
+                f"not enough memory for the state quota: a full quota of {quota_mib} MiB {shortage}; "
+                "add memory, or lower the quota with `paxosctl settings set --state-quota-mib`"
             )
             log.warn("{warning}", warning=self.warning)
         elif self.warning:
             self.warning = ""
             log.info("the current state quota of {quota} MiB fits in memory", quota=quota_mib)
+
+    def _describe_shortage(self, quota_mib: int) -> str:
+        """Return how a quota exceeds the limit, or "" if it fits."""
+        needed_mib = estimate_memory_mib(quota_mib)
+        if self._limit is None or needed_mib * MIB <= self._limit.size_bytes:
+            return ""
+        return f"can need {needed_mib} MiB, but the limit is {self._limit.size_bytes // MIB} MiB ({self._limit.source})"
 
 
 def find_memory_limit(proc: Path = Path("/proc/self")) -> MemoryLimit | None:

@@ -49,9 +49,7 @@ class MonitorService(Service):
         self.events = EventReporter(node, self.metrics, time.monotonic, time.time_ns)
         self.live_ui = LiveUi(config, clock, self._get_node_health)
         self.memory = MemoryCheck(find_memory_limit())
-        # Warn before the state is loaded, which a node with too little memory does not survive. The replicated quota
-        # is not known until then, so begin with the initial one.
-        self.memory.update(config.shared.state_quota_mib * 2**20)
+        self.memory.note_initial_quota(config.shared.state_quota_mib)
         self._health = HealthMonitor(self.metrics, time.monotonic())
         self._storage = storage
         self._identity = identity

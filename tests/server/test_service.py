@@ -13,6 +13,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 from twisted.internet.epollreactor import EPollReactor
+from twisted.logger import capturedLogs, formatEvent
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
 from paxos_twisted.common.address import Address
@@ -36,6 +37,7 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.command import Command, MemberInfo
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import ClientWelcome, HandshakeRejected
+from paxos_twisted.server.memory import MIB, MemoryLimit
 from paxos_twisted.server.peers.faults import FaultError
 from paxos_twisted.server.peers.link import LinkPhase
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
@@ -420,6 +422,21 @@ def test_first_start_can_be_repeated_with_corrected_settings(cluster: InProcessC
     cluster.start(1)
     cluster.pump(lambda: cluster.failures)
     assert "was written with engine multipaxos (configured: epaxos)" in cluster.failures[1]
+
+
+def test_memory_warning_waits_for_the_current_quota(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The operator may have lowered the quota, which the node only learns by loading its state."""
+    monkeypatch.setattr("paxos_twisted.server.monitor.find_memory_limit", lambda: MemoryLimit(1024 * MIB, "a cgroup"))
+    with capturedLogs() as events:
+
+        def get_levels(text: str) -> list[str]:
+            return [event["log_level"].name for event in events if text in formatEvent(event)]
+
+        node = cluster.create_node(1, init=True)
+        assert get_levels("not enough memory") == []
+        assert get_levels("initial state quota of 512 MiB") == ["info"]
+        node.startService()
+        cluster.pump(lambda: get_levels("not enough memory") == ["warn"])
 
 
 def test_start_without_data_fails(cluster: InProcessCluster) -> None:
