@@ -700,7 +700,8 @@ def _leftover_problems(nodes: Mapping[str, Facts], empty: Iterable[str]) -> list
 
 def _unexpected_entries(entries: Iterable[str]) -> list[str]:
     """Return the files that prevent initialization, which itself removes an unfinished database."""
-    return [entry for entry in entries if entry not in ("lost+found", "lock") and not entry.startswith("node.db.new")]
+    unfinished = ("node.db.new", "node.db.new-wal", "node.db.new-shm", "node.db.new-journal")
+    return [entry for entry in entries if entry not in ("lost+found", "lock", *unfinished)]
 
 
 def _parse_yaml(text: str) -> dict[str, Any]:

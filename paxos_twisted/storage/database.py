@@ -145,6 +145,18 @@ def read_header_and_metadata(path: Path) -> tuple[StoreHeader, bytes]:
         return read_store_header(connection, path.name), _read_meta(connection, "metadata") or b""
 
 
+def read_end_marker(path: Path) -> bytes:
+    """Return the encoded log end marker of a database that is not in use, or b"" if it is missing.
+
+    Raises:
+        StorageCorruptError: The database or its WAL is corrupt.
+        sqlite3.Error: The disk failed, or the file is corrupt.
+        OSError: A file cannot be read.
+    """
+    with closing(_open_read_only(path)) as connection:
+        return _read_end_marker(connection) or b""
+
+
 def read_checkpointed_header(path: Path) -> StoreHeader:
     """Return the store header as of the last checkpoint, without creating or modifying any file.
 

@@ -7,6 +7,9 @@ because the peers may already have recorded its storage ID, and would fence the 
 
 Once the node has joined, initialization is refused. This forces `--init` out of the command line. If it could stay
 there, a cluster whose disks are all lost or not mounted would silently start again with no data.
+
+A copy never counts as an earlier attempt, because its original may have voted since. A restore is not repeatable at
+all, and requires an empty directory: it can make its nodes members without asking any peer.
 """
 
 import fcntl
@@ -15,7 +18,7 @@ import secrets
 import sqlite3
 import time
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import msgspec
@@ -40,7 +43,9 @@ from paxos_twisted.storage.errors import (
 
 DATABASE_FILE = "node.db"
 UNFINISHED_DATABASE_FILE = "node.db.new"
-"""The name of a database until it is complete. SQLite's own files for it have the same prefix."""
+"""The name of a database until it is complete."""
+UNFINISHED_FILES = frozenset(UNFINISHED_DATABASE_FILE + suffix for suffix in ("", "-wal", "-shm", "-journal"))
+"""An unfinished database and SQLite's own files for it, which may be deleted."""
 WAL_FILE = "node.db-wal"
 LAST_COMMIT_FILE = "last_commit"
 LOCK_FILE = "lock"
@@ -50,11 +55,11 @@ BALLAST_FILE = "ballast"
 def list_contents(path: Path) -> list[str]:
     """List a data directory, except for the lock file, lost+found and an unfinished database. It need not exist."""
     names = {entry.name for entry in path.iterdir()} - {"lost+found", LOCK_FILE} if path.is_dir() else set()
-    return sorted(name for name in names if not name.startswith(UNFINISHED_DATABASE_FILE))
+    return sorted(names - UNFINISHED_FILES)
 
 
-def check_initializable(path: Path, cluster: str, node: NodeId, initial_state: InitialState | None = None) -> None:
-    """Check that `create` accepts a directory with these arguments. Nothing is modified.
+def check_initializable(path: Path, cluster: str, node: NodeId) -> None:
+    """Check that `create` accepts a directory for a node that starts empty. Nothing is modified.
 
     Raises:
         StoreNotEmptyError: The directory holds something other than the result of an earlier attempt.
@@ -63,10 +68,10 @@ def check_initializable(path: Path, cluster: str, node: NodeId, initial_state: I
     """
     if (pid := get_lock_holder(path)) is not None:  # A database that is being written could look corrupt.
         raise StoreLockedError(f"{path} is in use by process {pid}")
-    _find_earlier_attempt(path, cluster, node, initial_state)
+    _find_earlier_attempt(path, cluster, node)
 
 
-def _find_earlier_attempt(path: Path, cluster: str, node: NodeId, initial_state: InitialState | None) -> str:
+def _find_earlier_attempt(path: Path, cluster: str, node: NodeId) -> str:
     """Return the storage ID from an earlier `create`, or "" if the directory is empty. Raise if it holds other data."""
     entries = list_contents(path)
     if not entries:
@@ -79,24 +84,32 @@ def _find_earlier_attempt(path: Path, cluster: str, node: NodeId, initial_state:
         raise StoreNotEmptyError(problem)
     try:
         header, metadata = _read_header_and_metadata(path)
+        # A young member that has lost its WAL has also lost the record that it joined.
+        codec = ChecksumCodec(*header[1:], header.format)
+        verify_last_commit(path, codec, codec.decode_end_marker(database.read_end_marker(path / DATABASE_FILE)))
     except (sqlite3.Error, UnicodeDecodeError, StorageCorruptError, ChecksumError) as error:
-        raise StoreNotEmptyError(
-            f"{path} is not empty, and its database is unreadable. {REPLACEMENT_ADVICE}"
-        ) from error
+        raise StoreNotEmptyError(f"{path} is not empty, and its database is damaged. {REPLACEMENT_ADVICE}") from error
 
-    backup_digest = "" if initial_state is None else initial_state.snapshot.digest
     if (header.cluster, header.node) != (cluster, node):
-        problem = f"it belongs to node {header.node} of cluster {header.cluster!r}"
+        problem = (
+            f"it belongs to node {header.node} of cluster {header.cluster!r}. "
+            "Check the cluster name, the node ID and data_dir"
+        )
+        if not metadata.has_joined:
+            problem += ". If that node was initialized by mistake, move the directory away and try again"
     elif metadata.has_joined:
         problem = f"node {node} has already joined a cluster with it. To restart the node, run it without --init"
-    elif extract_backup_digest(header.storage_id) != backup_digest:
-        problem = "it was created with a different initial state. To use that state, run the node without --init"
-    elif initial_state is not None and (metadata.epoch or metadata.fence_reason):
-        # The node has met a running cluster, and may have replaced the backup's state with that cluster's.
-        problem = f"node {node} has already used it to follow a running cluster"
+    elif extract_backup_digest(header.storage_id):
+        problem = "it was restored from a backup. To use that state, run the node without --init"
+    elif _is_copy(path, metadata):
+        problem = "it is a copy, or was used at another address. To start from it, run the node without --init"
     else:
         return header.storage_id
     raise StoreNotEmptyError(f"{path} is not empty: {problem}")
+
+
+def _is_copy(path: Path, metadata: NodeMetadata) -> bool:
+    return metadata.file_id not in ("", get_file_id(path / DATABASE_FILE))
 
 
 def make_storage_id(after_ms: int = 0) -> str:
@@ -113,7 +126,7 @@ def create(
         path: The directory, which is created if necessary.
         cluster: The cluster name.
         node: The node's ID.
-        initial_state: The state restored from a backup, or None to start empty.
+        initial_state: The state restored from a backup, which requires an empty directory, or None to start empty.
         backup_time_ms: The Unix time of that backup, or of its cluster's founding if that is later.
 
     Returns:
@@ -126,9 +139,14 @@ def create(
         sqlite3.Error: The database could not be written.
     """
     make_directory(path)
-    check_initializable(path, cluster, node, initial_state)  # Leave no lock file in a directory that is refused.
+    if initial_state is None:
+        check_initializable(path, cluster, node)  # Leave no lock file in a directory that is refused.
     with DirectoryLock(path):
-        storage_id = _find_earlier_attempt(path, cluster, node, initial_state)
+        if initial_state is not None and (entries := list_contents(path)):
+            raise StoreNotEmptyError(
+                f"{path} is not empty (it contains {', '.join(entries[:5])}); a restore requires empty directories"
+            )
+        storage_id = _find_earlier_attempt(path, cluster, node)
         if not storage_id:
             storage_id = make_storage_id(backup_time_ms) + (
                 f"+{initial_state.snapshot.digest}" if initial_state is not None else ""
@@ -164,21 +182,25 @@ def bootstrap(directories: Mapping[NodeId, tuple[Path, str]], cluster: str) -> N
         cluster: The cluster name.
 
     Raises:
+        StoreNotEmptyError: A directory is already bootstrapped, or is a copy. Nothing was modified.
+        StoreLockedError: Another process is using a directory.
         OSError: The disk failed.
         sqlite3.Error: A database could not be written.
     """
     initial_members = tuple((node, storage_id) for node, (_, storage_id) in sorted(directories.items()))
-    for is_member in (False, True):  # All nodes must record the initial members before any becomes one.
+    with ExitStack() as locks:
+        stores = []
         for node, (path, storage_id) in directories.items():
-            file = path / DATABASE_FILE
-            metadata = msgspec.structs.replace(
-                read_metadata(path), initial_members=initial_members, is_member=is_member, file_id=get_file_id(file)
-            )
-            database.write_meta(
-                file,
-                "metadata",
-                ChecksumCodec(cluster, node, storage_id, read_format_and_metadata(path)[0]).encode_metadata(metadata),
-            )
+            locks.enter_context(DirectoryLock(path))
+            header, metadata = _read_header_and_metadata(path)
+            # Such a directory, or its original, may have voted. As a new member, it could contradict those votes.
+            if metadata.initial_members or _is_copy(path, metadata):
+                raise StoreNotEmptyError(f"{path} is not newly created: it is already bootstrapped, or is a copy")
+            stores.append((path, ChecksumCodec(cluster, node, storage_id, header.format), metadata))
+        for is_member in (False, True):  # All nodes must record the initial members before any becomes one.
+            for path, codec, metadata in stores:
+                updated = msgspec.structs.replace(metadata, initial_members=initial_members, is_member=is_member)
+                database.write_meta(path / DATABASE_FILE, "metadata", codec.encode_metadata(updated))
 
 
 def enter_epoch(
@@ -228,8 +250,8 @@ def enter_epoch(
 
 def _remove_temp_files(path: Path) -> None:
     """Remove the files of a partially created database."""
-    for temp_file in path.glob(f"{UNFINISHED_DATABASE_FILE}*"):
-        temp_file.unlink()
+    for name in sorted(UNFINISHED_FILES):
+        (path / name).unlink(missing_ok=True)
 
 
 def describe_obsolete_format(path: Path) -> str:

@@ -23,7 +23,7 @@ import msgspec
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, Slot
-from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.node_metadata import NodeMetadata, extract_backup_digest
 from paxos_twisted.consensus.records import (
     EpochTransitionRecord,
     LogRecord,
@@ -117,9 +117,10 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_blank(self) -> bool:
-        """Whether the node has no state and belongs to no cluster yet, so that nothing depends on its settings."""
-        has_state = self.last_seq > 0 or self.snapshot is not None or self.lost_snapshot_slot is not None
-        return not (has_state or self.metadata.initial_members)
+        """Whether the node has never joined and holds at most a restored backup, so nothing depends on its settings."""
+        if self.last_seq > 0 or self.lost_snapshot_slot is not None or self.metadata.has_joined:
+            return False
+        return self.snapshot is None or self.snapshot.digest == extract_backup_digest(self.storage_id)
 
     @property
     def is_removed(self) -> bool:

@@ -94,9 +94,9 @@ def check_immutable_settings(path: Path, verified: VerifiedStore, configured: Ma
     Raises:
         StoreMismatchError: A setting has changed.
     """
-    if verified.recovered.is_blank:  # The first start may have failed because of one of these settings.
-        return
-    stored, metadata = dict(verified.immutable_settings or {}), verified.recovered.metadata
+    # The first start may have failed because of one of these settings, so they do not bind a blank node.
+    stored = {} if verified.recovered.is_blank else dict(verified.immutable_settings or {})
+    metadata = verified.recovered.metadata
     if metadata.initial_members and not metadata.members:
         stored["nodes"] = ", ".join(str(node) for node, _ in metadata.initial_members)
     elif metadata.members or not verified.recovered.records:  # The log defines the members, or there are none yet.

@@ -372,20 +372,23 @@ def test_restored_cluster_is_newer_than_one_founded_with_a_fast_clock(
     assert derive_incarnation(storage_ids) > incarnation
 
 
-def test_interrupted_restore_can_be_repeated(cluster: FakeCluster, tmp_path: Path) -> None:
+@pytest.mark.parametrize("first", ["1", "all"])
+def test_restore_refuses_the_directories_of_an_earlier_restore(
+    cluster: FakeCluster, tmp_path: Path, first: str
+) -> None:
+    """They could be stale copies of directories that have voted since."""
     backup_commands.download_backup(make_backup_source(), file := tmp_path / "one.backup")
-    assert cluster.invoke(f"restore {file} 1").exit_code == 0
-    (tmp_path / "data/2").mkdir()
-    (tmp_path / "data/2/node.db.new").write_text("half of a database")
-    assert cluster.invoke(f"restore {file} all").exit_code == 0
-    assert all(directory.read_metadata(tmp_path / "data" / node).is_member for node in "123")
+    assert cluster.invoke(f"restore {file} {first}").exit_code == 0
+    before = (tmp_path / "data/1/node.db").read_bytes()
+    assert "requires empty directories" in cluster.invoke(f"restore {file} all").stderr
+    assert (tmp_path / "data/1/node.db").read_bytes() == before
 
 
 def test_restore_checks_all_directories_before_creating_any(cluster: FakeCluster, tmp_path: Path) -> None:
     backup_commands.download_backup(make_backup_source(), file := tmp_path / "one.backup")
     (tmp_path / "data/2/lost+found").mkdir(parents=True)
     (leftover := tmp_path / "data/2/notes").touch()
-    assert "Nothing was restored" in cluster.invoke(f"restore {file} all").stderr
+    assert "If an earlier restore was interrupted" in cluster.invoke(f"restore {file} all").stderr
     assert not (tmp_path / "data/1").exists()
     leftover.unlink()
     assert f"paxosnode --config {cluster.config} --node-id 2\n" in cluster.invoke(f"restore {file} all").stdout

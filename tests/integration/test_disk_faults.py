@@ -96,10 +96,7 @@ def test_damaged_node_forms_no_quorum_with_a_node_that_is_behind(tmp_path: Path,
         maintenance.wait_responsive(cluster, BEHIND)
         assert cluster.apis[BEHIND].readiness_error() is not None
         config = f"--config={cluster.config_path}"
-        # Without its WAL, the node looks as if it had never joined. It then fails when it verifies its log.
-        refusal = run("paxosnode", config, f"--node-id={DAMAGED}", "--init")
-        assert refusal.returncode in (2, 70)
-        assert "cannot use --init" in refusal.stderr or "move the whole directory away" in refusal.stdout
+        assert "cannot use --init" in run("paxosnode", config, f"--node-id={DAMAGED}", "--init").stderr
         cluster.start(INTACT)
         assert read_orders() == orders
         assert read_files(path) | {"lock": b""} == evidence

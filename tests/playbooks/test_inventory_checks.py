@@ -314,6 +314,11 @@ def test_interrupted_initialization_does_not_block_a_deployment() -> None:
     assert paxos.start_problems(nodes, [], {"node1": 1, "node2": 2, "node3": 3}) == []
 
 
+def test_file_that_only_resembles_an_unfinished_database_blocks_a_deployment() -> None:
+    nodes = dict.fromkeys(GROUPS["paxosnodes"], FACTS | {"data": DATA | {"entries": ["node.db.newest-backup"]}})
+    assert "node.db.newest-backup" in paxos.start_problems(nodes, [], {"node1": 1, "node2": 2, "node3": 3})[0]
+
+
 def test_interrupted_restore_resumes_only_with_the_same_backup() -> None:
     nodes = {
         "node1": FACTS | {"data": DATA | {"restoring": "digest", "has_log": True}},

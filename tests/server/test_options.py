@@ -124,7 +124,7 @@ bad.yml:4: nodes: the list is empty; specify 1, 3, 5, 7 or 9 nodes (2F+1 nodes t
         ),
         pytest.param(
             [*NODE_ARGS, "2", "--init"],
-            f"cluster.yml: cannot use --init: %s/data/2 is not empty, and its database is unreadable. "
+            f"cluster.yml: cannot use --init: %s/data/2 is not empty, and its database is damaged. "
             f"{REPLACEMENT_ADVICE}.\n",
             id="--init with a damaged database",
         ),

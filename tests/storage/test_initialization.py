@@ -1,5 +1,6 @@
 """Tests of which data directories may be initialized again."""
 
+import shutil
 from contextlib import closing
 from pathlib import Path
 
@@ -8,16 +9,17 @@ import pytest
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.exported_state import InitialState
 from paxos_twisted.consensus.node_metadata import COPIED_FILE_ID, NodeMetadata
-from paxos_twisted.storage.directory import DirectoryLock, create
-from paxos_twisted.storage.errors import StoreLockedError, StoreNotEmptyError
+from paxos_twisted.consensus.records import PromiseRecord
+from paxos_twisted.storage.directory import WAL_FILE, DirectoryLock, bootstrap, create
+from paxos_twisted.storage.errors import StoreLockedError, StoreMismatchError, StoreNotEmptyError
 from tests.storage.stores import CLUSTER, NODE, make_small_store
 from tests.storage.test_epochs import INITIAL_STATE
 
 MEMBERS = ((NODE, "a"), (NodeId(2), "b"))
 
 
-def create_with(path: Path, metadata: NodeMetadata, initial_state: InitialState | None = None) -> str:
-    storage_id = create(path, CLUSTER, NODE, initial_state)
+def create_with(path: Path, metadata: NodeMetadata) -> str:
+    storage_id = create(path, CLUSTER, NODE)
     with closing(make_small_store(path)) as store:
         store.open()
         store.write(metadata)
@@ -62,23 +64,89 @@ def test_directory_of_a_node_that_has_joined_is_refused(tmp_path: Path, metadata
 @pytest.mark.parametrize(("cluster", "node"), [("other", NODE), (CLUSTER, NodeId(2))])
 def test_directory_of_another_node_is_refused(tmp_path: Path, cluster: str, node: NodeId) -> None:
     create(tmp_path, CLUSTER, NODE)
-    with pytest.raises(StoreNotEmptyError, match="belongs to node 1 of cluster 'demo'"):
+    with pytest.raises(StoreNotEmptyError, match=r"belongs to node 1 of cluster 'demo'.*move the directory away"):
         create(tmp_path, cluster, node)
 
 
-@pytest.mark.parametrize(("first", "second"), [(None, INITIAL_STATE), (INITIAL_STATE, None)])
-def test_directory_with_another_initial_state_is_refused(
+def test_operator_is_not_told_to_move_the_directory_of_another_member(tmp_path: Path) -> None:
+    create_with(tmp_path, NodeMetadata(is_member=True, incarnations=("a@0",)))
+    with pytest.raises(StoreNotEmptyError, match="belongs to node 1 of cluster 'demo'") as refusal:
+        create(tmp_path, "other", NODE)
+    assert "move the directory away" not in str(refusal.value)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), [(None, INITIAL_STATE), (INITIAL_STATE, None), (INITIAL_STATE, INITIAL_STATE)]
+)
+def test_restore_is_never_repeated_or_mixed_with_initialization(
     tmp_path: Path, first: InitialState | None, second: InitialState | None
 ) -> None:
     create(tmp_path, CLUSTER, NODE, first)
-    with pytest.raises(StoreNotEmptyError, match="different initial state"):
+    with pytest.raises(StoreNotEmptyError):
         create(tmp_path, CLUSTER, NODE, second)
 
 
-def test_restore_is_refused_once_the_node_has_met_a_running_cluster(tmp_path: Path) -> None:
-    create_with(tmp_path, NodeMetadata(fence_reason="it has lost its disk"), INITIAL_STATE)
-    with pytest.raises(StoreNotEmptyError, match="follow a running cluster"):
-        create(tmp_path, CLUSTER, NODE, INITIAL_STATE)
+def test_copy_is_neither_an_earlier_attempt_nor_bootstrapped(tmp_path: Path) -> None:
+    storage_id = create(tmp_path / "original", CLUSTER, NODE)
+    copy = shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    with pytest.raises(StoreNotEmptyError, match="is a copy"):
+        create(copy, CLUSTER, NODE)
+    with pytest.raises(StoreNotEmptyError, match="not newly created"):
+        bootstrap({NODE: (copy, storage_id)}, CLUSTER)
+
+
+def test_bootstrap_changes_nothing_if_one_directory_is_already_bootstrapped(tmp_path: Path) -> None:
+    paths = {node: tmp_path / str(node) for node, _ in MEMBERS}
+    directories = {node: (path, create(path, CLUSTER, node)) for node, path in paths.items()}
+    bootstrap({NodeId(2): directories[NodeId(2)]}, CLUSTER)
+    before = [read_files(path) for path in paths.values()]
+    with pytest.raises(StoreNotEmptyError, match="not newly created"):
+        bootstrap(directories, CLUSTER)
+    assert [read_files(path) for path in paths.values()] == before
+
+
+def test_member_that_has_lost_the_record_of_joining_is_refused(tmp_path: Path) -> None:
+    path = tmp_path / "data"
+    create(path, CLUSTER, NODE)
+    with closing(make_small_store(path)) as store:
+        store.open()
+        checkpointed = (path / "node.db").read_bytes()
+        store.write(NodeMetadata(is_member=True, incarnations=("a@0",)))
+    (path / "node.db").write_bytes(checkpointed)
+    (path / WAL_FILE).unlink(missing_ok=True)
+    with pytest.raises(StoreNotEmptyError, match="may have lost promises"):
+        create(path, CLUSTER, NODE)
+
+
+@pytest.mark.parametrize("is_bootstrapped", [False, True])
+def test_settings_of_a_restored_node_can_be_corrected_until_it_has_a_log(tmp_path: Path, is_bootstrapped: bool) -> None:
+    def start(quota_mib: int, *records: PromiseRecord) -> None:
+        settings = {"nodes": "1", "state_quota_mib": str(quota_mib)}
+        with closing(make_small_store(tmp_path, immutable_settings=settings)) as store:
+            store.open()
+            for record in records:
+                store.write(record)
+
+    storage_id = create(tmp_path, CLUSTER, NODE, INITIAL_STATE)
+    if is_bootstrapped:
+        bootstrap({NODE: (tmp_path, storage_id)}, CLUSTER)
+    start(100)
+    start(512, PromiseRecord(5))
+    with pytest.raises(StoreMismatchError, match="was written with state_quota_mib 512"):
+        start(100)
+
+
+@pytest.mark.parametrize("initial_state", [None, INITIAL_STATE])
+def test_only_the_files_of_an_unfinished_database_are_discarded(
+    tmp_path: Path, initial_state: InitialState | None
+) -> None:
+    for name in "node.db.new", "node.db.new-wal", "node.db.new-shm", "node.db.new-journal", "node.db.newest-backup":
+        (tmp_path / name).write_text("half of a database")
+    with pytest.raises(StoreNotEmptyError, match="newest-backup"):
+        create(tmp_path, CLUSTER, NODE, initial_state)
+    (tmp_path / "node.db.newest-backup").unlink()
+    create(tmp_path, CLUSTER, NODE, initial_state)
+    assert set(read_files(tmp_path)) == {"lock", "node.db"}
 
 
 def test_unfinished_database_of_a_running_process_is_not_removed(tmp_path: Path) -> None:
