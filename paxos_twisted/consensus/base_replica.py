@@ -211,8 +211,8 @@ class BaseReplica:
     @property
     def health(self) -> Health:
         """This node's report for its next heartbeat."""
-        _, lag_ms, write_ms, quorum_ms = self.voters.get_health(self.node)
-        return Health(self.is_eligible, lag_ms, write_ms, quorum_ms)  # Eligibility can change between ticks.
+        # Eligibility can change between ticks.
+        return self.voters.get_health(self.node)._replace(is_eligible=self.is_eligible)
 
     @property
     def failover_ms(self) -> int:
@@ -256,6 +256,10 @@ class BaseReplica:
         """Record how long the disk takes, for the next tick."""
         self._disk_lag_ms = lag_ms
         self._disk_write_ms = write_ms
+
+    def on_loading(self, is_loading: bool) -> None:
+        """Record whether this node is loading a snapshot, for its own decisions and its next heartbeat."""
+        self.voters.on_loading(is_loading)
 
     def on_persisted(self, write_no: int) -> None:
         """Mark writes up to `write_no` as durable and count the local votes that they contain."""

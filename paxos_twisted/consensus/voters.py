@@ -7,7 +7,8 @@ leader forever, or wait for such a follower while it neglects a slower one that 
 Every heartbeat therefore carries a `Health` report, and all engines judge nodes by three rules:
 
 1. A node **can vote** if it answers heartbeats, reports nothing that bars it from voting, and its disk is not stalled.
-2. A node **can lead** if it can vote, reaches a quorum of nodes that can vote, and gets its own proposals decided.
+2. A node **can lead** if it can vote, reaches a quorum of nodes that can vote, gets its own proposals decided, and is
+   not loading a snapshot.
 3. A node **should be replaced** if it cannot lead, while another node can.
 
 Each node applies the third rule by itself. A leader applies it to itself and steps down. Its followers apply it too,
@@ -61,6 +62,8 @@ class Health(NamedTuple):
 
     It is `NO_QUORUM_MS` if too few are within reach, and None from a node that runs 0.5.0.
     """
+    is_loading: bool = False
+    """Whether it is loading a snapshot. It still votes, but has no state from which to answer clients."""
 
     @property
     def disk_ms(self) -> int:
@@ -81,6 +84,8 @@ class HealthCarrier(Protocol):
     def write_ms(self) -> int: ...
     @property
     def quorum_ms(self) -> int | None: ...
+    @property
+    def is_loading(self) -> bool: ...
 
 
 class VoterTracker:
@@ -118,12 +123,16 @@ class VoterTracker:
     def on_heartbeat(self, heartbeat: HealthCarrier) -> None:
         """Record the report in a peer's heartbeat."""
         self.reports[heartbeat.sender] = Health(
-            heartbeat.is_eligible, heartbeat.lag_ms, heartbeat.write_ms, heartbeat.quorum_ms
+            heartbeat.is_eligible, heartbeat.lag_ms, heartbeat.write_ms, heartbeat.quorum_ms, heartbeat.is_loading
         )
 
     def on_leaving(self, peer: NodeId) -> None:
         """Record that a peer is shutting down, before its next heartbeat could report that."""
         self.reports[peer] = Health(is_eligible=False)
+
+    def on_loading(self, is_loading: bool) -> None:
+        """Record whether this node is loading a snapshot."""
+        self.reports[self._node] = self.reports[self._node]._replace(is_loading=is_loading)
 
     def on_tick(self, *, is_eligible: bool, lag_ms: int, write_ms: int, is_log_stalled: bool = False) -> None:
         """Update this node's own report, and then the judgment of all nodes.
@@ -135,7 +144,7 @@ class VoterTracker:
             is_log_stalled: Whether this node leads, and gets nothing decided although a quorum can vote.
         """
         quorum_ms = NO_QUORUM_MS if is_log_stalled else self._measure_quorum_ms(self._node)
-        self.reports[self._node] = Health(is_eligible, lag_ms, write_ms, quorum_ms)
+        self.reports[self._node] = Health(is_eligible, lag_ms, write_ms, quorum_ms, self.is_loading(self._node))
         self._update_stall_limit()
         self._update_replaceable()
 
@@ -147,14 +156,17 @@ class VoterTracker:
 
     def can_lead(self, node: NodeId) -> bool:
         """Return whether `node` could get commands decided as the leader."""
-        return self.can_vote(node) and self._get_quorum_ms(node) <= self.stall_limit_ms
+        return self.can_vote(node) and not self.is_loading(node) and self._get_quorum_ms(node) <= self.stall_limit_ms
 
     def should_replace(self, node: NodeId) -> bool:
         """Return whether `node` has been unable to lead for a while, although another node could.
 
         The delay lets the reports settle. If all disks fill up at once, the leader knows of its own disk a heartbeat
         or two before it knows of the others. It would step down although nobody can succeed it, and reads would stop.
+        A node that is loading a snapshot could not serve reads either, so it waits for neither reports nor a successor.
         """
+        if node == self._node and self.is_loading(node):
+            return True
         since_ms = self._replaceable_since_ms.get(node)
         if since_ms is None:
             return False
@@ -176,6 +188,10 @@ class VoterTracker:
         """Return whether the last report of `node` shows that it is barred from voting, or that its disk is stalled."""
         health = self.reports.get(node)
         return health is not None and (not health.is_eligible or health.lag_ms > self.stall_limit_ms)
+
+    def is_loading(self, node: NodeId) -> bool:
+        """Return whether the last report of `node` shows that it is loading a snapshot."""
+        return self.get_health(node).is_loading
 
     def get_health(self, node: NodeId) -> Health:
         """Return the latest report of `node`, or that of a healthy node if it has sent none."""
@@ -204,6 +220,8 @@ class VoterTracker:
             return f"node {node} does not vote at the moment, for example because its disk is full"
         if self.reports_fault(node):
             return f"the disk of node {node} has completed no write for {health.lag_ms} ms"
+        if health.is_loading:
+            return f"node {node} is loading a snapshot"
         return "" if self.can_lead(node) else f"node {node} does not reach a quorum of nodes that can vote"
 
     # Internals

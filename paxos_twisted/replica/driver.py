@@ -301,10 +301,8 @@ class Driver:
         self.engine.on_clock(self._clock())
         for peer in self._peers:
             self.engine.on_received(peer, self._bytes_received(peer))
+        self.engine.on_loading(self.state.is_discarded)
         self.engine.on_tick(self.now_ms)
-        if self.state.is_discarded:
-            # The engine has caught up and could lead, but its clients would get no result until the snapshot is loaded.
-            self.engine.resign(StepDownCause.DISK_SLOW)
 
     def _detect_outage(self) -> None:
         """Tell an application with deadlines if its clients may have been unable to renew them."""

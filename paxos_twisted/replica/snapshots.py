@@ -656,6 +656,7 @@ class SnapshotReceiver:
         if is_ahead:
             read_chunk = partial(self._store.read_chunk, snapshot.slot) if is_retained else self._take_unstored_chunk
             self._state.discard()
+            self._engine.on_loading(True)
             self.installed_slot = snapshot.slot
             self.load = SnapshotLoad(self._state, snapshot, read_chunk)
             self.load.advance()

@@ -98,3 +98,9 @@ def test_reports_from_distant_peers_are_allowed_to_be_old(round_trip_ms: int, ca
 )
 def test_problem_is_described(health: Health | None, problem: str) -> None:
     assert judge(FAST, FAST, health).describe_problem(3) == problem
+
+
+def test_loading_node_can_vote_but_not_lead() -> None:
+    voters = judge(FAST, SILENT, FAST._replace(is_loading=True))
+    assert (voters.can_vote(3), voters.can_lead(3), voters.can_lead(1)) == (True, False, True)
+    assert voters.describe_problem(3) == "node 3 is loading a snapshot"

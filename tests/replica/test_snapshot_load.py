@@ -30,18 +30,25 @@ from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_run
 LIMITS = Limits(chunk_bytes=200, log_retention_slots=0)
 
 for_each_order = pytest.mark.parametrize("is_ordered", [True, False], ids=["multipaxos", "epaxos"])
+for_each_policy = pytest.mark.parametrize("policy", ["sticky", "monarchical"])
 
 
 class LaggingNode:
     """An isolated node that needs a snapshot. Its disk completes reads only when the test says so."""
 
-    def __init__(self, *, is_ordered: bool = True, limits: Limits = LIMITS, accounts: int = 200) -> None:
-        cluster = self.cluster = InMemoryCluster(limits=limits, is_ordered=is_ordered)
+    def __init__(
+        self, *, is_ordered: bool = True, limits: Limits = LIMITS, accounts: int = 200, policy: str = "sticky"
+    ) -> None:
+        cluster = self.cluster = InMemoryCluster(limits=limits, is_ordered=is_ordered, policy=policy)
         for driver in cluster.drivers.values():
             driver.state.limits = limits
         cluster.run(1000)
         self.source = cluster.drivers[cluster.leader if is_ordered else NodeId(1)]
         node, self.other = (member for member in MEMBERS if member != self.source.node)
+        if policy == "monarchical":  # The node with the highest ID lags, because it will want to lead again.
+            node, self.other, self.source = self.source.node, node, cluster.drivers[self.other]
+            cluster.isolated.add(node)
+            self.run_until(lambda: self.source.accepts_commands)
         self.driver, self.host = cluster.drivers[node], cluster.hosts[node]
         self.reads: list[Callable[[], None]] = []
         read_chunk = self.host.read_chunk
@@ -143,13 +150,32 @@ def test_loading_node_reveals_nothing_but_completes_a_quorum(is_ordered: bool) -
     node.run_until(lambda: not node.driver.not_ready_reason)
 
 
-def test_loading_node_does_not_take_over() -> None:
-    node = LaggingNode()
+@for_each_policy
+def test_loading_node_does_not_take_over(policy: str) -> None:
+    node = LaggingNode(policy=policy)
+    node.start_load()
+    for _ in range(5000 // TICK_MS):
+        node.cluster.run(TICK_MS)
+        assert (node.source.accepts_commands, node.driver.accepts_commands) == (True, False)
+    node.complete_reads()
+    for _ in range(5000 // TICK_MS):
+        node.cluster.run(TICK_MS)
+        assert node.source.accepts_commands or node.driver.accepts_commands
+    assert node.driver.accepts_commands == (policy == "monarchical")
+
+
+@for_each_policy
+def test_loading_node_elects_a_successor_of_the_leader(policy: str) -> None:
+    node = LaggingNode(policy=policy)
+    other = node.cluster.drivers[node.other]
     node.start_load()
     node.cluster.isolated.add(node.source.node)
-    node.cluster.drivers[node.other].resign(node.driver.node)
-    node.run_until(lambda: node.driver.accepts_commands or node.cluster.drivers[node.other].accepts_commands)
+    other.resign(node.driver.node)  # The loading node would be the first to campaign.
+    node.run_until(lambda: node.driver.accepts_commands or other.accepts_commands)
     assert not node.driver.accepts_commands
+    applied = other.state.applied
+    other.on_requests(*make_run(100))
+    node.run_until(lambda: other.state.applied > applied)
 
 
 def test_newer_offer_waits_for_the_load() -> None:

@@ -185,12 +185,13 @@ class Heartbeat(msgspec.Struct, array_like=True, tag=51, frozen=True, gc=False):
     highest: Deps
     """The highest slot that the sender has seen in each log."""
     lag_ms: int
-    """With `is_eligible`, `write_ms` and `quorum_ms`, this is the sender's `Health`."""
+    """With `is_eligible`, `write_ms`, `quorum_ms` and `is_loading`, this is the sender's `Health`."""
     is_congested: bool = False
     """Whether bulk data is queued on the sender's link to any voter, which may delay its instances."""
     is_eligible: bool = True
     write_ms: int = 0
     quorum_ms: int | None = None
+    is_loading: bool = False
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, tag=52, frozen=True, gc=False):

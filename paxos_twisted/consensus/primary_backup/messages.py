@@ -134,7 +134,7 @@ class Heartbeat(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
     first: SlotNumber
     """The first slot that the sender can serve from its log."""
     lag_ms: int
-    """With `is_eligible`, `write_ms` and `quorum_ms`, this is the sender's `Health`."""
+    """With `is_eligible`, `write_ms`, `quorum_ms` and `is_loading`, this is the sender's `Health`."""
     proposal: View | None = None
     """In no-partitions mode, the view that the sender is about to store, or else the latest one that it knows of."""
     confirmed_view_number: WireViewNumber | None = None
@@ -143,6 +143,7 @@ class Heartbeat(msgspec.Struct, array_like=True, tag=80, frozen=True, gc=False):
     """The requester's engine time (ms), echoed in the reply."""
     write_ms: int = 0
     quorum_ms: int | None = None
+    is_loading: bool = False
 
 
 class Resign(msgspec.Struct, array_like=True, tag=81, frozen=True, gc=False):
