@@ -115,5 +115,5 @@ def _find_leader(key: bytes, range_end: bytes) -> ops.Range:
 
 def _send_leader(history: HistoryReader, call: Call, head: pb.LeaderResponse, kv: ops.KeyValue) -> None:
     parts: list[Part] = [lambda: head, partial(build_keys, pb.LeaderResponse, "kv", (kv,))]
-    history.hold(call, history.store.end_position)
+    history.hold(call, history.end_position)
     call.send_paced((LazyMessage(pb.LeaderResponse, parts.__iter__),))

@@ -64,7 +64,7 @@ class PacedResult:
         self._txn = txn
         self._change_count: int | None = 0  # The changes of the steps so far, or None if a deferred write hides them.
         self._history = history
-        self._position = history.store.end_position
+        self._position = history.end_position
         self._sort_bytes = self._held_bytes = 0
 
     def send(self, call: Call, result: Any, responses: ResponseFactory) -> None:

@@ -43,7 +43,7 @@ class RangeReader:
         """Yield the keys of the result.
 
         Raises:
-            RpcError: The position has been released.
+            RpcError: The position has been released, or the state has been discarded.
         """
         op, remaining = self._op, self._limit
         for batch in () if op.count_only else self._sort(self._select()) if op.is_sorted else self._select():

@@ -18,6 +18,7 @@ from paxos_twisted.server.etcd.calls import LazyMessage, RpcError
 from paxos_twisted.server.etcd.conversion import ResponseFactory
 from paxos_twisted.server.etcd.elections import ObserveStream
 from paxos_twisted.server.etcd.protobuf_codec import encode_in_steps
+from paxos_twisted.server.etcd.range_reader import RangeReader
 from paxos_twisted.server.etcd.watches import WatchStream
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
@@ -263,6 +264,19 @@ def test_range_in_progress_fails_instead_of_reading_a_discarded_state(node: Node
     with pytest.raises(RpcError):
         next(batches)
     assert (node.store.revision, node.store.keys.index.by_key) == (revision, {})
+
+
+@pytest.mark.parametrize(
+    ("op", "steps"), [(ops.Range(b"k", b"l", 100), 1), (ops.Range(b"k", b"l", count_only=True), 0)]
+)
+def test_range_fails_instead_of_counting_a_discarded_state(node: Node, op: ops.Range, steps: int) -> None:
+    node.apply(*(ops.Put(b"k%d" % number) for number in range(2 * KEYS_PER_STEP)))
+    batches = RangeReader(node.history, op, node.store.end_position).read()
+    for _ in range(steps):
+        next(batches)
+    node.state.discard()
+    with pytest.raises(RpcError):
+        list(batches)
 
 
 def test_one_connection_cannot_take_all_watchers(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,6 +20,7 @@ KEYS_PER_STEP: Final = 128
 RELEASES_PER_TICK: Final = 1000
 
 OVERTAKEN: Final = "etcdserver: the response was compacted before the client had read it"
+DISCARDED: Final = "etcdserver: the node is loading a snapshot"
 
 
 class PacedCall(Protocol):
@@ -50,7 +51,7 @@ class HistoryReader:
     """
 
     def __init__(self, store: Store, get_capacity: Callable[[], int]) -> None:
-        self.store = store
+        self._store = store
         self.get_capacity = get_capacity
         self._retained: OrderedDict[int, Change] = OrderedDict()
         self._index = HistoryIndex()
@@ -59,13 +60,29 @@ class HistoryReader:
         self._holds: dict[PacedCall, int] = {}
         store.on_freed = self._retain
 
+    @property
+    def store(self) -> Store:
+        """The key space. Every read goes through this property, and must do so again after each pause.
+
+        Raises:
+            RpcError: The state has been discarded for a snapshot, so every key would seem to be absent.
+        """
+        if self._store.is_discarded:
+            raise RpcError(Code.UNAVAILABLE, DISCARDED)
+        return self._store
+
     # Retention
+
+    @property
+    def end_position(self) -> int:
+        """The position of the next change."""
+        return self._store.end_position
 
     @property
     def start_position(self) -> int:
         """The oldest position that can be read."""
-        start = self.store.start_position
-        if self.store.is_discarded:  # The retained changes can be read only together with the later ones.
+        start = self._store.start_position
+        if self._store.is_discarded:  # The retained changes can be read only together with the later ones.
             return start
         return self._first if self._first < start <= self._end else start
 
@@ -132,8 +149,6 @@ class HistoryReader:
 
     def get_before(self, key: bytes, position: int) -> KeyValue | None:
         """Return a key's version before the change at a readable position, or None if it was absent."""
-        if self.store.is_discarded:  # Every key would seem to be absent.
-            raise RpcError(Code.UNAVAILABLE, OVERTAKEN)
         if position < self.store.start_position and (change := self._index.find_next(key, position)):
             return change.previous
         return self.store.get_before(key, position)
@@ -152,10 +167,11 @@ class HistoryReader:
         The store may change between batches.
 
         Raises:
-            RpcError: The position has been released.
+            RpcError: The position has been released, or the state has been discarded.
         """
-        store, end = self.store, None if range_end == OPEN_END else range_end or key + b"\0"
+        end = None if range_end == OPEN_END else range_end or key + b"\0"
         while True:
+            store = self.store
             self._check_readable(position)
             keys = list(islice(store.keys.index.sorted_keys.irange(key, end, (True, False)), KEYS_PER_STEP))
             if position == store.end_position and not store.tombstones.index.by_key:
@@ -165,7 +181,7 @@ class HistoryReader:
                 yield [kv for candidate in keys if (kv := self.get_before(candidate, position)) is not None]
             if len(keys) < KEYS_PER_STEP:
                 return
-            tombstone = store.tombstones.index.find_covering(keys[-1])
+            tombstone = self.store.tombstones.index.find_covering(keys[-1])
             key = (
                 tombstone.last if tombstone and tombstone.position + tombstone.count <= position else keys[-1]
             ) + b"\0"
@@ -181,5 +197,5 @@ class HistoryReader:
         return [candidate for keys in ranges for candidate in islice(keys, KEYS_PER_STEP)]
 
     def _check_readable(self, position: int) -> None:
-        if position < self.start_position or self.store.is_discarded:
+        if position < self.start_position:
             raise RpcError(Code.UNAVAILABLE, OVERTAKEN)
