@@ -210,7 +210,7 @@ class ReplicatedState:
             ApplicationVersionError: The installed code does not implement the version.
         """
         if version is not None and version != self.application_version:
-            self.application = self.installed_versions.switch(self.application, version)
+            self.application = self.installed_versions.switch(self.application, version, has_rows=not self.is_discarded)
             self.application_version = version
             self._attach_application()
 
@@ -506,8 +506,9 @@ class ReplicatedState:
 
         The recovery tools cannot do this, because nodes that are restored separately agree on the incarnation only
         when they meet. The stored snapshot stays marked, so the step is repeated whenever that snapshot is loaded.
+        A discarded state has no rows to adjust, so the step then waits for `install_from`.
         """
-        if self.incarnation and self.settings.is_recovery_pending:
+        if self.incarnation and self.settings.is_recovery_pending and not self.is_discarded:
             self.settings.is_recovery_pending = False
             self.application.on_recovery(extract_start_ms(self.incarnation))
             self._undo_log.clear()

@@ -67,10 +67,12 @@ class InstalledVersions:
             "experiment, run `paxoscluster up --fresh`"
         )
 
-    def switch(self, application: StateMachine, version: ApplicationVersion) -> StateMachine:
+    def switch(self, application: StateMachine, version: ApplicationVersion, *, has_rows: bool = True) -> StateMachine:
         """Return an instance of `version`, which replaces `application`.
 
         A later version takes over the rows. An earlier one starts empty, ready for older data to be loaded.
+        `has_rows` is False if the state has been discarded. The indexes are then left to the loading of the next one,
+        because the application may rely on a row that every real state has.
 
         Raises:
             ApplicationVersionError: The version is unsupported.
@@ -85,7 +87,8 @@ class InstalledVersions:
         if version.number > application.version:
             for table, previous in zip(successor.tables(), application.tables(), strict=False):
                 table.replace_contents(previous if previous.row_type == table.row_type else table.convert(previous))
-            successor.rebuild_indexes()
+            if has_rows:
+                successor.rebuild_indexes()
         return successor
 
 

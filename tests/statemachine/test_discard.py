@@ -1,8 +1,12 @@
 """Tests of freeing the replicated state before a snapshot is loaded."""
 
+import pytest
+
 from paxos_twisted.api import Application, Table, command
+from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.protocol.command import UserChange
-from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest, iter_snapshot_chunks
+from paxos_twisted.statemachine import replicated_state
+from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from tests.statemachine.test_application import Replica
 
 
@@ -33,6 +37,24 @@ class SeededDirectory(Directory):
         super().rebuild_indexes()
 
 
+class SeededBank(Bank):
+    """Its hooks need a row that every real state has."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.accounts[7] = 0
+
+    def rebuild_indexes(self) -> None:
+        self.house_balance = self.accounts[7]
+
+    def on_recovery(self, time_ms: int) -> None:
+        self.accounts[7] += 1000
+
+
+class NextSeededBank(SeededBank):
+    version = 2
+
+
 def discard(replica: Replica) -> list[bytes]:
     """Write a row and discard the state. Return the chunks of its snapshot."""
     replica.apply(replica.make_op(Directory.add, 1, "ann"))
@@ -56,3 +78,25 @@ def test_index_that_needs_a_row_does_not_prevent_the_installation() -> None:
     replica.state.install(0, chunks, compute_snapshot_digest(0, chunks))
     replica.apply(replica.make_op(Directory.add, 2, "bob"))
     assert replica.app.numbers == {"root": 0, "ann": 1, "bob": 2}
+
+
+def test_next_version_builds_its_indexes_only_from_the_loaded_state() -> None:
+    source, state = ReplicatedState(NextSeededBank(), 1000), ReplicatedState(NextSeededBank(), 1000)
+    source.application.accounts[7] = 5
+    chunks = list(iter_snapshot_chunks(source))
+    state.activate_version(next(version for version in state.installed_versions.supported if version.number == 1))
+    state.discard()
+    state.activate_version(source.application_version)
+    state.install(0, chunks, compute_snapshot_digest(0, chunks))
+    assert (state.application.version, state.application.house_balance) == (2, 5)
+
+
+def test_recovery_is_completed_only_on_the_loaded_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replicated_state, "extract_start_ms", lambda incarnation: 1)
+    state = ReplicatedState(SeededBank(), 1000)
+    state.settings.is_recovery_pending = True
+    chunks = list(iter_snapshot_chunks(state))
+    state.discard()
+    state.enter_incarnation("next")
+    state.install(0, chunks, compute_snapshot_digest(0, chunks))
+    assert (state.application.accounts[7], state.settings.is_recovery_pending) == (1000, False)
