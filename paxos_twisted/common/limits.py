@@ -341,7 +341,7 @@ TRUNCATE_BYTES: Final = 1024 * 1024
 """Target size of the log rows deleted per commit. The last row may add up to `COMMAND_BYTES_MAX`."""
 
 CHUNK_READS_MAX: Final = 64
-"""Maximum number of queued snapshot chunk reads. Further reads fail, and the peer retries."""
+"""Maximum number of snapshot chunks being read for peers. Further requests are dropped, and the peer retries."""
 
 STATE_QUOTA_OVERSHOOT_MIB: Final = 65
 """Maximum overshoot of the state quota, which is checked only every `Limits.shards` slots."""

@@ -39,12 +39,12 @@ class Disk(Protocol):
         ...
 
     def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
-        """Read a chunk of the durable snapshot asynchronously.
+        """Read a chunk of the durable snapshot asynchronously. The caller limits its outstanding reads.
 
         Args:
             slot: The last slot that the snapshot includes.
             index: The zero-based chunk index.
-            callback: Receives the chunk, or None if it is unavailable or corrupt.
+            callback: Receives the chunk, or None if it is unavailable or corrupt. A busy disk only delays it.
         """
         ...
 

@@ -14,7 +14,7 @@ the old state is discarded. If it waited for the load, its source would take it 
 from collections.abc import Callable
 from functools import partial
 
-from paxos_twisted.common.limits import LOW_SPACE_LOG_BYTES, NODES_MAX, SNAPSHOT_FREE_BYTES_MIN
+from paxos_twisted.common.limits import CHUNK_READS_MAX, LOW_SPACE_LOG_BYTES, NODES_MAX, SNAPSHOT_FREE_BYTES_MIN
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.records import SnapshotChunkRecord, SnapshotCompleteRecord
@@ -59,9 +59,6 @@ TRANSITION_PREPARATION_TTL_MS = 10_000
 
 LOAD_WINDOW_CHUNKS = 4
 """Maximum number of outstanding reads while a snapshot is loaded. They may all complete in one reactor turn."""
-
-LOAD_ATTEMPTS_MAX = 10
-"""Number of ticks at which a chunk is read before it counts as corrupt. A busy disk can reject a read."""
 
 
 class SnapshotStore:
@@ -349,6 +346,7 @@ class SnapshotSender:
         self._store = store
         self._disk = disk
         self._network = network
+        self._pending_reads = 0
         self._unreadable_slot: Slot | None = None
         self._builder: SnapshotBuilder | None = None
         self._chunks: list[bytes] = []
@@ -389,8 +387,13 @@ class SnapshotSender:
             self.offer(peer)
         elif latest is self._rebuilt:
             self._send_chunk(peer, slot, index, self._chunks[index])
-        else:
-            self._disk.read_chunk(slot, index, lambda data: self._send_chunk(peer, slot, index, data))
+        elif self._pending_reads < CHUNK_READS_MAX:  # Otherwise, the disk is busy, and the peer will retry.
+            self._pending_reads += 1
+            self._disk.read_chunk(slot, index, partial(self._on_chunk_read, peer, slot, index))
+
+    def _on_chunk_read(self, peer: NodeId, slot: Slot, index: int, data: bytes | None) -> None:
+        self._pending_reads -= 1
+        self._send_chunk(peer, slot, index, data)
 
     def offer(self, peer: NodeId) -> None:
         """Offer the latest snapshot to a peer that requested compacted slots."""
@@ -436,8 +439,7 @@ class SnapshotLoad:
         self._loader = SnapshotLoader(state, snapshot.slot)
         self._loaded_count = 0
         self._requested_count = 0
-        self._failed_attempts = 0
-        self._must_retry = False
+        self._has_failed = False
 
     def advance(self) -> None:
         """Request the next chunks, or install the snapshot if all have been loaded."""
@@ -451,31 +453,24 @@ class SnapshotLoad:
             self._read_chunk(index, partial(self._on_chunk, index))
 
     def on_tick(self) -> None:
-        """Repeat a failed read, and those after it.
+        """Count the time without progress, and report a failed read.
 
         Raises:
             SnapshotError: The disk has corrupted the snapshot. The node has no state left, so it must stop.
         """
         self.idle_ticks += 1
-        if not self._must_retry:
-            return
-        self._must_retry = False
-        self._failed_attempts += 1
-        if self._failed_attempts >= LOAD_ATTEMPTS_MAX:
+        if self._has_failed:
             raise SnapshotError(
                 f"cannot read back chunk {self._loaded_count} of the snapshot of slot {self._snapshot.slot}"
             )
-        self._requested_count = self._loaded_count
-        self.advance()
 
     def _on_chunk(self, index: int, data: bytes | None) -> None:
         if index != self._loaded_count or self._loader.is_abandoned:
             return  # An earlier read has failed, or the node has entered another epoch with another snapshot.
-        self._must_retry = data is None
+        self._has_failed = data is None
         if data is not None:
             self._loader.add(data)
             self._loaded_count += 1
-            self._failed_attempts = 0
             self.idle_ticks = 0
             self.advance()
 

@@ -23,7 +23,7 @@ from threading import Thread
 from time import monotonic, time_ns
 from typing import NamedTuple
 
-from paxos_twisted.common.limits import CHUNK_READS_MAX, COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS
+from paxos_twisted.common.limits import COMMIT_BYTES_MAX, DISK_FULL_BYTES, DISK_RESERVE_BYTES, LIMITS
 from paxos_twisted.common.portability import sync_file
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.records import Record, SnapshotChunkRecord, payload_size
@@ -166,8 +166,8 @@ class SqliteStore:
         self._is_closed = False
         self._finished: Future[None] = Future()
         # Each counter has a single writer, so no lock is needed.
-        self._bytes_in = self._writes_in = self._reads_in = 0  # Written by the caller's thread.
-        self._bytes_out = self._writes_out = self._reads_out = 0  # Written by the writer thread.
+        self._bytes_in = self._writes_in = 0  # Written by the caller's thread.
+        self._bytes_out = self._writes_out = 0  # Written by the writer thread.
         # The remaining attributes are used only by the writer thread.
         self._pending_writes: deque[Write] = deque()
         self._is_closing = False
@@ -259,18 +259,17 @@ class SqliteStore:
         self._submitted.clear()
 
     def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
-        """Read a chunk of the durable snapshot on the writer thread.
+        """Read a chunk of the durable snapshot on the writer thread. The caller limits its outstanding reads.
 
         Args:
             slot: The last slot that the snapshot includes.
             index: The zero-based chunk index.
-            callback: Receives the chunk. It receives None if the snapshot has been replaced, the chunk is corrupt, the
-                store has stopped or `CHUNK_READS_MAX` reads are already queued.
+            callback: Receives the chunk. It receives None if the snapshot has been replaced, the chunk is corrupt or
+                the store has stopped.
         """
-        if self.is_failed or self._is_closed or self._reads_in - self._reads_out >= CHUNK_READS_MAX:
+        if self.is_failed or self._is_closed:
             self._call_from_thread(callback, None)
             return
-        self._reads_in += 1
         self._queue.put(_ChunkRead(slot, index, callback))
 
     def close(self, callback: Callable[[], object] | None = None) -> None:
@@ -412,7 +411,6 @@ class SqliteStore:
             self._pending_writes.append(item)
         else:
             assert type(item) is _ChunkRead
-            self._reads_out += 1
             self._call_from_thread(item.callback, self._load_chunk(item.slot, item.chunk_index))
 
     def _load_chunk(self, slot: Slot, index: int) -> bytes | None:

@@ -14,7 +14,7 @@ from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import SnapshotData, SnapshotOffer, SnapshotRequest, Throttle
-from paxos_twisted.replica.snapshots import LOAD_ATTEMPTS_MAX, LOAD_WINDOW_CHUNKS
+from paxos_twisted.replica.snapshots import LOAD_WINDOW_CHUNKS
 from paxos_twisted.replica.state_access import Outlet
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
@@ -204,24 +204,10 @@ def test_intact_snapshot_that_cannot_be_loaded_changes_nothing(sections: list[tu
     assert not node.driver.snapshots.receiver.is_active
 
 
-def test_rejected_read_is_repeated() -> None:
-    node = LaggingNode()
-    node.start_load()
-    node.host.is_snapshot_corrupt = True
-    node.reads.pop(0)()
-    node.host.is_snapshot_corrupt = False
-    node.complete_reads()
-    node.cluster.run(TICK_MS)
-    node.finish_load()
-
-
 def test_snapshot_that_the_disk_has_corrupted_stops_the_node() -> None:
     node = LaggingNode()
     node.start_load()
     node.host.is_snapshot_corrupt = True
-    for _ in range(LOAD_ATTEMPTS_MAX - 1):
-        node.complete_reads()
-        node.cluster.run(TICK_MS)
     node.complete_reads()
     with pytest.raises(SnapshotError):
         node.cluster.run(TICK_MS)

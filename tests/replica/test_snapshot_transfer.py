@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from paxos_twisted.common.limits import SNAPSHOT_FREE_BYTES_MIN, Limits
+from paxos_twisted.common.limits import CHUNK_READS_MAX, SNAPSHOT_FREE_BYTES_MIN, Limits
 from paxos_twisted.common.types import NO_SLOT, StateStatus
 from paxos_twisted.consensus.catch_up import CatchUpRequest
 from paxos_twisted.consensus.engine import DecidedRun
@@ -160,6 +160,18 @@ def test_source_offers_the_snapshot_that_replaced_a_chunk_while_it_was_read() ->
     reads.pop()(None)
     ((_, _, offer),) = transfer.cluster.messages
     assert (type(offer), offer.slot) == (SnapshotOffer, newer.slot)
+
+
+def test_source_drops_chunk_requests_while_its_disk_is_busy() -> None:
+    transfer, reads = Transfer(), []
+    transfer.source_host.read_chunk = lambda slot, index, callback: reads.append(callback)
+    request = SnapshotRequest(transfer.target.node, transfer.snapshot.slot, 0)
+    for _ in range(CHUNK_READS_MAX + 2):
+        transfer.ask_source(request)
+    assert len(reads) == CHUNK_READS_MAX
+    reads.pop()(b"chunk")
+    transfer.ask_source(request)
+    assert len(reads) == CHUNK_READS_MAX
 
 
 def test_node_without_a_snapshot_ignores_chunk_requests() -> None:

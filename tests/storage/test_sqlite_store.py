@@ -573,12 +573,12 @@ def test_write_queue_overflow_raises(tmp_path: Path) -> None:
     store.submit(make_vote(0))
 
 
-def test_chunk_reads_over_limit_fail_immediately(tmp_path: Path) -> None:
+def test_busy_store_does_not_report_a_chunk_as_unreadable(tmp_path: Path) -> None:
     store = StoreHarness(tmp_path)
     results: list[bytes | None] = []
     for index in range(CHUNK_READS_MAX + 2):
         store.store.read_chunk(5, index, results.append)
-    assert results == [None, None]
+    assert not results
 
 
 def test_large_backlog_is_split_into_several_commits(tmp_path: Path) -> None:
