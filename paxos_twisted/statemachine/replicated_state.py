@@ -177,6 +177,7 @@ class ReplicatedState:
         self._release_memory = release_memory
         self.is_discarded = False
         """Whether `discard` has emptied the tables, and no snapshot has been installed since."""
+        self._size_before_discard: int | None = None
         self.row_holders: WeakSet[SnapshotBuilder | SnapshotLoader] = WeakSet()
         """The builders and loaders of this state, which keep rows in memory that are not in its tables."""
         self._attach_application()
@@ -455,7 +456,12 @@ class ReplicatedState:
         return self.is_full if size is None else size > self._quota_bytes
 
     def measure_size(self) -> int | None:
-        """Return the size in bytes that counts against the state quota, or None if the application raises."""
+        """Return the size in bytes that counts against the state quota, or None if the application raises.
+
+        A discarded state keeps its last size, so that metrics and alarms do not suggest that the data was deleted.
+        """
+        if self.is_discarded:
+            return self._size_before_discard
         try:
             return self.application.size()
         except Exception as error:
@@ -577,6 +583,7 @@ class ReplicatedState:
         The users, the settings and the counters stay, like those of any node that is behind. They are small, and the
         node still needs them: without its users, it would take the cluster for one that has no access control.
         """
+        self._size_before_discard = self.measure_size()
         self.is_discarded = True
         for holder in list(self.row_holders):
             holder.abandon()

@@ -4,6 +4,8 @@ import pytest
 
 from paxos_twisted.api import Application, Table, command
 from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.apps.etcd.operations import Put
+from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
@@ -100,3 +102,15 @@ def test_recovery_is_completed_only_on_the_loaded_state(monkeypatch: pytest.Monk
     state.enter_incarnation("next")
     state.install(0, chunks, compute_snapshot_digest(0, chunks))
     assert (state.application.accounts[7], state.settings.is_recovery_pending) == (1000, False)
+
+
+def test_size_and_quota_alarm_keep_their_values_until_the_next_state_is_loaded() -> None:
+    state = ReplicatedState(Etcd(), 1000, state_quota_mib=1 / 1024)
+    chunks, empty_size = list(iter_snapshot_chunks(state)), state.measure_size()
+    state.application.apply(Put(b"key", bytes(2000)), 1)
+    size = state.measure_size()
+    for _ in range(2):  # A node can miss an epoch while it loads a snapshot.
+        state.discard()
+        assert (state.measure_size(), state.is_over_state_quota) == (size, True)
+    state.install(0, chunks, compute_snapshot_digest(0, chunks))
+    assert (state.measure_size(), state.is_over_state_quota) == (empty_size, False)
