@@ -288,7 +288,7 @@ class Driver:
         self._status_reader.on_tick(now_ms)
         self._recorder.on_tick(now_ms)
         try:
-            self.snapshots.receiver.continue_load()
+            self.snapshots.receiver.on_load_tick()
         except SnapshotError as error:
             self.host.stop(f"disk failure: {error}")
             raise

@@ -569,7 +569,8 @@ def _read_initial_state(config: ReconfigurationConfig, epoch: int, download: Sna
     snapshot = SnapshotCompleteRecord(download.slot, sum(1 for _ in chunks), download.get_digest())
     state = download.make_empty_state()
     version = download.application_version
-    # Otherwise, the caller stops the node and asks for an upgrade.
+    # Only a supported format and version can be verified. For any other, the caller stops the node and asks for an
+    # upgrade.
     if config.supports(download.format) and not state.installed_versions.describe_incompatibility(version):
         state.application.format = download.format
         state.activate_version(version)

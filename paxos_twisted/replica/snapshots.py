@@ -416,8 +416,10 @@ class SnapshotSender:
             self._network.send((peer,), SnapshotUnavailable(self._node, slot))
 
 
-class SnapshotLoad:
-    """The loading of a verified snapshot into a discarded state, a few chunks per reactor turn.
+class ChunkFeeder:
+    """Reader that feeds a verified snapshot to a `SnapshotLoader`, a few chunks per reactor turn, and installs it.
+
+    Each completed read starts the next one, so the load advances at the pace of the disk and not of the ticks.
 
     Args:
         state: The discarded state.
@@ -498,8 +500,6 @@ class SnapshotReceiver:
         """Whether a downloaded snapshot is durable, so that `install` must be called."""
         self.installed_slot = NO_SLOT
         """The slot of the latest snapshot that has replaced the state, or is being loaded to replace it."""
-        self.load: SnapshotLoad | None = None
-        """The loading of that snapshot, which may be done."""
         self._engine = recovered.engine
         self._partial_order_engine = recovered.partial_order_engine
         self._node = node
@@ -509,9 +509,11 @@ class SnapshotReceiver:
         self._network = network
         self._is_reachable = is_reachable
         self._download: SnapshotDownload | None = None
+        self._feeder: ChunkFeeder | None = None  # Set from the discard until the first tick after the load.
         self._verifier: SnapshotVerifier  # Set when a download starts.
         # The chunks of a download that the disk will not keep, by index, because it has lost a later snapshot. Such a
-        # node started with an empty state, so it has the memory for them.
+        # node starts with an empty state, so it has the memory for one download. If it needs a second one before it has
+        # stored a snapshot of its own, it holds these chunks beside its state until the discard.
         self._unstored_chunks: dict[int, bytes] = {}
         self._unstored_reads: list[Callable[[], None]] = []  # They complete at the next tick.
         self._committed: tuple[SnapshotCompleteRecord, bool] | None = None  # (snapshot, whether the disk keeps it)
@@ -522,6 +524,12 @@ class SnapshotReceiver:
     def is_active(self) -> bool:
         """Whether a snapshot is being downloaded, is waiting to be installed or is being loaded."""
         return self._download is not None or self._committed is not None or self._state.is_discarded
+
+    @property
+    def is_load_advancing(self) -> bool:
+        """Whether a snapshot is being loaded, and the disk has recently returned one of its chunks."""
+        feeder = self._feeder
+        return self._state.is_discarded and feeder is not None and feeder.idle_ticks * TICK_MS < TRANSFER_WINDOW_MS
 
     def on_tick(self, now_ms: int) -> None:
         """Retry overdue chunk requests."""
@@ -653,8 +661,8 @@ class SnapshotReceiver:
             self._state.discard()
             self._engine.on_loading(True)
             self.installed_slot = snapshot.slot
-            self.load = SnapshotLoad(self._state, snapshot, read_chunk)
-            self.load.advance()
+            self._feeder = ChunkFeeder(self._state, snapshot, read_chunk)
+            self._feeder.advance()
             self._store.lost_slot = None
             self._store.base_slot = snapshot.slot if is_retained else None
         if self._partial_order_engine is not None:
@@ -666,18 +674,21 @@ class SnapshotReceiver:
     def _take_unstored_chunk(self, index: int, callback: Callable[[bytes | None], None]) -> None:
         self._unstored_reads.append(lambda: callback(self._unstored_chunks.pop(index)))
 
-    def continue_load(self) -> None:
-        """Do a tick's work for the snapshot that is being loaded, if any.
+    def on_load_tick(self) -> None:
+        """Check on the snapshot that is being loaded, if any. Unlike `on_tick`, this runs while the node waits to join.
+
+        The disk's reads drive an ordinary load. Only chunks that the disk does not keep are delivered from here.
 
         Raises:
             SnapshotError: The disk has corrupted the snapshot.
         """
-        if self.load is None or not self._state.is_discarded:
+        if self._feeder is None or not self._state.is_discarded:
+            self._feeder = None
             return
         reads, self._unstored_reads = self._unstored_reads, []
         for read in reads:
             read()
-        self.load.on_tick()
+        self._feeder.on_tick()
 
 
 class SnapshotManager:
@@ -732,10 +743,7 @@ class SnapshotManager:
 
         A hung disk must not slow down the cluster. Its writes are backlogged instead, which stops the engine.
         """
-        load = self.receiver.load
-        if load is None or load.idle_ticks * TICK_MS >= TRANSFER_WINDOW_MS:
-            return False
-        return self._state.is_discarded and self._apply_queue.size_bytes > self._apply_queue.bytes_max
+        return self.receiver.is_load_advancing and self._apply_queue.size_bytes > self._apply_queue.bytes_max
 
     def request_snapshot(self) -> None:
         """Request a snapshot regardless of the configured interval."""

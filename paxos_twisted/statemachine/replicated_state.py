@@ -61,7 +61,7 @@ Chunk = bytes | memoryview
 
 
 class SnapshotError(Exception):
-    """A snapshot could not be decoded or has the wrong digest. The state is unchanged."""
+    """A snapshot could not be read or decoded, or has the wrong digest. None of its rows have been installed."""
 
 
 class SnapshotAbandonedError(Exception):
