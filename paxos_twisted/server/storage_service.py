@@ -124,7 +124,10 @@ class StorageService(Service):
                     return await self._open()
                 if not has_warned:
                     has_warned = True
-                    log.warn("disk is full; the epoch transition needs space for two copies of the state")
+                    log.warn(
+                        "disk is full; the epoch transition needs space for two copies of the state (the old and the "
+                        "new log), or three if the node has downloaded a peer's snapshot into a temporary file"
+                    )
                 await deferLater(self._reactor, DISK_FULL_RETRY_S)
         return None
 

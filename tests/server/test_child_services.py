@@ -1,10 +1,12 @@
 """Tests that build a node's services without `NodeService`."""
 
+import errno
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
 
 from paxos_twisted.admin.admin_client import TIMEOUT_S, AdminClient
 from paxos_twisted.apps.bank.state_machine import Bank
@@ -12,6 +14,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.peer_requests import Peer, QueryPeers
+from paxos_twisted.server import storage_service
 from paxos_twisted.server.assemble import ComponentFactory, NodeNetwork
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
@@ -68,6 +71,24 @@ def test_storage_that_stops_during_recovery_closes_the_store(config: Config, rea
     assert wait_for(pump, storage.stopService()) is None
     assert wait_for(pump, recovery) is None
     assert storage.store.join(10)
+
+
+def test_warning_about_a_full_disk_counts_the_downloaded_snapshot(
+    config: Config, reactor: Any, pump: Pump, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lifecycle, warnings = Lifecycle(NODE), list[str]()
+    storage = StorageService(config, NODE, reactor, lifecycle, FailStopDriver(lifecycle.fail))
+    monkeypatch.setattr(storage_service, "enter_epoch", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    monkeypatch.setattr(storage_service, "DISK_FULL_RETRY_S", 0.01)
+    monkeypatch.setattr(storage_service, "run_in_thread", lambda _reactor, function: maybeDeferred(function))
+    monkeypatch.setattr(storage_service.log, "warn", warnings.append)
+    wait_for(pump, Deferred.fromCoroutine(storage.recover()))
+    replaced = Deferred.fromCoroutine(storage.replace_log("", Mock(), Mock(), Mock()))
+    pump(lambda: warnings)
+    lifecycle.advance(NodeState.DRAINING)
+    wait_for(pump, replaced)
+    wait_for(pump, storage.stopService())
+    assert "three if the node has downloaded" in warnings[0]
 
 
 def test_free_space_is_exported_only_once_it_is_measured(config: Config, reactor: Any, pump: Pump) -> None:
