@@ -49,6 +49,7 @@ class SnapshotNode:
             catch_up_bytes_sent=0,
             on_snapshot=self.compacted.append,
             on_installed=self.installed.append,
+            on_loading=lambda is_loading: None,
             **engine_methods,
         )
         self.recovered = recovered = RecoveredState(engine, floor=floor)

@@ -11,6 +11,7 @@ import pytest
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NO_SLOT, NodeId
+from paxos_twisted.consensus.multipaxos import election
 from paxos_twisted.consensus.records import SnapshotCompleteRecord
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.consensus.state_transfer import SnapshotData, SnapshotOffer, SnapshotRequest, Throttle
@@ -151,9 +152,16 @@ def test_loading_node_reveals_nothing_but_completes_a_quorum(is_ordered: bool) -
 
 
 @for_each_policy
-def test_loading_node_does_not_take_over(policy: str) -> None:
+@pytest.mark.parametrize("is_far_behind", [True, False])
+def test_loading_node_does_not_take_over(policy: str, is_far_behind: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if is_far_behind:
+        monkeypatch.setattr(election, "RECLAIM_LAG_SLOTS_MAX", 0)
     node = LaggingNode(policy=policy)
     node.start_load()
+    if not is_far_behind:
+        # Under the monarchical policy, it has preempted the leader before it learned that it needs a snapshot. The
+        # leader returns as soon as a heartbeat reports the load.
+        node.cluster.run(2 * TICK_MS)
     for _ in range(5000 // TICK_MS):
         node.cluster.run(TICK_MS)
         assert (node.source.accepts_commands, node.driver.accepts_commands) == (True, False)
