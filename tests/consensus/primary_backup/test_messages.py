@@ -71,7 +71,7 @@ MESSAGES = [
     pytest.param(Commit(NODE_2, 7, 41), "94 4f 02 07 29", id="Commit"),
     pytest.param(
         Heartbeat(NODE_2, False, 7, 7, True, True, 41, 0, 0, VIEW, 0),
-        "9f 50 02 c2 07 07 c3 c3 29 00 00 93 07 93 02 03 01 09 00 00 00 c0",
+        "dc 00 10 50 02 c2 07 07 c3 c3 29 00 00 93 07 93 02 03 01 09 00 00 00 c0 c2",
         id="Heartbeat",
     ),
     pytest.param(Resign(NODE_2, 7, True), "95 51 02 07 c3 ff", id="Resign"),
