@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted import __version__
 from paxos_twisted.common.nonblocking_output import count_dropped_lines
+from paxos_twisted.common.portability import find_memory_limit
 from paxos_twisted.common.types import NO_ROUND, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import DiskState
@@ -22,7 +23,7 @@ from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.assemble import NodeComponents, peer_message_type
 from paxos_twisted.server.flight_recorder import FlightRecorder
 from paxos_twisted.server.health import HealthMonitor
-from paxos_twisted.server.memory import MemoryCheck, find_memory_limit
+from paxos_twisted.server.memory import MemoryCheck
 from paxos_twisted.server.storage_service import StorageService
 from paxos_twisted.server.web.live_ui import LiveUi
 from paxos_twisted.statemachine.state_machine import StateMachine

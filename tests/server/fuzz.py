@@ -355,6 +355,7 @@ def tls_record_target() -> FuzzTarget:
 
     def feed(data: bytes) -> None:
         transport, incoming, outgoing = FakeTransport(), ssl.MemoryBIO(), ssl.MemoryBIO()
+        transport.set_authenticated = lambda: None  # type: ignore[attr-defined]
         node: Any = port.buildProtocol(None)
         transport.connect(node)
         tls = guest.client_context.wrap_bio(incoming, outgoing)

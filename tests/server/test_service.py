@@ -17,6 +17,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp, BankResult
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.portability import MemoryLimit
 from paxos_twisted.common.resolver import NameResolutionError
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Round, Slot
 from paxos_twisted.config.config import Config, parse
@@ -37,7 +38,7 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.command import Command, MemberInfo
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import ClientWelcome, HandshakeRejected
-from paxos_twisted.server.memory import MIB, MemoryLimit
+from paxos_twisted.server.memory import MIB
 from paxos_twisted.server.peers.faults import FaultError
 from paxos_twisted.server.peers.link import LinkPhase
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
