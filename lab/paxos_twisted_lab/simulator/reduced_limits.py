@@ -69,6 +69,8 @@ SMALL_CONSTANTS: Final = {
     "ROW_GROUP_BYTES_MAX": 40,
     "URGENT_BARRIER_SESSIONS": 2,
     "RECENT_READS_MAX": 2,
+    # The disk
+    "CHUNK_READS_MAX": 2,
 }
 """Small values for the limits that are module constants instead of fields of `Limits`. See `override_constants`."""
 
