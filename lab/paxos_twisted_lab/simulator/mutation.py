@@ -217,7 +217,7 @@ def make_mutant_plan(mutation: Mutant, seed: int) -> RunPlan:
         # Change leaders repeatedly while many proposals are in flight.
         limits = msgspec.structs.replace(plan.limits, **SMALL_FRAMES | {"frame_bytes": 900})
         settings = msgspec.structs.replace(plan.settings, alpha=64)
-        profile = msgspec.structs.replace(plan.profile, outstanding=16, think_ms=1, requests=100)
+        profile = msgspec.structs.replace(plan.profile, outstanding=8, think_ms=1, requests=100)
         mix = msgspec.structs.replace(LEADER_CHURN_MIX, leader_churn=6.0, messages=2.0, partition=2.0)
         return msgspec.structs.replace(
             plan, nodes=3, clients=12, settings=settings, profile=profile, mix=mix, fault_interval_ms=60, limits=limits
