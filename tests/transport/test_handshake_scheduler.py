@@ -240,6 +240,17 @@ def test_new_connection_overtakes_expensive_ones_from_its_address(node: Node) ->
     assert node.serve([node.connect(Client(ATTACKER))], 0.05)
 
 
+def test_expensive_connection_whose_input_arrives_later_does_not_count_as_newer(node: Node) -> None:
+    def parse_endless_input() -> bool:
+        node.compute(STEP_S)
+        return True
+
+    expensive = Handshake(ATTACKER, node.port, lambda: None, used_s=1.0, started_at=0.0)
+    client = node.connect(Client(ATTACKER))
+    node.scheduler.run_later(expensive, parse_endless_input)
+    assert node.serve([client], 0.05)
+
+
 @pytest.mark.parametrize(
     ("round_trip_s", "stalled_after_s"), [(3600, REPLY_TIMEOUT_S), (2, HANDSHAKE_DURATION_S)], ids=["silent", "slow"]
 )
