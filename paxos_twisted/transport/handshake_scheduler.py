@@ -240,8 +240,6 @@ class Lane:
     def _mark_stalled(self, handshake: Handshake) -> None:
         self.remove(handshake)
         self.stalled.add(handshake)
-        if handshake.steps:
-            self._candidates.add(handshake, as_oldest=True)
 
 
 class HandshakeScheduler:

@@ -23,6 +23,7 @@ from paxos_twisted.transport.handshake_scheduler import (
 CAPACITY = 40
 WAITING_CAPACITY = 100
 STEP_S = 0.001
+EMPTY_TURN_S = 0.00001
 ATTACKER, OTHER = "192.0.2.1", "192.0.2.2"
 
 
@@ -77,6 +78,9 @@ class Node:
         deadline = self.reactor.now + seconds
         while self.reactor.now < deadline and not until():
             self.compute(self.other_work_s)
+            self.reactor.now += (
+                EMPTY_TURN_S  # Otherwise, a scheduler that spins would hang the test instead of failing it.
+            )
             self.reactor.runUntilCurrent()
             if not self.other_work_s:
                 timeout_s = self.reactor.timeout()
