@@ -24,6 +24,8 @@ FD_LIMIT = 1024
 """A limit with which the node has room for at most 90 handshakes per port, and for about 340 clients."""
 
 STORM_SIZE = 300
+TURNS_PER_HANDSHAKE = 5
+ATTACKER_HOST = "127.0.0.2"
 
 
 @pytest.fixture
@@ -42,12 +44,19 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[InProcessN
 class Client:
     """A TLS client that sends its ClientHello at once, and continues only when it is asked to."""
 
-    def __init__(self, address: Address, identity: Identity, request: bytes) -> None:
+    def __init__(
+        self,
+        address: Address,
+        context: ssl.SSLContext,
+        request: bytes,
+        server_name: str | None = None,
+        source_host: str = "127.0.0.1",
+    ) -> None:
         self.reply = b""
         self._request = request
-        self._socket = identity.credentials.client_context.wrap_socket(
-            socket.create_connection((address.host, address.port)),
-            server_hostname=identity.server_name,
+        self._socket = context.wrap_socket(
+            socket.create_connection((address.host, address.port), source_address=(source_host, 0)),
+            server_hostname=server_name,
             do_handshake_on_connect=False,
         )
         self._socket.setblocking(False)
@@ -57,8 +66,8 @@ class Client:
     def is_served(self) -> bool:
         """Do what is possible without waiting, and return whether the node has replied. An eviction raises an error."""
         with suppress(ssl.SSLWantReadError):
+            self._socket.do_handshake()
             if self._request:
-                self._socket.do_handshake()
                 self._socket.sendall(self._request)
                 self._request = b""
             self.reply = self.reply or self._socket.recv(4096)
@@ -66,6 +75,10 @@ class Client:
 
     def close(self) -> None:
         self._socket.close()
+
+
+def connect_as(identity: Identity, address: Address, request: bytes) -> Client:
+    return Client(address, identity.credentials.client_context, request, identity.server_name)
 
 
 @pytest.mark.parametrize("port", ["native", "etcd", "http"])
@@ -82,16 +95,34 @@ def test_member_overtakes_a_storm_and_no_handshake_is_discarded(node: InProcessN
     with ExitStack() as stack:
         clients = []
         for _ in range(STORM_SIZE):
-            clients.append(stack.enter_context(closing(Client(address, operator, request))))
+            clients.append(stack.enter_context(closing(connect_as(operator, address, request))))
             node.run_turn()
 
         # The port's lane is now full of handshakes that await their clients, all of which share the member's address.
-        latecomer = stack.enter_context(closing(Client(address, operator, request)))
+        latecomer = stack.enter_context(closing(connect_as(operator, address, request)))
         member_address, member_request = targets["native" if port == "etcd" else port]
-        returning_member = stack.enter_context(closing(Client(member_address, member, member_request)))
+        returning_member = stack.enter_context(closing(connect_as(member, member_address, member_request)))
         node.run_until(returning_member.is_served)
         assert not latecomer.is_served()
 
         clients.append(latecomer)
         node.run_until(lambda: sum(client.is_served() for client in clients) == len(clients))
     assert not any(node.connections.rejection_counts.values())
+
+
+@pytest.mark.parametrize("sent", [b"", b"GET /readyz HTTP/1.1\r\nHost: "], ids=["idle", "partial"])
+def test_health_check_is_answered_beside_requests_that_never_finish(node: InProcessNode, sent: bytes) -> None:
+    address = node.config.nodes[0].http
+    assert address is not None
+    anonymous = ssl.create_default_context(cafile=node.config.cert_dir / "ca.crt")
+    anonymous.check_hostname = False
+    with ExitStack() as stack:
+        for _ in range(STORM_SIZE):
+            attacker = stack.enter_context(closing(Client(address, anonymous, sent, source_host=ATTACKER_HOST)))
+            for _ in range(TURNS_PER_HANDSHAKE):
+                node.run_turn()
+                attacker.is_served()
+
+        probe = stack.enter_context(closing(Client(address, anonymous, b"GET /readyz HTTP/1.1\r\n\r\n")))
+        node.run_until(probe.is_served)
+    assert probe.reply.startswith(b"HTTP/1.1 200")
