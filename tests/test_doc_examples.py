@@ -68,6 +68,8 @@ class CodeBlock(NamedTuple):
     text: str
     is_runnable: bool
     answer: str | None
+    not_run_comment: str
+    """The comment that says why the block is not runnable here, and which test runs it instead, or ""."""
 
 
 def parse_blocks(page: Path) -> Iterator[CodeBlock]:
@@ -76,9 +78,8 @@ def parse_blocks(page: Path) -> Iterator[CodeBlock]:
     for match in BLOCK.finditer(text):
         if match["kind"] in RUNNABLE_LANGUAGES:
             is_runnable = not (match["not_run"] or text.startswith(NOT_RUN))
-            yield CodeBlock(
-                text.count("\n", 0, match.start()) + 1, match["kind"], match["text"], is_runnable, match["answer"]
-            )
+            line = text.count("\n", 0, match.start()) + 1
+            yield CodeBlock(line, match["kind"], match["text"], is_runnable, match["answer"], match["not_run"] or "")
 
 
 def to_bash(block: CodeBlock) -> str:

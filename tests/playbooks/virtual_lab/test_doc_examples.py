@@ -16,7 +16,7 @@ from tests.test_doc_examples import ROOT, SCRIPT_PREAMBLE, parse_blocks
 
 pytestmark = pytest.mark.stage("lab-examples")
 
-PAGES = [ROOT / "docs" / name for name in ("ansible.md", "operations.md", "fault-injection.md")]
+PAGES = [ROOT / "docs" / name for name in ("ansible.md", "fault-injection.md")]
 
 
 def test_deployment_examples_run_successfully(run: Run, tmp_path: Path) -> None:
@@ -34,9 +34,8 @@ def test_deployment_examples_run_successfully(run: Run, tmp_path: Path) -> None:
             host["grafana_install_method"] = "none"  # The lab can reach only the Debian mirror.
     (tmp_path / "hosts.yml").write_text(yaml.safe_dump(hosts))
 
-    script = "".join(
-        block.text for page in PAGES for block in parse_blocks(page) if block.language == "sh" and not block.is_runnable
-    )
+    blocks = [block for page in PAGES for block in parse_blocks(page)]
+    script = "".join(block.text for block in blocks if "test-lab-examples" in block.not_run_comment)
     assert "failover_test.yml" in script
     script = script.replace("/tmp/", f"{tmp_path}/")
     base_env = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "VIRTUAL_ENV"))}
