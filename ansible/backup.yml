@@ -3,8 +3,8 @@
 # PaxosBackupOld alert fires when the latest backup is too old. This playbook also takes a backup immediately and verifies it
 # with verify_backup.yml.
 #
-#   ansible-playbook backup.yml
-#   ansible-playbook backup.yml -e backup_dir=/mnt/elsewhere -e backup_schedule=hourly -e backup_retention_count=48
+#   ansible-playbook ansible/backup.yml
+#   ansible-playbook ansible/backup.yml -e backup_dir=/mnt/elsewhere -e backup_schedule=hourly -e backup_retention_count=48
 
 - name: Check the inventory and the hosts
   ansible.builtin.import_playbook: check_hosts.yml

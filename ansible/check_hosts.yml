@@ -2,17 +2,17 @@
 # Check that no host has a cluster with the same name but another CA, or one that is too old, without changing any.
 # Playbooks that change hosts import this one, unless their own preflight checks include it.
 #
-#   ansible-playbook check_hosts.yml
+#   ansible-playbook ansible/check_hosts.yml
 #
 # The importing playbook may set the variables of check_inventory.yml, and:
 #
-#   preflight_changed_hosts   The pattern of the hosts to check. The default is all.
+#   preflight_changed_hosts   The pattern of the hosts to check. The default is all of the cluster's hosts.
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
 
 - name: Check the hosts
-  hosts: "{{ preflight_changed_hosts | default('all') }}"
+  hosts: "{{ preflight_changed_hosts | default('paxosnodes:clients:monitoring') }}"
   gather_facts: false
   become: true
   tags: [always]

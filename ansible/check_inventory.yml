@@ -2,17 +2,20 @@
 # Validate the inventory and --limit without connecting to any host. Every other playbook imports this one first, because
 # Ansible itself exits with status 0 when no host matches.
 #
-#   ansible-playbook check_inventory.yml
+#   ansible-playbook ansible/check_inventory.yml
 #
 # The importing playbook may set:
 #
 #   preflight_required_hosts   Host patterns. Each must match a host that --limit selects.
 #   preflight_strict           Whether to validate group sizes, node IDs, addresses and role variables. The default is true.
 
-# The implicit localhost makes this play run even if the inventory is empty. --limit can exclude localhost too, and in that
-# case only the host pattern itself can raise the error.
+# The implicit localhost makes this play run even if the cluster's groups are empty. --limit can exclude localhost too, and
+# in that case only the host pattern itself can raise the error.
 - name: Check the inventory
-  hosts: "{{ 'all' if groups['all'] else 'localhost' if ansible_limit is not defined else undef('The inventory is empty, so --limit matches no hosts.') }}"
+  hosts: >-
+    {{ 'paxosnodes:clients:monitoring' if groups | own_hosts
+       else 'localhost' if ansible_limit is not defined
+       else undef('The inventory has no hosts in the paxosnodes group, so --limit matches none.') }}
   gather_facts: false
   any_errors_fatal: true
   tags: [always]
@@ -30,7 +33,7 @@
           {% endif %}
           To use the virtual lab, run `make lab`, then pass -i {{ (playbook_dir ~ '/inventories/virtual') | relpath }}
       vars:
-        preflight_problem: "{{ hostvars | cluster_hosts(groups['all']) | unconfigured_inventory_problem(groups) }}"
+        preflight_problem: "{{ hostvars | cluster_hosts(groups | own_hosts) | unconfigured_inventory_problem(groups) }}"
       when: preflight_problem | length > 0
       run_once: true
 

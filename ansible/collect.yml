@@ -2,7 +2,7 @@
 # Collect logs, metrics, status and configuration from all hosts into one archive on the controller. The archive includes no
 # key files or data directories. See "What is safe to share" in docs/security.md.
 #
-#   ansible-playbook collect.yml -e collect_since=-1h
+#   ansible-playbook ansible/collect.yml -e collect_since=-1h
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -10,7 +10,7 @@
     preflight_strict: false
 
 - name: Collect diagnostics
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
   vars:
@@ -54,8 +54,9 @@
         path: "{{ collect_dir }}"
         state: directory
         mode: "0700"
-      become: false
       delegate_to: localhost
+      vars:
+        ansible_connection: paxos_controller
       run_once: true
 
     - name: Fetch the host's archive
@@ -86,8 +87,9 @@
           - --directory={{ collect_dir | dirname }}
           - "{{ collect_dir | basename }}"
       changed_when: false
-      become: false
       delegate_to: localhost
+      vars:
+        ansible_connection: paxos_controller
       run_once: true
 
     - name: Restrict the archive to its owner
@@ -95,8 +97,9 @@
         path: "{{ collect_dir }}.tar.gz"
         mode: "0600"
       when: not ansible_check_mode
-      become: false
       delegate_to: localhost
+      vars:
+        ansible_connection: paxos_controller
       run_once: true
 
     - name: Remove the per-host archives
@@ -104,8 +107,9 @@
         path: "{{ collect_dir }}"
         state: absent
       changed_when: false
-      become: false
       delegate_to: localhost
+      vars:
+        ansible_connection: paxos_controller
       run_once: true
 
     - name: Print the archive path

@@ -18,7 +18,7 @@
               or (ansible_run_tags | list == ['verify'] and ansible_limit is not defined)) }}
 
 - name: Restart nodes whose release or configuration changed, one at a time
-  hosts: paxosnodes:&available_hosts
+  hosts: paxosnodes:&paxos_available
   gather_facts: false
   become: true
   serial: 1
@@ -32,7 +32,7 @@
       when: paxosnode_is_outdated
 
 - name: Verify the nodes
-  hosts: paxosnodes:&available_hosts
+  hosts: paxosnodes:&paxos_available
   gather_facts: false
   become: true
   tags: [nodes, verify]
@@ -50,7 +50,7 @@
       when: cluster_release is defined and paxosnode_deferral.msg is not defined # that node still runs an old one
 
 - name: Configure the clients
-  hosts: clients:&available_hosts
+  hosts: clients:&paxos_available
   gather_facts: false
   become: true
   tags: [clients]
@@ -58,7 +58,7 @@
     - role: bankclient
 
 - name: Deploy node_exporter
-  hosts: available_hosts
+  hosts: paxos_available
   gather_facts: false
   become: true
   force_handlers: true
@@ -67,7 +67,7 @@
     - role: node_exporter
 
 - name: Deploy Prometheus, Alertmanager and Grafana
-  hosts: monitoring:&available_hosts
+  hosts: monitoring:&paxos_available
   gather_facts: false
   become: true
   force_handlers: true
@@ -78,7 +78,7 @@
       tags: [grafana]
 
 - name: Verify the cluster
-  hosts: clients:&available_hosts
+  hosts: clients:&paxos_available
   gather_facts: false
   become: true
   tags: [verify]

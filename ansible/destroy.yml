@@ -2,8 +2,8 @@
 # Remove the cluster, including all data, the clients and the monitoring configuration. This cannot be undone.
 # NAME is the inventory's cluster_name. Nothing is removed if a host has a cluster with that name but another CA.
 #
-#   ansible-playbook destroy.yml -e confirm=NAME
-#   ansible-playbook destroy.yml -e confirm=NAME -e destroy_packages=yes   also purge the monitoring packages
+#   ansible-playbook ansible/destroy.yml -e confirm=NAME
+#   ansible-playbook ansible/destroy.yml -e confirm=NAME -e destroy_packages=yes   also purge the monitoring packages
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -11,7 +11,7 @@
     preflight_strict: false
 
 - name: Confirm the removal
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   tasks:
     - name: Require the cluster's name as confirmation
@@ -29,7 +29,7 @@
     preflight_strict: false
 
 - name: Remove the cluster from current and former hosts
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
   vars:
@@ -118,7 +118,7 @@
       when: cluster_layout.manager != 'daemon' and destroy_units | length > 0
 
 - name: Remove the packaged monitoring services
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
   tasks:
@@ -140,7 +140,7 @@
       when: inventory_hostname in groups['monitoring']
 
 - name: Remove the certificates
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   vars:
     destroy_found: "{{ ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts', 'cluster']) | select | length > 0 }}"

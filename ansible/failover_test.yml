@@ -12,7 +12,7 @@
     preflight_required_hosts: [paxosnodes]
 
 - name: Run the failover test
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   any_errors_fatal: true
   tasks:

@@ -7,7 +7,7 @@
 
 # any_errors_fatal is off so that unreachable hosts are reported together with all other problems.
 - name: Run host preflight checks
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
   tags: [always]
@@ -18,7 +18,7 @@
         tasks_from: preflight_hosts
 
 - name: Run cluster preflight checks
-  hosts: paxosnodes:&available_hosts
+  hosts: paxosnodes:&paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -29,9 +29,21 @@
         name: cluster
         tasks_from: preflight_cluster
 
+- name: Check what will be installed
+  hosts: paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [always]
+  tasks:
+    - name: Check the release, the configuration, the network and the certificates
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_install
+
 # This precedes the first change to any host. deploy.yml enables it; upgrade.yml does not touch monitoring.
 - name: Check for existing monitoring services
-  hosts: available_hosts
+  hosts: paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -61,7 +73,7 @@
         - inventory_hostname in groups['monitoring']
 
 - name: Prepare hosts that run daemons
-  hosts: available_hosts
+  hosts: paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -74,7 +86,7 @@
       when: cluster_layout.manager == 'daemon' and ansible_run_tags | list != ['verify']
 
 - name: Install the software
-  hosts: paxosnodes:clients:&available_hosts
+  hosts: paxosnodes:clients:&paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -91,7 +103,7 @@
         tasks_from: release
 
 - name: Configure the nodes
-  hosts: paxosnodes:&available_hosts
+  hosts: paxosnodes:&paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -101,7 +113,7 @@
 
 # Stop the nodes only after the release and the configuration have been validated. Otherwise they might fail to start again.
 - name: Stop all nodes if deploy_stop_all is set
-  hosts: paxosnodes:&available_hosts
+  hosts: paxosnodes:&paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -119,7 +131,7 @@
 # This must follow the node preflight checks. The tools of a release that is too old for the cluster cannot even take a
 # backup.
 - name: Activate the release's command-line tools
-  hosts: paxosnodes:clients:&available_hosts
+  hosts: paxosnodes:clients:&paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -131,7 +143,7 @@
         tasks_from: commands
 
 - name: Start stopped nodes
-  hosts: paxosnodes:&available_hosts
+  hosts: paxosnodes:&paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true

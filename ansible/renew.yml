@@ -1,7 +1,7 @@
 ---
 # Renew all certificates without downtime or restarts. The playbook waits until every node has loaded its new certificate.
 #
-#   ansible-playbook renew.yml
+#   ansible-playbook ansible/renew.yml
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -9,7 +9,7 @@
     preflight_required_hosts: [paxosnodes]
 
 - name: Run host preflight checks
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
   tags: [always]
@@ -19,18 +19,37 @@
         name: cluster
         tasks_from: preflight_hosts
 
-- name: Issue new certificates
+- name: Run cluster preflight checks
   hosts: paxosnodes
   gather_facts: false
   become: true
   any_errors_fatal: true
+  tags: [always]
   tasks:
-    - name: Run cluster preflight checks and reissue all certificates
+    - name: Run cluster preflight checks
       ansible.builtin.include_role:
         name: cluster
         tasks_from: preflight_cluster
+
+- name: Issue new certificates
+  hosts: paxos_available
+  gather_facts: false
+  any_errors_fatal: true
+  tags: [always]
+  tasks:
+    - name: Refuse to go backward
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_rollback
       vars:
-        cluster_renew_all: "{{ not ansible_check_mode }}"
+        cluster_installs_release: false
+
+    - name: Reissue all certificates
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: secrets
+      vars:
+        cluster_renew_all: true
 
 - name: Start the test load
   hosts: clients

@@ -3,7 +3,7 @@
 # it moves to another host, update the inventory first. Any old data directory is renamed, not deleted. With cluster_test_load_enabled,
 # the playbook fails if any client request fails.
 #
-#   ansible-playbook replace.yml -e replace_node=node2
+#   ansible-playbook ansible/replace.yml -e replace_node=node2
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -11,7 +11,7 @@
     preflight_required_hosts: ["{{ replace_node if replace_node | default('') in groups['paxosnodes'] else 'paxosnodes' }}"]
 
 - name: Run host preflight checks
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
   tasks:
@@ -70,6 +70,18 @@
              | map(attribute='stdout') | map('from_json') }}
         replace_count: "{{ (replace_responses[0].members if replace_responses | length > 0 else groups['paxosnodes']) | length }}"
       run_once: true
+
+# scale.yml repeats these checks, but by then the node has been stopped.
+- name: Check what will be installed
+  hosts: paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tasks:
+    - name: Check the release, the configuration, the network and the certificates
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_install
 
 - name: Rename the old data directory
   hosts: "{{ replace_node | default([]) }}"

@@ -2,7 +2,7 @@
 # Create a new cluster from a backup file on the controller. The hosts must have no data; destroy.yml removes it.
 # If the playbook is interrupted, run it again.
 #
-#   ansible-playbook restore.yml -e paxosnode_restore_from=FILE
+#   ansible-playbook ansible/restore.yml -e paxosnode_restore_from=FILE
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml

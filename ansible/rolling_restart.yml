@@ -2,7 +2,7 @@
 # Restart the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
 # with cluster_test_load_enabled, if any client request fails.
 #
-#   ansible-playbook rolling_restart.yml
+#   ansible-playbook ansible/rolling_restart.yml
 
 - name: Check the inventory and the hosts
   ansible.builtin.import_playbook: check_hosts.yml

@@ -3,7 +3,7 @@
 # voters. Nodes that are no longer in the paxosnodes group are removed and stopped, but keep their data. With cluster_test_load_enabled,
 # the playbook fails if any client request fails. This playbook is idempotent.
 #
-#   ansible-playbook scale.yml
+#   ansible-playbook ansible/scale.yml
 
 - name: Check the inventory and the hosts
   ansible.builtin.import_playbook: check_hosts.yml
@@ -15,7 +15,14 @@
   hosts: clients
   gather_facts: false
   become: true
+  any_errors_fatal: true
   tasks:
+    # deploy.yml repeats this check on all hosts, but by then the load would be running.
+    - name: Refuse to go backward
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_rollback
+
     - name: Start the test load
       ansible.builtin.include_role:
         name: cluster
@@ -27,7 +34,7 @@
     scale_members: true
 
 - name: Stop removed nodes
-  hosts: all:!paxosnodes
+  hosts: clients:monitoring:!paxosnodes
   gather_facts: false
   become: true
   tasks:

@@ -8,7 +8,7 @@
     preflight_strict: false
 
 - name: Gather service status
-  hosts: all
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true
   tasks:

@@ -2,14 +2,28 @@
 # Upgrade the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
 # with cluster_test_load_enabled, if any client request fails. Nodes that are up to date are not restarted.
 #
-#   ansible-playbook upgrade.yml
-#   ansible-playbook upgrade.yml -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
-#   ansible-playbook upgrade.yml -e upgrade_finalize=yes             activate the new format and application versions permanently
+#   ansible-playbook ansible/upgrade.yml
+#   ansible-playbook ansible/upgrade.yml -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
+#   ansible-playbook ansible/upgrade.yml -e upgrade_finalize=yes             activate the new format and application versions permanently
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
   vars:
     preflight_required_hosts: [paxosnodes, clients]
+
+# An operator who names a source tree on the command line asks for that release, even if it is older. A cluster_source in
+# the inventory may just be out of date.
+- name: Recognize a rollback
+  hosts: paxosnodes:clients:monitoring
+  gather_facts: false
+  tags: [always]
+  tasks:
+    - name: Find out whether the command line names the source tree
+      ansible.builtin.set_fact:
+        upgrade_names_source: "{{ cluster_source | length > 0 }}"
+      vars:
+        cluster_source: "" # only -e overrides a task's variable
+      run_once: true
 
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml

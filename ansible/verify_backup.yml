@@ -3,7 +3,7 @@
 # hashes. The PaxosBackupUnverified alert fires after a week without a successful test. The deployed cluster is not modified.
 # backup.yml imports this playbook, and both must use the same backup_dir.
 #
-#   ansible-playbook verify_backup.yml
+#   ansible-playbook ansible/verify_backup.yml
 
 - name: Check the inventory and the hosts
   ansible.builtin.import_playbook: check_hosts.yml

@@ -31,6 +31,7 @@ jobs:
           - lab-applications
           - lab-examples
           - lab-shared
+          - lab-team
           - lab-upgrade
     steps:
       - uses: actions/checkout@v5

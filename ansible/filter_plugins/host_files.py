@@ -34,6 +34,27 @@ def file_digest(path: str) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
+def syntax_problems(directory: str, pattern: str) -> list[str]:
+    """Check the syntax of the JSON or YAML files below a directory on the controller that match a glob pattern."""
+    paths = sorted(Path(directory).glob(pattern))
+    return [problem for path in paths for problem in text_syntax_problems(path.read_text(), str(path))]
+
+
+def text_syntax_problems(text: str, path: str) -> list[str]:
+    """Check the syntax of a JSON or YAML file. The message quotes nothing, because the file may hold credentials."""
+    try:
+        if path.endswith(".json"):
+            json.loads(text)
+        else:
+            yaml.compose(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+    except json.JSONDecodeError as error:
+        return [f"{path} is not valid JSON, at line {error.lineno}"]
+    except yaml.YAMLError as error:
+        mark = getattr(error, "problem_mark", None)
+        return [f"{path} is not valid YAML" + (f", at line {mark.line + 1}" if mark else "")]
+    return []
+
+
 def copy_files(names: Iterable[str], source: str, destination: str, **attributes: str) -> list[dict[str, str]]:
     """Describe copies of the named files in the directory `source`. Private keys are marked as secrets."""
     return [
@@ -185,6 +206,8 @@ class FilterModule:
             list_files,
             file_digest,
             installation_mb,
+            syntax_problems,
+            text_syntax_problems,
             copy_files,
             link_files,
             absent_files,

@@ -6,19 +6,35 @@ Each `*_problems` filter returns one message per problem, including how to fix i
 from __future__ import annotations
 
 import difflib
+import fnmatch
+import functools
 import hashlib
 import ipaddress
 import json
+import os
 import re
+import shlex
 import tomllib
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict
 
 import yaml
+from ansible.module_utils.parsing.convert_bool import boolean
 
 if TYPE_CHECKING:
     from library.paxos_facts import Facts
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+
+GROUPS = ("paxosnodes", "clients", "monitoring")
+"""The cluster's inventory groups. The inventory may have other hosts, which the playbooks must never contact."""
+
+OWN_PREFIXES = ("paxosnode_", "bankclient_", "crash_test_")
+"""Variable prefixes that no other role is likely to use."""
+
+SHARED_PREFIXES = ("cluster_", "backup_", "prometheus_", "node_exporter_", "grafana_")
+"""Variable prefixes that these roles share with many others, such as those of the collection prometheus.prometheus."""
 
 NODE_COUNTS = (1, 3, 5, 7, 9)
 PLACEHOLDER = "CHANGE_ME"
@@ -57,7 +73,14 @@ ADDRESS_KEYS = ("address", "http", "etcd")
 
 NO_SUDO = "cannot use sudo; pass --ask-become-pass, or set ansible_become: false to deploy without root"
 
+UNKNOWN_SUDO_PROMPT = (
+    "Ansible did not recognize sudo's password prompt; if the host has sudo-rs, as Ubuntu has since 25.10, "
+    "set ansible_become_exe: sudo.ws"
+)
+
 PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port", "cluster_etcd_port")
+
+FAST_YAML_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 CLUSTER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
@@ -75,7 +98,13 @@ class Inspection(TypedDict, total=False):
 
 def repository_path(path: str) -> str:
     """Resolve a path relative to the repository that contains this plugin, wherever the calling playbook is."""
-    return str(Path(__file__).resolve().parents[2] / path)
+    return str(REPOSITORY / path)
+
+
+def own_hosts(groups: Mapping[str, list[str]]) -> list[str]:
+    """Return the hosts in any of the cluster's groups, in the inventory's order."""
+    members = {host for group in GROUPS for host in groups.get(group, [])}
+    return [host for host in groups["all"] if host in members]
 
 
 def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
@@ -90,7 +119,10 @@ def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
         is_new = base == "auto" and not deployed_base
         if base == "auto":
             base = deployed_base or _derive_base_port(str(variables.get("cluster_name", "lab")), inspected)
-        host = {"address": variables.get("ansible_host", name), "id": variables.get("paxosnode_id", 0)}
+        address_variable = "paxosnode_address" if variables.get("paxosnode_address") else "ansible_host"
+        host = {"address": variables.get(address_variable, name), "address_variable": address_variable}
+        host["id"] = variables.get("paxosnode_id", 0)
+        host["has_node_exporter"] = boolean(variables.get("node_exporter_enabled", True), strict=False)
         host |= {"base_port": base, "has_new_ports": is_new}
         use_packages = (known[name] or inspected[0])["use_packages"] if inspected else {}
         for offset, (kind, (variable, standard)) in enumerate(PORTS.items(), 1):
@@ -105,6 +137,11 @@ def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
             del host["etcd_port"]
         by_host[name] = host
     return by_host
+
+
+def collect_facts(hostvars: Any, names: Iterable[str]) -> dict[str, Facts]:
+    """Return the facts of each named host that could be inspected."""
+    return {name: facts for name in names if (facts := hostvars[name].get("cluster_machine", {}).get("facts"))}
 
 
 def _find_base_port(hosts: list[Facts]) -> int | str | None:
@@ -122,11 +159,16 @@ def _derive_base_port(cluster: str, hosts: list[Facts]) -> int:
 
 
 def with_variables(hosts: Mapping[str, Mapping[str, Any]], hostvars: Any) -> dict[str, dict[str, Any]]:
-    """Add each host's variables to the result of `cluster_hosts`. This is slow because it renders every template."""
+    """Add the names of each host's `variables` to the result of `cluster_hosts`, with the values of our own.
+
+    The value of any other variable is None. Rendering it could fail, for example if it needs facts or a vault password.
+    """
+    options = _load_options()
     by_host = {}
     for name, host_info in hosts.items():
         variables = hostvars[name]
-        by_host[name] = {**host_info, "variables": {key: variables.get(key) for key in variables if "_" in key}}
+        values = {key: variables[key] if key in options else None for key in variables}
+        by_host[name] = {**host_info, "variables": values}
     return by_host
 
 
@@ -139,15 +181,12 @@ def unconfigured_inventory_problem(hosts: Mapping[str, Mapping[str, Any]], group
     return ""
 
 
-def inventory_problems(
-    hosts: Mapping[str, Mapping[str, Any]], groups: Mapping[str, list[str]], roles: str
-) -> list[str]:
+def inventory_problems(hosts: Mapping[str, Mapping[str, Any]], groups: Mapping[str, list[str]]) -> list[str]:
     """Validate the inventory's groups, node IDs, addresses and role variables.
 
     Args:
         hosts: The result of `with_variables`.
         groups: Host names by group.
-        roles: Path of the roles directory.
     """
     problems = []
     nodes = groups.get("paxosnodes", [])
@@ -162,8 +201,17 @@ def inventory_problems(
         problems.append("the group clients is empty; add at least one host that runs bankclient")
     problems += _id_problems(nodes, hosts)
     problems += _address_problems(hosts)
-    problems += _variable_problems(hosts, Path(roles))
+    problems += _merge_hosts({host: _variable_problems(host_info["variables"]) for host, host_info in hosts.items()})
     return problems
+
+
+def inventory_warnings(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
+    """Name the variables that may belong to other roles, or be misspelled. `hosts` comes from `with_variables`."""
+    warnings = {}
+    for host, host_info in hosts.items():
+        names = [name for name in _list_unknown_variables(host_info["variables"]) if name.startswith(SHARED_PREFIXES)]
+        warnings[host] = [_describe_unknown_variable(name) for name in names]
+    return _merge_hosts(warnings)
 
 
 def machine_problems(
@@ -201,6 +249,12 @@ def machine_problems(
                 texts += port_problems(facts, [hosts[host].get("bench_port")])
         if host in groups.get("paxosnodes", []):
             texts += _node_problems(facts, allow_network_storage)
+            texts += bind_problems(facts)
+            if facts["address"]["is_loopback"] and len(hosts) > 1 and facts["address"]["text"] != "localhost":
+                texts.append(
+                    f"resolves {facts['address']['text']} to a loopback address, which other hosts cannot reach; "
+                    "correct its /etc/hosts, or set paxosnode_address to its IP address"
+                )
             texts += port_problems(facts, [hosts[host].get(kind) for kind in ("port", "http_port", "etcd_port")])
         problems += [f"{host}: {text}" for text in texts]
     return problems
@@ -215,7 +269,8 @@ def plan_deployment(hostvars: Any, groups: Mapping[str, list[str]], may_be_parti
     Returns:
         `is_partial`, the reason for each `skipped` host, and the `problems` that keep the playbook from proceeding.
     """
-    results, nodes = {host: hostvars[host].get("cluster_machine") for host in groups["all"]}, groups["paxosnodes"]
+    results = {host: hostvars[host].get("cluster_machine") for host in own_hosts(groups)}
+    nodes = groups["paxosnodes"]
     skipped = {host: "is not selected by --limit" for host, result in results.items() if not result}
     for host, result in results.items():
         if result and (result.get("unreachable") or result.get("timedout")):
@@ -227,7 +282,7 @@ def plan_deployment(hostvars: Any, groups: Mapping[str, list[str]], may_be_parti
         missing.append(f"to proceed without these hosts, add --limit {','.join(sorted(results.keys() - skipped))}")
     empty = [host for host in nodes if (facts := (results[host] or {}).get("facts")) and not facts["data"]["has_log"]]
     skipped |= dict.fromkeys(empty, "has no data, and a partial deployment creates none")
-    selected = [host for host in nodes if results[host]] or groups["all"]
+    selected = [host for host in nodes if results[host]] or list(results)
     problems = []
     if not may_be_partial:
         problems = [*missing, "this operation needs all hosts; deploy.yml without options starts the reachable nodes"]
@@ -264,6 +319,18 @@ def port_problems(facts: Facts, ports: Iterable[int | str | None]) -> list[str]:
     ]
 
 
+def bind_problems(facts: Facts) -> list[str]:
+    """Check that a service can listen on the host's address."""
+    address = facts["address"]
+    if not address["bind_error"]:
+        return []
+    choices = f" (it has {_join_names(address['alternatives'][:5])})" if address["alternatives"] else ""
+    return [
+        f"cannot listen on {address['text']} ({address['bind_error']}), which may be a public address or an SSH alias; "
+        f"set paxosnode_address to an address of this host that the other hosts can reach{choices}"
+    ]
+
+
 def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return the `nodes` section of cluster.yml, sorted by ID, with the `host` of each node."""
     rows = [
@@ -277,6 +344,18 @@ def cluster_nodes(names: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> l
         for name in names
     ]
     return sorted(rows, key=lambda row: row["id"])
+
+
+def certificate_subjects(
+    nodes: Iterable[Mapping[str, Any]], hosts: Mapping[str, Mapping[str, Any]], extra_names: list[str]
+) -> list[dict[str, Any]]:
+    """Return the `id` of each node, with the host `names` for its certificate."""
+    return [{"id": node["id"], "names": [hosts[node["host"]]["address"], *extra_names]} for node in nodes]
+
+
+def playbook_command(name: str) -> str:
+    """Return the command that runs one of our playbooks from the current directory."""
+    return f"ansible-playbook {shlex.quote(os.path.relpath(REPOSITORY / 'ansible' / name))}"
 
 
 def console_scripts(pyproject: str) -> list[str]:
@@ -419,13 +498,13 @@ def start_problems(
         problems.append(
             f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Is its disk mounted? If "
             f"it is lost, run: "
-            f"ansible-playbook replace.yml -e replace_node={missing[0]}"
+            f"{playbook_command('replace.yml')} -e replace_node={missing[0]}"
         )
     elif with_data and missing:
         problems.append(
             f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Are their disks "
             f"mounted? If they are new or lost, run: "
-            f"ansible-playbook scale.yml -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
+            f"{playbook_command('scale.yml')} -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
         )
     return problems
 
@@ -500,19 +579,21 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
     endpoints: dict[str, str] = {}
     for host, host_info in hosts.items():
         address = str(host_info["address"])
+        setting = f"{host}: {host_info['address_variable']} is {address!r}"
         if address in ("", PLACEHOLDER) or not (_is_ip(address) or HOST_NAME.fullmatch(address)):
-            problems.append(f"{host}: ansible_host is {address!r}; set it to the host's IP address or DNS name")
+            problems.append(f"{setting}; set paxosnode_address to the host's IP address or DNS name")
             continue
         if _is_ip(address) and ipaddress.ip_address(address).is_loopback and len(hosts) > 1:
             problems.append(
-                f"{host}: ansible_host is {address}, a loopback address; use an address that other hosts can reach"
+                f"{setting}, a loopback address; set paxosnode_address to one that the other hosts can reach"
             )
         duplicates = [
             other for other, other_info in hosts.items() if other != host and str(other_info["address"]) == address
         ]
         if duplicates and "paxosnode_id" not in host_info["variables"]:
             problems.append(
-                f"{host}: {address} is the address of {duplicates[0]}; use {duplicates[0]} instead of {host}"
+                f"{host}: {address} is the address of {duplicates[0]}; use {duplicates[0]} instead of {host}, "
+                "or give each host its own paxosnode_address"
             )
         kinds = [kind for kind in ("port", "http_port", "etcd_port") if kind in host_info]
         for kind in kinds if "paxosnode_id" in host_info["variables"] else ():
@@ -527,37 +608,73 @@ def _address_problems(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
     return problems
 
 
-def _variable_problems(hosts: Mapping[str, Mapping[str, Any]], roles: Path) -> list[str]:
-    """Check variables against the argument specs. Ansible ignores misspelled names and reports bad values late."""
-    options: dict[str, Mapping[str, Any]] = {}
-    prefixes = []
-    for specification in sorted(roles.glob("*/meta/argument_specs.yml")):
-        prefixes.append(specification.parent.parent.name + "_")
-        for entry in yaml.safe_load(specification.read_text())["argument_specs"].values():
+@functools.cache
+def _load_options() -> dict[str, Mapping[str, Any]]:
+    """Return the argument specs of all roles, by variable."""
+    options = {}
+    for specification in sorted(REPOSITORY.glob("ansible/roles/*/meta/argument_specs.yml")):
+        for entry in yaml.load(specification.read_text(), FAST_YAML_LOADER)["argument_specs"].values():
             options.update(entry.get("options", {}))
-    hosts_by_problem: dict[str, list[str]] = {}
-    for host, host_info in hosts.items():
-        if problem := _application_problem(host_info["variables"], roles.parents[1]):
-            hosts_by_problem.setdefault(problem, []).append(host)
-        for name, value in host_info["variables"].items():
-            if not name.startswith(tuple(prefixes)):
-                continue
-            problem = (
-                _unknown_variable_problem(name, options)
-                if name not in options
-                else _value_problem(name, value, options[name])
-            )
-            if problem:
-                hosts_by_problem.setdefault(problem, []).append(host)
+    return options
+
+
+def _merge_hosts(texts_by_host: Mapping[str, Iterable[str]]) -> list[str]:
+    """Return each text once, after the names of the hosts that it applies to."""
+    hosts_by_text: dict[str, list[str]] = {}
+    for host, texts in texts_by_host.items():
+        for text in texts:
+            hosts_by_text.setdefault(text, []).append(host)
     return [
-        f"{_join_names(affected[:3])}{' …' if len(affected) > 3 else ''}: {problem}"
-        for problem, affected in hosts_by_problem.items()
+        f"{_join_names(hosts[:3])}{' …' if len(hosts) > 3 else ''}: {text}" for text, hosts in hosts_by_text.items()
     ]
 
 
-def _application_problem(variables: Mapping[str, Any], repository: Path) -> str:
+def _variable_problems(variables: Mapping[str, Any]) -> list[str]:
+    """Check variables against the argument specs. Ansible ignores misspelled names and reports bad values late.
+
+    An unknown name is an error only if it can hardly be another role's. `inventory_warnings` reports the doubtful ones.
+    """
+    options = _load_options()
+    problems = [_application_problem(variables)]
+    problems += [_value_problem(name, value, options[name]) for name, value in variables.items() if name in options]
+    for name in _list_unknown_variables(variables):
+        if name.startswith(OWN_PREFIXES) or any(_is_typo(name, option) for option in options):
+            advice = "If it belongs to another role, list it in cluster_foreign_variables"
+            problems.append(f"{_describe_unknown_variable(name)} {advice}")
+    return [problem for problem in problems if problem]
+
+
+def _list_unknown_variables(variables: Mapping[str, Any]) -> list[str]:
+    patterns = variables.get("cluster_foreign_variables") or []
+    return [
+        name
+        for name in variables
+        if name not in _load_options() and not any(fnmatch.fnmatchcase(name, str(pattern)) for pattern in patterns)
+    ]
+
+
+def _is_typo(name: str, option: str) -> bool:
+    """Return whether one wrong, missing or extra character, or two swapped ones, turn `option` into `name`."""
+    if abs(len(name) - len(option)) > 1:
+        return False
+    start = 0
+    while start < len(name) and name[start : start + 1] == option[start : start + 1]:
+        start += 1
+    typed = name[start:]
+    meant = option[start:]
+    is_swap = typed[:2] == meant[:2][::-1] and typed[2:] == meant[2:]
+    return is_swap or typed[1:] in (meant, meant[1:]) or typed == meant[1:]
+
+
+def _describe_unknown_variable(name: str) -> str:
+    suggestions = difflib.get_close_matches(name, sorted(_load_options()), 1, cutoff=0.85)
+    advice = f"did you mean {suggestions[0]}?" if suggestions else "see the roles' meta/argument_specs.yml."
+    return f"unknown variable {name}; {advice}"
+
+
+def _application_problem(variables: Mapping[str, Any]) -> str:
     """Check that `cluster_application` is either built in or has a source."""
-    source = Path(variables.get("cluster_source") or repository)
+    source = Path(variables.get("cluster_source") or REPOSITORY)
     built_in = sorted(file.parent.name for file in source.glob("paxos_twisted/apps/*/__init__.py"))
     name, has_source = variables.get("cluster_application", "bank"), variables.get("cluster_application_source")
     if not re.fullmatch(r"\w[\w-]*", str(name)):
@@ -593,17 +710,15 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
         and str(value).lower() not in ("true", "false", "yes", "no", "1", "0")
     ):
         return f"{name} is {value!r}; it must be true or false"
-    if name in ("cluster_extra_wheels", "cluster_tls_extra_names") and isinstance(value, str):
+    if name in ("cluster_extra_wheels", "cluster_tls_extra_names", "cluster_foreign_variables") and isinstance(
+        value, str
+    ):
         return f"{name} is {value!r}; it must be a list"
+    if option["type"] in ("str", "path") and isinstance(value, list | Mapping):
+        return f"{name} must be a string. If another role uses this name, set it only for that role's play or hosts"
     if option["type"] == "dict" and not isinstance(value, Mapping):
         return f"{name} is {value!r}; it must be a mapping"
     return ""
-
-
-def _unknown_variable_problem(name: str, options: Iterable[str]) -> str:
-    suggestions = difflib.get_close_matches(name, sorted(options), 1)
-    advice = f"; did you mean {suggestions[0]}?" if suggestions else "; see the roles' meta/argument_specs.yml"
-    return f"unknown variable {name}{advice}"
 
 
 def _host_problems(facts: Facts) -> list[str]:
@@ -640,11 +755,6 @@ def _python_problems(facts: Facts, has_archive: bool) -> list[str]:
 
 def _node_problems(facts: Facts, allow_network_storage: bool) -> list[str]:
     problems, data, directory = [], facts["data"], f"{facts['layout']['state_dir']}/data"
-    if facts["loopback"]:
-        problems.append(
-            f"resolves {facts['loopback']} to a loopback address, which other hosts cannot reach; correct its "
-            f"/etc/hosts, or set ansible_host to its IP address"
-        )
     if data["free_mb"] < FREE_MB_MIN:
         problems.append(
             f"has {data['free_mb']} MB left at {data['mount']}, but a node needs {FREE_MB_MIN} or more; "
@@ -715,6 +825,8 @@ def _parse_yaml(text: str) -> dict[str, Any]:
 def _summarize_error(text: str) -> str:
     """Reduce verbose SSH or sudo output to a cause and a fix."""
     for pattern, message in (
+        ("waiting for privilege escalation prompt", UNKNOWN_SUDO_PROMPT),
+        ("Timed out waiting for become", UNKNOWN_SUDO_PROMPT),
         ("Permission denied", "SSH authentication failed; check ansible_user and ansible_ssh_private_key_file"),
         ("REMOTE HOST IDENTIFICATION HAS CHANGED", "its host key has changed; see ssh-keygen -R"),
         (
@@ -767,16 +879,22 @@ class FilterModule:
         """Return the filters by name."""
         return {
             "repository_path": repository_path,
+            "own_hosts": own_hosts,
             "cluster_hosts": cluster_hosts,
             "with_variables": with_variables,
             "unconfigured_inventory_problem": unconfigured_inventory_problem,
             "inventory_problems": inventory_problems,
+            "inventory_warnings": inventory_warnings,
             "machine_problems": machine_problems,
             "plan_deployment": plan_deployment,
             "readiness_problems": readiness_problems,
             "has_quorum_without": has_quorum_without,
             "port_problems": port_problems,
             "cluster_nodes": cluster_nodes,
+            "collect_facts": collect_facts,
+            "bind_problems": bind_problems,
+            "certificate_subjects": certificate_subjects,
+            "playbook_command": playbook_command,
             "console_scripts": console_scripts,
             "change_problems": change_problems,
             "restore_problems": restore_problems,

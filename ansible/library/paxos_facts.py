@@ -16,7 +16,7 @@ import shutil
 import socket
 import subprocess
 import sys
-from typing import TypedDict
+from typing import Any, TypedDict
 
 from ansible.module_utils.basic import AnsibleModule
 
@@ -139,12 +139,30 @@ class Data(TypedDict):
     is_writable: bool
 
 
+class Source(TypedDict):
+    """What a release was built from. The commit is empty and its time is 0 if they are unknown."""
+
+    version: str
+    commit: str
+    committed_at: int  # Unix time.
+
+
+class Address(TypedDict):
+    """The address at which the other hosts reach this one."""
+
+    text: str
+    is_loopback: bool  # What this host resolves it to.
+    bind_error: str  # Why no service can listen on it.
+    alternatives: list[str]  # With `bind_error`, the addresses of the host's interfaces.
+
+
 class Programs(TypedDict):
     """The installation directory."""
 
     releases: list[str]
     complete: list[str]
     current: str
+    source: Source  # Of the current release.
     archives: list[str]
     is_executable: bool
     free_mb: int
@@ -183,9 +201,10 @@ class Facts(TypedDict):
     obsolete_dir: str
     authorities: list[str]
     other_mode_authorities: list[str]  # Of a deployment without root if this one has root, and vice versa.
+    certificates: list[tuple[str, str]]  # The name and text of each installed certificate and revocation list.
     data: Data
     listeners: list[Listener]
-    loopback: str  # The host's name, if it resolves to a loopback address.
+    address: Address
     linked: list[str]  # The cluster's commands in /usr/local/bin.
     programs: Programs
 
@@ -227,6 +246,13 @@ def read_authorities(directory: str) -> list[str]:
     """Return the first 16 hexadecimal digits of the SHA-256 fingerprint of each CA in a configuration directory."""
     bodies = re.findall(r"(?s)-----BEGIN CERTIFICATE-----(.*?)-----END", read(f"{directory}/certs/ca.crt"))
     return [hashlib.sha256(base64.b64decode(body)).hexdigest()[:16] for body in bodies]
+
+
+def read_certificates(directories: list[str]) -> list[tuple[str, str]]:
+    """Return the names and texts of the certificates and revocation lists that the roles have installed."""
+    names = ("node-*.crt", "operator.crt", "prometheus.crt", "ca.revoked")
+    patterns = [f"{glob.escape(directory)}/certs/{name}" for directory in directories for name in names]
+    return [(os.path.basename(path), read(path)) for pattern in patterns for path in sorted(glob.glob(pattern))]
 
 
 def find_obsolete_dir(name: str, directories: list[str]) -> str:
@@ -424,6 +450,17 @@ def inspect_data(directory: str) -> Data:
     }
 
 
+def read_source(release_dir: str) -> Source:
+    """Describe what a release was built from. The version is empty if there is no release."""
+    with contextlib.suppress(ValueError, KeyError, TypeError):
+        record = json.loads(read(f"{release_dir}/source.json"))
+        return {"version": record["version"], "commit": record["commit"], "committed_at": record["committed_at"]}
+    # The playbooks of 0.5.0 wrote no record.
+    packages = glob.glob(f"{glob.escape(release_dir)}/lib/python*/site-packages/paxos_twisted-*.dist-info")
+    version = os.path.basename(packages[0])[len("paxos_twisted-") : -len(".dist-info")] if packages else ""
+    return {"version": version, "commit": "", "committed_at": 0}
+
+
 def inspect_programs(directory: str) -> Programs:
     """Describe the installed releases, oldest first, and the unpacked archives."""
     # Old releases are deleted, and the directory may have other contents, so match only release IDs.
@@ -434,6 +471,7 @@ def inspect_programs(directory: str) -> Programs:
         "releases": releases,
         "complete": [release for release in releases if os.path.exists(f"{directory}/{release}/.complete")],
         "current": os.readlink(current) if os.path.islink(current) else "",
+        "source": read_source(current),
         "archives": [os.path.dirname(path) for path in glob.glob(f"{directory}/paxos-programs/*/.complete")],
         "is_executable": not os.statvfs(ancestor).f_flag & os.ST_NOEXEC,
         "free_mb": shutil.disk_usage(ancestor).free >> 20,
@@ -466,11 +504,35 @@ def is_default_cluster(name: str, layout: Layout) -> bool:
     )
 
 
-def resolves_to_loopback(address: str) -> bool:
-    """Return whether this host resolves a name, other than localhost, to a loopback address."""
-    with contextlib.suppress(OSError):
-        return address not in ("", "localhost") and socket.gethostbyname(address).startswith("127.")
-    return False
+def find_bind_error(family: int, endpoint: tuple[Any, ...]) -> str:
+    """Return why a socket cannot be bound to an endpoint, or "" if it can."""
+    try:
+        with socket.socket(family) as listener:
+            listener.bind(endpoint)
+    except OSError as error:
+        return str(error.strerror)
+    return ""
+
+
+def inspect_address(text: str) -> Address:
+    """Resolve an address, and try to bind it. A public or floating one leads to a host without belonging to it."""
+    try:
+        results = socket.getaddrinfo(text or "localhost", 0, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as error:
+        results = []
+        errors = [getattr(error, "strerror", "the name is invalid")]
+    else:
+        errors = [find_bind_error(result[0], result[4]) for result in results]
+    # A node listens on those addresses of its name that are local, so one is enough.
+    bind_error = errors[0] if all(errors) else ""
+    interfaces = run("ip", "-o", "address", "show", "scope", "global") if bind_error else ""
+    ipv4_addresses = [str(result[4][0]) for result in results if result[0] == socket.AF_INET]
+    return {
+        "text": text,
+        "is_loopback": bool(ipv4_addresses) and ipv4_addresses[0].startswith("127."),
+        "bind_error": bind_error,
+        "alternatives": re.findall(r"inet6? ([^\s/]+)", interfaces),
+    }
 
 
 def inspect_host(
@@ -550,9 +612,10 @@ def inspect_host(
         "obsolete_dir": find_obsolete_dir(name, directories + (UNSUFFIXED_DIRS if is_root else [])),
         "authorities": read_authorities(own_dir),
         "other_mode_authorities": other_mode_authorities,
+        "certificates": read_certificates(directories),
         "data": inspect_data(f"{layout['state_dir']}/data"),
         "listeners": list_listeners({unit["pid"] for unit in units.values() if unit["pid"]}),
-        "loopback": address if resolves_to_loopback(address) else "",
+        "address": inspect_address(address),
         "linked": [
             path
             for path in glob.glob("/usr/local/bin/*")

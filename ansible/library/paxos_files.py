@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import difflib
 import glob
 import grp
 import os
@@ -26,6 +27,7 @@ short_description: Manage several files in one round trip
 description:
   - A loop over the copy module costs two round trips per file, even if nothing changes. This module costs one in total.
   - Files are replaced atomically and synced to disk, so that a node can start after a power loss.
+  - All new contents are validated before the first change.
   - Without root, owners are ignored and only the user gets any permissions.
   - The result lists the paths that changed in C(changed_paths).
 options:
@@ -67,6 +69,8 @@ FILE_OPTIONS = {
     "validate": {},
 }
 
+DIFF_LINES_MAX = 100
+
 IS_ROOT = os.geteuid() == 0
 MODE_MASK = 0o777 if IS_ROOT else 0o700
 
@@ -78,32 +82,61 @@ class UnloggedModule(AnsibleModule):  # type: ignore[misc]  # Ansible is untyped
         pass
 
 
+def get_new_contents(file: dict[str, Any]) -> bytes:
+    """Return the contents that a file should have."""
+    text: str = file["content"] if file["secret"] is None else file["secret"]
+    return text.encode()
+
+
+def read_old_contents(path: str) -> bytes | None:
+    """Return the contents of a regular file, or None if there is none."""
+    if not os.path.isfile(path) or os.path.islink(path):
+        return None
+    with open(path, "rb") as stream:
+        return stream.read()
+
+
+def validate(module: AnsibleModule, file: dict[str, Any]) -> None:
+    """Fail if a file is about to get contents that its command rejects."""
+    path = file["path"]
+    if not file["validate"] or module.check_mode or read_old_contents(path) == get_new_contents(file):
+        return
+    # The file keeps its name, because some validators infer its type from that.
+    with tempfile.TemporaryDirectory() as directory:
+        staged = os.path.join(directory, os.path.basename(path))
+        with open(staged, "wb") as stream:
+            stream.write(get_new_contents(file))
+        code, output, errors = module.run_command(file["validate"].replace("%s", staged), expand_user_and_vars=False)
+    if code:
+        module.fail_json(msg=f"The new {path} is invalid and was not installed: {output}{errors}".strip())
+
+
+def describe_change(path: str, before: str, after: str) -> dict[str, str]:
+    """Return a file's entry for --diff. A long difference is summarized, because it would bury the others."""
+    count = sum(1 for _ in difflib.unified_diff(before.splitlines(), after.splitlines(), n=0))
+    if count > DIFF_LINES_MAX:
+        return {"prepared": f"{path}: {'changed' if before else 'new'}, {len(after.splitlines())} lines (not shown)"}
+    return {"before_header": path, "before": before, "after_header": path, "after": after}
+
+
 def ensure_file(module: AnsibleModule, file: dict[str, Any], diffs: list[dict[str, str]]) -> bool:
     """Write a file unless it has the desired contents, and return whether anything changed."""
-    path, is_secret = file["path"], file["secret"] is not None
-    new = (file["secret"] if is_secret else file["content"]).encode()
-    old = None
-    if os.path.isfile(path) and not os.path.islink(path):
-        with open(path, "rb") as stream:
-            old = stream.read()
+    path = file["path"]
+    old = read_old_contents(path)
+    new = get_new_contents(file)
     if old == new:
         return set_attributes(module, path, file, "0644")
-    if not is_secret:
-        before = (old or b"").decode(errors="replace")
-        diffs.append({"before_header": path, "before": before, "after_header": path, "after": new.decode()})
+    if module._diff and file["secret"] is None:
+        diffs.append(describe_change(path, (old or b"").decode(errors="replace"), new.decode()))
     if module.check_mode:
         return True
     make_directory(module, os.path.dirname(path))
-    # The file keeps its name, because some validators infer its type from that.
+    # The directory is private, so nobody can read a secret before it has its mode.
     with tempfile.TemporaryDirectory(prefix=".new-", dir=os.path.dirname(path)) as directory:
         staged = os.path.join(directory, os.path.basename(path))
         with open(staged, "wb") as stream:
             stream.write(new)
         set_attributes(module, staged, file, "0644")
-        if file["validate"]:
-            code, output, errors = module.run_command(file["validate"].replace("%s", staged))
-            if code:
-                module.fail_json(msg=f"The new {path} is invalid and was not installed: {output}{errors}".strip())
         if file["backup"] and old is not None:
             shutil.copy2(path, f"{path}~")
         sync(staged)
@@ -240,14 +273,16 @@ def main() -> None:
     obsolete = [{"path": path, "state": "absent"} for path in sorted(matches - {file["path"] for file in files})]
     changed_paths: list[str] = []
     diffs: list[dict[str, str]] = []
-    for file in obsolete + files:
-        try:
+    try:
+        for file in files:
+            validate(module, file)
+        for file in obsolete + files:
             if apply(module, file, diffs):
                 changed_paths.append(file["path"])
-        except UntrustedPathError as error:
-            module.fail_json(msg=str(error), changed=bool(changed_paths))
-        except OSError as error:
-            module.fail_json(msg=f"{file['path']}: {error}", changed=bool(changed_paths))
+    except UntrustedPathError as error:
+        module.fail_json(msg=str(error), changed=bool(changed_paths))
+    except OSError as error:
+        module.fail_json(msg=f"{file['path']}: {error}", changed=bool(changed_paths))
     result = {"diff": diffs} if module._diff else {}
     module.exit_json(changed=bool(changed_paths), changed_paths=changed_paths, **result)
 

@@ -55,10 +55,10 @@ def _up(options: argparse.Namespace, report: Callable[[str], None]) -> None:
         for machine in lab.machines:
             machines.wait_for_ssh(machine)
             report(f"{machine.name} is up at {machine.address}")
-    print(f"\nThe lab is up. Next, in {Path(__file__).resolve().parent.parent}:")
+    print(f"\nThe lab is up. Next, in {Path(__file__).resolve().parents[2]}:")
     if lab.subnet != DEFAULT_SUBNET:
         print(f"  export {SUBNET_VARIABLE}={lab.subnet}")
-    print("  ansible-playbook -i inventories/virtual deploy.yml")
+    print("  ansible-playbook -i ansible/inventories/virtual deploy.yml")
 
 
 def _down(options: argparse.Namespace, report: Callable[[str], None]) -> None:

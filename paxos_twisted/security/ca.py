@@ -9,16 +9,13 @@ The certificate directory, from which `paxos_twisted.security.identity` loads cr
     certs/node-1.crt, .key   0600    one pair per node
     certs/operator.crt, .key 0600    the administrator's credentials
 
-The playbooks run this module from the source tree, with `cryptography` as its only dependency::
-
-    python -m paxos_twisted.security.ca CERTS CLUSTER NODE=HOST,HOST NODE=HOST ...
+The playbooks import this module from the source tree, so `cryptography` must remain its only dependency.
 """
 
 import datetime as dt
 import ipaddress
 import os
 import secrets
-import sys
 import tempfile
 import time
 from collections.abc import Iterable, Mapping
@@ -212,7 +209,7 @@ def _create_ca(cert_file: Path, key_file: Path, cluster: str) -> None:
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(private_key.public_key()), False)
     builder = builder.add_extension(_make_key_usage(signs_certificates=True), True)
     _write_key(key_file, private_key)
-    _write_atomically(
+    write_atomically(
         cert_file, builder.sign(private_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM), 0o644
     )
 
@@ -238,7 +235,7 @@ def _issue_certificate(
     with (directory / ISSUE_LOG_FILE).open("a", encoding="ascii") as issue_log:
         issue_log.write(f"{name} {certificate.serial_number >> SERIAL_RANDOM_BITS}\n")
     _write_key(directory / f"{name}.key", private_key)
-    _write_atomically(directory / f"{name}.crt", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+    write_atomically(directory / f"{name}.crt", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
 
 
 def _make_builder(
@@ -292,29 +289,12 @@ def _get_uri(file: Path, certificate: x509.Certificate) -> str:
 
 def _write_key(file: Path, key: ec.EllipticCurvePrivateKey) -> None:
     key_format = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    _write_atomically(file, key.private_bytes(serialization.Encoding.PEM, *key_format), 0o600)
+    write_atomically(file, key.private_bytes(serialization.Encoding.PEM, *key_format), 0o600)
 
 
-def _write_atomically(file: Path, data: bytes, mode: int) -> None:
+def write_atomically(file: Path, data: bytes, mode: int) -> None:
     """Create or replace a file atomically, with the given permissions."""
     temp_file = file.with_name(f".{file.name}.{secrets.token_hex(4)}")
     with open(os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as stream:
         stream.write(data)
     temp_file.replace(file)
-
-
-def main(directory: str, cluster: str, *args: str) -> None:
-    """Issue missing and expiring certificates, or all of them with `--force`, and print their names.
-
-    Each other argument is a node, as in `1=HOST,HOST`, or a user. The default user is the operator.
-    """
-    hosts = {int(arg.partition("=")[0]): arg.partition("=")[2].split(",") for arg in args if "=" in arg}
-    users = [arg for arg in args if "=" not in arg and arg != "--force"] or [OPERATOR]
-    try:
-        print(" ".join(issue_certificates(Path(directory), cluster, hosts, users, force="--force" in args)))
-    except IdentityError as error:
-        sys.exit(str(error))
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])

@@ -518,6 +518,10 @@ def load_credentials(file: Path) -> Credentials:
             raise IdentityError(f"{path} does not exist; {ISSUE_HINT}") from error
         except OSError as error:
             raise IdentityError(f"{path} cannot be read: {error.strerror}") from error
+        if contents[path].startswith(b"$ANSIBLE_VAULT;"):
+            raise IdentityError(
+                f"{path} is encrypted with Ansible Vault; use a decrypted copy (docs/ansible.md#share-a-deployment)"
+            )
         if path is key and mode & 0o027:
             raise IdentityError(f"{key} is accessible to other users (mode {mode:04o}); run: chmod 600 {key}")
     anchors = parse_trust_anchors(ca_file, contents[ca_file])

@@ -1,11 +1,12 @@
 """Playbooks run from both supported directories, and fail when there are no hosts to run on."""
 
 import configparser
+import re
 from pathlib import Path
 
 import pytest
 
-from tests.playbooks.test_playbooks import ANSIBLE, PLAYBOOKS, find_program, read_yaml, run
+from tests.playbooks.test_playbooks import ANSIBLE, PLAYBOOKS, find_program, list_plays, read_yaml, run
 
 ROOT = ANSIBLE.parent
 
@@ -31,6 +32,40 @@ def test_every_playbook_checks_the_inventory_first(name: str) -> None:
     while imported := read_yaml(ANSIBLE / name)[0].get("ansible.builtin.import_playbook"):
         name = imported
     assert name == "check_inventory.yml"
+
+
+@pytest.mark.parametrize("name", PLAYBOOKS)
+def test_no_play_selects_the_whole_inventory(name: str) -> None:
+    for play in list_plays(name):
+        assert not re.search(r"(?<!!)\ball\b", play["hosts"]), play["name"]
+
+
+@pytest.mark.ansible
+def test_other_hosts_and_variables_are_left_alone(tmp_path: Path) -> None:
+    """Rendering the other roles' variables would fail, because they need facts or a vault password."""
+    (tmp_path / "hosts.yml").write_text(
+        """
+        all:
+          vars:
+            backup_hour: "{{ ansible_facts.date_time.hour }}"
+            database_password: !vault "$ANSIBLE_VAULT;1.1;AES256\\n00"
+        paxosnodes: {hosts: {node1: {ansible_host: 192.0.2.1, paxosnode_id: 1}}}
+        clients: {hosts: {node1: {}}}
+        monitoring: {hosts: {node1: {}}}
+        databases: {hosts: {db1: {ansible_host: CHANGE_ME, cluster_engine: galera}}}
+        """
+    )
+    output = run_playbook("check_inventory.yml", "-i", str(tmp_path / "hosts.yml"), code=0)
+    assert "unknown variable backup_hour" in output
+    assert "db1" not in output
+
+
+def test_documented_playbook_commands_work_in_the_repository_root() -> None:
+    pages = [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/README.md")]
+    commands = [command for page in pages for command in re.findall(r"ansible-playbook [^`\n]+", page.read_text())]
+    paths = {path for command in commands for path in re.findall(r"(?<=-i )\S+|(?<= )[\w/]+\.yml", command)}
+    assert "ansible/renew.yml" in paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
 @pytest.mark.ansible
@@ -66,7 +101,7 @@ def test_ignored_configuration_is_explained(tmp_path: Path) -> None:
     [
         pytest.param("all: {}", [], 2, "no hosts in the paxosnodes group", id="empty"),
         pytest.param("all: {}", ["--tags", "prepare"], 2, "no hosts in the paxosnodes group", id="empty with tags"),
-        pytest.param("all: {}", ["--limit", "node1"], 4, "The inventory is empty", id="empty with a limit"),
+        pytest.param("all: {}", ["--limit", "node1"], 4, "so --limit matches none", id="empty with a limit"),
         pytest.param("web: {hosts: {web1: {}}}", [], 2, "no hosts in the paxosnodes group", id="no nodes"),
         pytest.param("all: {hosts: [", [], 1, "failed to parse inventory", id="unparsable"),
     ],

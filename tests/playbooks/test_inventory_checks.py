@@ -27,13 +27,13 @@ def load_module(path: Path) -> Any:
 
 
 paxos = load_module(ANSIBLE / "filter_plugins" / "paxos.py")
-ROLES = str(ANSIBLE / "roles")
 
 
 def make_host(address: str, node_id: int | None = None, **variables: Any) -> dict[str, Any]:
     id_variable = {"paxosnode_id": node_id} if node_id is not None else {}
     return {
         "address": address,
+        "address_variable": "ansible_host",
         "id": node_id or 0,
         "port": variables.get("cluster_port", 7101),
         "http_port": variables.get("cluster_http_port", 7201),
@@ -117,7 +117,7 @@ def test_etcd_settings_are_checked_only_for_that_application(variables: dict[str
         node = {"ansible_host": "10.0.0.3", "paxosnode_id": 3, "cluster_application": application} | variables
         node["cluster_base_port"] = "standard"
         hosts = paxos.with_variables(paxos.cluster_hosts({"node3": node}, ["node3"]), {"node3": node})
-        return list(paxos.inventory_problems(HOSTS | hosts, GROUPS, ROLES))
+        return list(paxos.inventory_problems(HOSTS | hosts, GROUPS))
 
     assert find_problems("kv") == []
     (problem,) = find_problems("etcd")
@@ -125,7 +125,7 @@ def test_etcd_settings_are_checked_only_for_that_application(variables: dict[str
 
 
 def test_valid_inventory_passes() -> None:
-    assert paxos.inventory_problems(HOSTS, GROUPS, ROLES) == []
+    assert paxos.inventory_problems(HOSTS, GROUPS) == []
 
 
 @pytest.mark.parametrize(
@@ -193,7 +193,7 @@ def test_valid_inventory_passes() -> None:
     ],
 )
 def test_invalid_host_variable_is_reported(change: dict[str, Any], message: str) -> None:
-    (problem,) = paxos.inventory_problems({**HOSTS, **change}, GROUPS, ROLES)[:1]
+    (problem,) = paxos.inventory_problems({**HOSTS, **change}, GROUPS)[:1]
     assert message in problem
 
 
@@ -206,7 +206,41 @@ def test_invalid_host_variable_is_reported(change: dict[str, Any], message: str)
     ],
 )
 def test_invalid_groups_are_reported(groups: dict[str, list[str]], message: str) -> None:
-    assert any(message in problem for problem in paxos.inventory_problems(HOSTS, {**GROUPS, **groups}, ROLES))
+    assert any(message in problem for problem in paxos.inventory_problems(HOSTS, {**GROUPS, **groups}))
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["cluster_nmae", "cluster_engin", "cluster_enginee", "cluster_engime", "clustr_name", "paxosnode_advertise"],
+)
+def test_misspelled_variable_is_an_error_unless_it_is_declared_foreign(name: str) -> None:
+    variables: dict[str, Any] = {name: None}
+    (problem,) = paxos.inventory_problems(HOSTS | {"monitor": make_host("10.0.0.9", **variables)}, GROUPS)
+    assert f"unknown variable {name}" in problem
+    hosts = HOSTS | {"monitor": make_host("10.0.0.9", cluster_foreign_variables=[name[:4] + "*"], **variables)}
+    assert paxos.inventory_problems(hosts, GROUPS) == paxos.inventory_warnings(hosts) == []
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["backup_hour", "prometheus_version", "prometheus_web_listen_address", "grafana_url", "cluster_domain"],
+)
+def test_variable_of_another_role_causes_only_a_warning(name: str) -> None:
+    variables: dict[str, Any] = {name: None, "nginx_port": None}
+    hosts = HOSTS | {"monitor": make_host("10.0.0.9", **variables)}
+    assert paxos.inventory_problems(hosts, GROUPS) == []
+    (warning,) = paxos.inventory_warnings(hosts)
+    assert warning.startswith(f"monitor: unknown variable {name};")
+
+
+def test_hosts_behind_forwarded_ports_use_their_own_addresses() -> None:
+    hostvars = {
+        name: {"ansible_host": "127.0.0.1", "paxosnode_address": host["address"], **host["variables"]}
+        for name, host in HOSTS.items()
+    }
+    hosts = paxos.cluster_hosts(hostvars, list(HOSTS))
+    assert paxos.inventory_problems(paxos.with_variables(hosts, hostvars), GROUPS) == []
+    assert paxos.cluster_nodes(["node2"], hosts)[0]["address"].startswith("10.0.0.2:")
 
 
 def test_primary_backup_may_have_an_even_number_of_nodes() -> None:
@@ -215,7 +249,7 @@ def test_primary_backup_may_have_an_even_number_of_nodes() -> None:
         name: {**entry, "variables": {**entry["variables"], "cluster_engine": "primary-backup"}}
         for name, entry in HOSTS.items()
     }
-    assert paxos.inventory_problems(hosts, groups, ROLES) == []
+    assert paxos.inventory_problems(hosts, groups) == []
 
 
 DATA = {
@@ -228,6 +262,7 @@ DATA = {
     "restoring": "",
 }
 PROGRAMS = {"is_executable": True, "complete": [], "free_mb": 1000, "file_system": "ext4"}
+ADDRESS = {"text": "10.0.0.1", "is_loopback": False, "bind_error": "", "alternatives": []}
 FACTS: dict[str, Any] = {
     "layout": {
         "manager": "system",
@@ -254,7 +289,7 @@ FACTS: dict[str, Any] = {
     "config_file_system": "ext4",
     "data": DATA,
     "listeners": [],
-    "loopback": "",
+    "address": ADDRESS,
 }
 
 
@@ -282,7 +317,19 @@ def make_facts(**changes: Any) -> dict[str, Any]:
         pytest.param(make_facts(data=DATA | {"file_system": "nfs4"}), "network file system (nfs4)", id="NFS"),
         pytest.param(make_facts(config="nodes: [{data_dir: /old}]"), "its data is in /old", id="another data root"),
         pytest.param(make_facts(has_systemd=False), "does not run systemd", id="no systemd"),
-        pytest.param(make_facts(loopback="db1"), "resolves db1 to a loopback address", id="a name in /etc/hosts"),
+        pytest.param(
+            make_facts(address=ADDRESS | {"text": "db1", "is_loopback": True}),
+            "resolves db1 to a loopback address",
+            id="a name in /etc/hosts",
+        ),
+        pytest.param(
+            make_facts(address=ADDRESS | {"bind_error": "Cannot assign", "alternatives": ["192.168.0.7"]}),
+            "set paxosnode_address to an address of this host that the other hosts can reach (it has 192.168.0.7)",
+            id="a floating address",
+        ),
+        pytest.param(
+            {"msg": "Timeout (17s) waiting for privilege escalation prompt: "}, "sudo.ws", id="the prompt of sudo-rs"
+        ),
         pytest.param(
             make_facts(data=DATA | {"free_mb": 3}),
             "has 3 MB left",
@@ -599,7 +646,7 @@ def test_new_and_intact_clusters_may_start() -> None:
 def test_member_without_data_requires_explicit_replacement() -> None:
     (problem,) = paxos.start_problems(with_data("node1", "node3"), [], IDS)
     assert problem.startswith("node2 has no data, but node1 and node3 have data.")
-    assert problem.endswith("ansible-playbook replace.yml -e replace_node=node2")
+    assert problem.endswith("ansible/replace.yml -e replace_node=node2")
 
 
 def test_multiple_empty_members_get_a_working_suggestion() -> None:

@@ -62,12 +62,30 @@ def test_files_are_written_once_and_drift_is_repaired(tmp_path: Path) -> None:
     assert (file.read_text(), file.stat().st_mode & 0o777, stale.exists()) == ("text", 0o600, False)
 
 
-def test_invalid_file_is_not_installed(tmp_path: Path) -> None:
+def test_invalid_file_prevents_all_changes(tmp_path: Path) -> None:
     path = tmp_path / "config"
     path.write_text("good")
-    result = run_module("paxos_files", files=[{"path": str(path), "content": "bad", "validate": "grep good %s"}])
-    assert result["failed"]
+    files = [
+        {"path": str(tmp_path / "earlier"), "content": "text"},
+        {"path": str(path), "content": "bad", "validate": "grep good %s"},
+    ]
+    assert run_module("paxos_files", files=files, prune=[f"{tmp_path}/*"])["failed"]
     assert [entry.read_text() for entry in tmp_path.iterdir()] == ["good"]
+
+
+def test_only_long_differences_are_summarized(tmp_path: Path) -> None:
+    text = "".join(f"line {number}\n" for number in range(1000))
+    (tmp_path / "edited").write_text(text + "extra\n")
+    files = [{"path": str(tmp_path / name), "content": text} for name in ("new", "edited")]
+    new, edited = run_module("paxos_files", files=files, _ansible_diff=True, _ansible_check_mode=True)["diff"]
+    assert new == {"prepared": f"{tmp_path}/new: new, 1000 lines (not shown)"}
+    assert edited["after"] == text
+
+
+@pytest.mark.parametrize(("address", "can_bind"), [("127.0.0.1", True), ("203.0.113.1", False), ("a..b", False)])
+def test_facts_tell_whether_the_address_can_be_bound(address: str, can_bind: bool) -> None:
+    facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
+    assert (facts.inspect_address(address)["bind_error"] == "") == can_bind
 
 
 def test_private_keys_appear_in_no_output(tmp_path: Path) -> None:

@@ -45,14 +45,13 @@ def test_archive_is_verified_against_its_own_checksum_file(tmp_path: Path, listi
         url = f"http://127.0.0.1:{server.server_port}/grafana.tar.gz"
         play = {
             "environment": {"no_proxy": "*"},
-            "vars": {
-                "cluster_archive": {"name": "grafana", "source": url, "checksum": f"sha256:{url}.sha256"},
-                "cluster_archive_file": str(tmp_path / "cache/grafana.tar"),
-            },
-            "tasks": [{"import_tasks": str(ANSIBLE / "roles/cluster/tasks/fetch_archive.yml")}],
+            "vars": {"cluster_archive": {"name": "grafana", "source": url, "checksum": f"sha256:{url}.sha256"}},
+            "tasks": [{"import_role": {"name": "cluster", "tasks_from": "fetch_archive"}}],
         }
         try:
-            output = run_play(tmp_path, play, code=0 if is_valid else 2)
+            output = run_play(
+                tmp_path, play, "-e", f"cluster_archive_file={tmp_path}/cache/grafana.tar", code=0 if is_valid else 2
+            )
         finally:
             server.shutdown()
     assert (tmp_path / "cache/grafana.tar").exists() == is_valid

@@ -105,7 +105,7 @@ def test_boolean_variables_use_bool_filter(name: str) -> None:
     """Command-line values are strings, and the string "false" is truthy."""
     paths = [*ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/t*/*")]
     code = re.sub(r"(?m)^ *#.*", "", "\n".join(path.read_text() for path in paths))
-    assert not re.findall(rf"\b{name}\b(?! is | (\| default\(\w+\) )?\| bool).*", code)
+    assert not re.findall(rf"\b{name}\b(?!=| is | (\| default\(\w+\) )?\| bool).*", code)
 
 
 def has_defaults(role: str) -> bool:
@@ -289,3 +289,26 @@ def test_tasks_use_commands_instead_of_importing_the_server() -> None:
     """Linters do not see embedded Python, and the deployed release may have other internals than this checkout."""
     for path in [*ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/**/*.yml")]:
         assert not re.search("(from|import) paxos_twisted", path.read_text()), path
+
+
+def list_tasks() -> list[dict[str, Any]]:
+    """Return all plays, blocks and tasks of the playbooks and roles."""
+    pending = [entry for path in ANSIBLE.glob("roles/*/tasks/*.yml") for entry in read_yaml(path)]
+    pending += [play for name in PLAYBOOKS for play in read_yaml(ANSIBLE / name)]
+    for task in pending:
+        pending += [child for section in ("tasks", "block", "rescue", "always") for child in task.get(section, [])]
+    return pending
+
+
+def test_tasks_on_the_controller_cannot_use_sudo() -> None:
+    tasks = [task for task in list_tasks() if task.get("delegate_to") == "localhost"]
+    assert tasks
+    assert [
+        task["name"] for task in tasks if task.get("vars", {}).get("ansible_connection") != "paxos_controller"
+    ] == []
+
+
+def test_apt_waits_for_its_lock() -> None:
+    tasks = [task for task in list_tasks() if "ansible.builtin.apt" in task]
+    assert tasks
+    assert [task["name"] for task in tasks if "lock_timeout" not in task["ansible.builtin.apt"]] == []

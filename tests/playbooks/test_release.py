@@ -65,6 +65,17 @@ def test_release_id_depends_on_the_contents_of_extra_wheels(tmp_path: Path) -> N
     assert {"bankclient", "paxosnode"} < set(first["commands"])
 
 
+def test_controller_ignores_become(tmp_path: Path) -> None:
+    """Extra variables override everything that a task can set."""
+    play = tmp_path / "play.yml"
+    variables = {"cluster_cert_dir": str(tmp_path / "certs")}
+    play.write_text(json.dumps([{"hosts": "all", "vars": variables, "tasks": [include("remove_certificates")]}]))
+    (tmp_path / "certs").mkdir()
+    become = "ansible_become=true ansible_become_user=nobody ansible_become_exe=/bin/false"
+    run(find_program("ansible-playbook"), "-i", "node1,", str(play), "-e", become, code=0)
+    assert not (tmp_path / "certs").exists()
+
+
 def test_failover_test_loads_a_custom_application_on_the_controller(tmp_path: Path) -> None:
     source = Path(__file__).parents[2] / "examples" / "counter.py"
     preflight = {"include_role": {"name": "crash_test", "tasks_from": "preflight"}}

@@ -1,11 +1,13 @@
 ---
 # The inventory for your own hosts. This is the only file that you must edit.
 #
-#   1. ansible_host: each host's address, which the other hosts must also be able to reach.
+#   1. ansible_host: each host's SSH address. If the hosts reach each other at another one, as in most clouds, add that as
+#      paxosnode_address.
 #   2. ansible_user: the SSH user. If sudo requires a password, pass --ask-become-pass. Without sudo, uncomment ansible_become.
 #   3. Test the connection: ansible all -m ansible.builtin.ping
 #
 # Never change a node's paxosnode_id: its promises and votes are recorded under that ID.
+# The playbooks contact only the hosts in the three groups below.
 # For a five-node cluster, add node4 and node5.
 all:
   vars:

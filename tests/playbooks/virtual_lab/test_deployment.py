@@ -29,8 +29,10 @@ def test_network_resources_are_scoped_to_subnet(run: Run) -> None:
 
 
 def test_check_mode_succeeds_before_deployment(run: Run) -> None:
-    checked = parse_recap(run(*playbook("deploy", "--check", "--diff")))
-    assert all(row["failed"] == 0 and row["changed"] > 0 for row in checked.values())
+    output = run(*playbook("deploy", "--check", "--diff"))
+    assert all(row["failed"] == 0 and row["changed"] > 0 for row in parse_recap(output).values())
+    assert len(output.splitlines()) < 2000
+    assert not list(SECRETS.glob("*.key"))
 
 
 def test_deploy_succeeds_and_is_idempotent(run: Run, deployed_lab: str) -> None:

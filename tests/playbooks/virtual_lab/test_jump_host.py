@@ -126,7 +126,7 @@ def test_bank_demonstration_works_through_the_printed_tunnel(run: Run, carol: Gr
 
     with firewall(), subprocess.Popen(shlex.split(tunnel)) as ssh:
         try:
-            output = run("bash", "-c", f"exec 2>&1\n{SCRIPT_PREAMBLE}{script}")
+            output = run("bash", "-c", f"exec 2>&1\ncd {ROOT}\n{SCRIPT_PREAMBLE}{script}")
             assert output.count("account 7007: balance 150") == 4
             assert "redirected to node 3" in output
             assert f"Dashboard: {printed['Grafana']}/d/" in output

@@ -46,7 +46,7 @@ def test_grafana_never_keeps_its_default_password(run: Run, tmp_path: Path) -> N
     password = password_file.read_text().strip()
     assert password_file.stat().st_mode & 0o777 == 0o600
     assert run_on_monitor(run, "cat /var/lib/grafana/first-password") == password
-    assert f"grafana_url: http://{SUBNET.replace('.0/24', '.100')}:3000" in output
+    assert f"url: http://{SUBNET.replace('.0/24', '.100')}:3000" in output
 
     run_on_monitor(run, "printf admin > /var/lib/grafana/grafana.db")  # Someone has changed the password.
     settings = f"grafana_install_method=file grafana_package_file={tmp_path / 'grafana.deb'}"

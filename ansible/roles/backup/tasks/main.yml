@@ -82,8 +82,9 @@
         state: directory
         mode: "0700"
       changed_when: false
-      become: false
       delegate_to: localhost
+      vars:
+        ansible_connection: paxos_controller
 
     - name: Fetch the backup
       ansible.builtin.fetch:
@@ -95,4 +96,4 @@
 
     - name: Print the path of the copy
       ansible.builtin.debug:
-        msg: "To restore this backup: restore.yml -e paxosnode_restore_from={{ backup_copy.dest | quote }}"
+        msg: "To restore this backup: {{ 'restore.yml' | playbook_command }} -e paxosnode_restore_from={{ backup_copy.dest | quote }}"

@@ -1,4 +1,10 @@
 ---
+- name: Prepare the certificates, unless the preflight checks have
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: secrets
+  when: cluster_secrets is not defined
+
 - name: Install the client configuration and the operator certificate
   paxos_files:
     files: >-

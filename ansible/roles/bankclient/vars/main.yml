@@ -6,6 +6,7 @@ bankclient_probe_commands:
   chat: [rooms]
   auction: [auctions]
 bankclient_certificate_files: >-
-  {{ (cluster_trust + ['operator.crt']) | copy_files(cluster_cert_dir, cluster_client_certs, owner=bankclient_user, mode='0444')
-     + ['operator.key'] | copy_files(cluster_cert_dir, cluster_client_certs, owner=bankclient_user, mode='0400')
+  {{ (cluster_trust + ['operator.crt']) | copy_files(cluster_secrets.path, cluster_client_certs, owner=bankclient_user, mode='0444')
+     + ['operator.key'] | copy_files(cluster_secrets.path, cluster_client_certs, owner=bankclient_user, mode='0400')
+     + [cluster_client_certs] | product(cluster_obsolete_trust) | map('path_join') | absent_files
      if cluster_security == 'tls' else [] }}

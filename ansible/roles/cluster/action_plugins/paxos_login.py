@@ -5,7 +5,8 @@ The result has these keys:
     argv     A command that runs its last argument on the host. It shares Ansible's connection, so it needs no password.
     command  A human-readable equivalent, which opens its own connection. It is empty unless the connection is SSH.
     uid      The ID of the user who logs in.
-    address  With the option `callback_port`: the controller's address if the host can connect to that port, or "".
+    address  With the options `host_address` and `callback_port`: the controller's address on its route to the host, if
+             the host can connect to that port there, and otherwise "".
 """
 
 import os
@@ -22,7 +23,7 @@ from ansible.plugins.action import ActionBase
 class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
     """Ansible's entry point for action plugins."""
 
-    _VALID_ARGS = frozenset({"callback_port"})
+    _VALID_ARGS = frozenset({"host_address", "callback_port"})
 
     def run(self, tmp: None = None, task_vars: Any = None) -> dict[str, Any]:
         """Log in, and return the description."""
@@ -34,7 +35,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
         if self._connection.transport == "ssh":
             result |= {"argv": self._build_shared_command(), "command": self._build_own_command()}
             if port := self._task.args.get("callback_port"):
-                result["address"] = self._call_back(int(port), task_vars)
+                result["address"] = self._call_back(self._task.args["host_address"], int(port), task_vars)
         elif self._connection.transport == "local":
             result |= {"argv": ["sh", "-c"], "address": "127.0.0.1"}
         return result
@@ -60,9 +61,9 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
             words += ["-i", os.path.abspath(os.path.expanduser(key))]
         return [*words, "@".join(filter(None, [get("remote_user"), self._connection.host]))]
 
-    def _call_back(self, port: int, task_vars: Any) -> str:
+    def _call_back(self, host_address: str, port: int, task_vars: Any) -> str:
         try:
-            family, kind, _, _, remote = socket.getaddrinfo(self._connection.host, port, type=socket.SOCK_DGRAM)[0]
+            family, kind, _, _, remote = socket.getaddrinfo(host_address, port, type=socket.SOCK_DGRAM)[0]
             with socket.socket(family, kind) as route:
                 route.connect(remote)  # This selects a source address without sending anything.
                 address: str = route.getsockname()[0]

@@ -24,6 +24,7 @@ cluster_install_dir: ""
 cluster_user_root: ~/.local/state/paxos-twisted
 cluster_data_root: ""
 cluster_trusted_accounts: []
+cluster_check_ports: true
 cluster_allow_network_storage: false
 cluster_python_archive: ""
 cluster_python_checksum: "{{ 'sha256:' ~ cluster_python_archive | dirname ~ '/SHA256SUMS' if cluster_python_archive is match('https://') else '' }}"

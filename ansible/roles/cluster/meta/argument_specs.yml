@@ -95,13 +95,13 @@ argument_specs:
         type: list
         elements: str
         description: >-
-          Host names and IP addresses that node certificates list besides ansible_host, such as that of a load balancer.
+          Host names and IP addresses that node certificates list besides the node's address, such as that of a load balancer.
           etcd clients verify them. Run renew.yml after changing the list.
       cluster_cert_dir:
         type: path
         description: >-
           Directory on the controller that holds the certificates and private keys, including the CA key. The first
-          deployment creates it. Back it up and keep it private.
+          deployment creates it. Back it up and keep it private. Its files may be encrypted with Ansible Vault.
       cluster_source:
         type: path
         description: Source tree to build the release from. The default is the repository that contains this role.
@@ -129,6 +129,15 @@ argument_specs:
         type: list
         elements: str
         description: Other users and groups that may own, or write to, the parents of the cluster's directories and programs on the hosts.
+      cluster_check_ports:
+        type: bool
+        description: Whether the preflight checks require that the hosts can reach each other's ports.
+      cluster_foreign_variables:
+        type: list
+        elements: str
+        description: >-
+          Names of other roles' variables that resemble those of these roles, and should not be reported as misspelled. A name may
+          contain wildcards, as in prometheus_web_*.
       cluster_allow_network_storage:
         type: bool
         description: Whether a node's log may be on a network file system, where replicas fail together and fsync may be unreliable.

@@ -12,6 +12,7 @@
   changed_when: false
   check_mode: false
   run_once: true
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   when: cluster_application_source | length > 0

@@ -18,9 +18,9 @@
 - name: Build the wheelhouse on the controller
   check_mode: false
   run_once: true
-  become: false
   delegate_to: localhost
   vars:
+    ansible_connection: paxos_controller
     cluster_backend_dir: "{{ cluster_cache_dir }}/backend"
   block:
     - name: Download the build backend

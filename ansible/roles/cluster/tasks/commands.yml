@@ -3,8 +3,10 @@
 
 - name: Link the release's commands
   paxos_files:
+    # source.json lets a later deployment tell whether its checkout is older.
     files: >-
-      {{ [{'path': cluster_layout.install_dir ~ '/current', 'state': 'link', 'target': cluster_release.release}]
+      {{ [{'path': cluster_home ~ '/source.json', 'content': cluster_source_dir | describe_source | to_json},
+          {'path': cluster_layout.install_dir ~ '/current', 'state': 'link', 'target': cluster_release.release}]
          + (cluster_release.commands | link_files(cluster_bin, '/usr/local/bin') if cluster_machine.facts.is_default else []) }}
   when: >-
     cluster_machine.facts.programs.current != cluster_release.release

@@ -5,8 +5,9 @@
     creates: "{{ cluster_supervisor_dir }}/*.whl"
   changed_when: false
   check_mode: false
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   run_once: true
 
 - name: Install daemonctl

@@ -5,7 +5,7 @@
 - name: Inspect the host
   paxos_facts:
     name: "{{ cluster_name | string }}"
-    address: "{{ ansible_host | default(inventory_hostname) if groups['all'] | length > 1 else '' }}"
+    address: "{{ (hostvars | cluster_hosts([inventory_hostname]))[inventory_hostname].address }}"
     install_dir: "{{ cluster_install_dir }}"
     data_root: "{{ cluster_data_root }}"
     node_account: "{{ hostvars[inventory_hostname].paxosnode_user | default('') }}"
@@ -20,4 +20,4 @@
 - name: Record the cluster's paths and ports
   ansible.builtin.set_fact:
     cluster_layout: "{{ cluster_machine.facts.layout | default({}) }}"
-    cluster_inventory_hosts: "{{ hostvars | cluster_hosts(groups['all']) }}"
+    cluster_inventory_hosts: "{{ hostvars | cluster_hosts(groups | own_hosts) }}"

@@ -14,8 +14,9 @@
 - name: Fetch and verify {{ cluster_archive.source }}
   when: cluster_archive_file is not file # Only verified files enter the cache.
   check_mode: false
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   block:
     - name: Record which archive the host needs
       ansible.builtin.set_fact:

@@ -1,5 +1,5 @@
 ---
-# Run cluster-wide checks before any node is modified, then issue certificates. Run this on the nodes, after preflight_hosts.yml.
+# Run cluster-wide checks before any node is modified. Run this on the nodes, after preflight_hosts.yml.
 
 - name: Combine the facts of the nodes
   ansible.builtin.set_fact:
@@ -27,7 +27,6 @@
          + (cluster_found | restore_problems(cluster_backup_digest) if cluster_backup_digest is defined
             else cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default(''))
                  + cluster_machines | bootstrap_problems(ansible_play_hosts, cluster_name | string)) }}
-    cluster_machines: "{{ dict(groups['available_hosts'] | zip(groups['available_hosts'] | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
     cluster_ids: "{{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
   run_once: true
@@ -51,24 +50,3 @@
   vars:
     cluster_others: "{{ cluster_found.values() | map(attribute='authorities') | select | reject('equalto', cluster_authorities) }}"
   run_once: true
-
-# This runs on the controller, even in check mode. Existing certificates are kept unless they expire soon.
-- name: Issue missing and expiring certificates
-  ansible.builtin.command:
-    argv: >-
-      {{ [ansible_playbook_python, '-m', 'paxos_twisted.security.ca', cluster_cert_dir, cluster_name] + cluster_hosts_named
-         + (['--force'] if cluster_renew_all | default(false) else []) }}
-  vars:
-    cluster_hosts_named: >-
-      {{ cluster_inventory_nodes | map(attribute='id') | zip(cluster_inventory_nodes | map(attribute='address')
-         | map('regex_replace', ':[0-9]+$', '') | map('trim', '[]')) | map('join', '=')
-         | product([cluster_tls_extra_names | default([])]) | map('flatten') | map('join', ',') }}
-  environment:
-    PYTHONPATH: "{{ cluster_source }}"
-  register: cluster_certs_issued
-  changed_when: cluster_certs_issued.stdout != ''
-  check_mode: false
-  run_once: true
-  become: false
-  delegate_to: localhost
-  when: cluster_security == 'tls'

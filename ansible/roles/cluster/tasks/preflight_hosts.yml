@@ -40,6 +40,6 @@
 
 - name: Select the other hosts for the remaining plays
   ansible.builtin.group_by:
-    key: available_hosts
+    key: paxos_available
   changed_when: false
   when: inventory_hostname not in cluster_plan.skipped

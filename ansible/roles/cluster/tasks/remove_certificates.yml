@@ -1,8 +1,9 @@
 ---
 - name: Remove the cluster's certificates
   ansible.builtin.file:
-    path: "{{ cluster_cert_dir }}"
+    path: "{{ cluster_secrets_dir }}"
     state: absent
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   run_once: true

@@ -12,7 +12,8 @@
   vars:
     cluster_running_ids: "{{ (cluster_compared.stdout | from_json).nodes.values() | selectattr('node', 'defined') | map(attribute='node') }}"
     cluster_urls: >-
-      {{ {'grafana': hostvars[cluster_gateway].grafana_url | default(''), 'prometheus': hostvars[cluster_gateway].prometheus_url | default('')}
+      {{ {'grafana': hostvars[cluster_gateway].grafana_deployed.url | default(''),
+          'prometheus': hostvars[cluster_gateway].prometheus_deployed.url | default('')}
          if cluster_logins.results[-1].command else {} }}
   run_once: true
 
@@ -23,11 +24,11 @@
          + ((cluster_trust + ['operator.crt', 'operator.key']) | link_files('../..', cluster_controller_config | dirname ~ '/certs')
             if cluster_security == 'tls' else []) }}
   vars:
+    ansible_connection: paxos_controller
     cluster_controller_content: |
       {{ cluster_config_content | trim }}
       bench_metrics_port: {{ cluster_inventory_hosts[groups['monitoring'] | first].controller_port }}
       tunnel: {{ cluster_tunnel.nodes | to_json }}
-  become: false
   delegate_to: localhost
   run_once: true
 

@@ -3,7 +3,7 @@
 cluster_repository: "{{ '.' | repository_path }}"
 cluster_config_content: "{{ lookup('ansible.builtin.template', cluster_repository ~ '/ansible/roles/cluster/templates/cluster.yml.j2') }}"
 # facts.yml replaces this with a fact that has the final ports.
-cluster_inventory_hosts: "{{ hostvars | cluster_hosts(groups['all']) }}"
+cluster_inventory_hosts: "{{ hostvars | cluster_hosts(groups | own_hosts) }}"
 cluster_inventory_nodes: "{{ groups['paxosnodes'] | cluster_nodes(cluster_inventory_hosts) }}"
 cluster_host: "{{ cluster_inventory_hosts[inventory_hostname] }}"
 cluster_unit: "{{ cluster_layout.units.paxosnode }}"
@@ -12,10 +12,15 @@ cluster_node_certs: "{{ cluster_layout.node_dir }}/certs"
 cluster_node_data: "{{ cluster_layout.state_dir }}/data"
 cluster_client_config: "{{ cluster_layout.client_dir }}/cluster.yml"
 cluster_client_certs: "{{ cluster_layout.client_dir }}/certs"
-cluster_controller_config: "{{ [playbook_dir, cluster_cert_dir | expanduser, 'client/cluster.yml'] | path_join }}"
+cluster_secrets_dir: "{{ [playbook_dir, cluster_cert_dir | expanduser] | path_join }}"
+cluster_controller_config: "{{ cluster_secrets_dir }}/client/cluster.yml"
+# The facts of the hosts that the playbook may change, by host.
+cluster_machines: "{{ hostvars | collect_facts(groups['paxos_available'] | default(ansible_play_hosts)) }}"
+cluster_deploys_monitoring: >-
+  {{ prepare_monitoring | default(false) and 'monitoring' not in ansible_skip_tags and ansible_run_tags | intersect(['all', 'monitoring']) | length > 0 }}
 # The reachable hosts on which a tunnel can end. The monitoring host comes first, and those that a test disrupts come last.
 cluster_gateways: >-
-  {{ (groups['monitoring'] | default([]) + groups['all'] | reject('in', groups['paxosnodes']) + groups['paxosnodes']) | unique
+  {{ (groups['monitoring'] | default([]) + groups | own_hosts | reject('in', groups['paxosnodes']) + groups['paxosnodes']) | unique
      | map('extract', hostvars) | selectattr('cluster_machine.facts', 'defined') | map(attribute='inventory_hostname') }}
 cluster_gateway: "{{ cluster_gateways | first }}"
 cluster_bin: "{{ cluster_layout.install_dir }}/current/bin"
@@ -28,6 +33,8 @@ cluster_go_architecture: "{{ {'x86_64': 'amd64', 'aarch64': 'arm64'}.get(cluster
 cluster_archive_dir: "{{ cluster_archive | archive_dir(cluster_layout) }}"
 cluster_archive_file: "{{ [playbook_dir, cluster_build_dir | expanduser, 'archives', cluster_archive_dir | basename ~ '.tar'] | path_join }}"
 cluster_needs_python: "{{ cluster_machine.facts.python[:2] < [3, 11] }}"
+# unattended-upgrades can hold the lock for minutes after a host's first boot.
+cluster_apt_lock_timeout_s: 600
 cluster_source_dir: "{{ [playbook_dir, cluster_source | expanduser] | path_join }}"
 # cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
 cluster_lock_dir: "{{ cluster_source_dir if (cluster_source_dir ~ '/requirements') is directory else cluster_repository }}/requirements"
@@ -57,10 +64,11 @@ cluster_client: >-
 cluster_etcd_urls: >-
   {{ cluster_inventory_nodes | map(attribute='etcd') | map('regex_replace', '^', 'https://' if cluster_security == 'tls' else 'http://')
      if cluster_application == 'etcd' else [] }}
-cluster_authority: "{{ cluster_cert_dir }}/ca.crt"
+cluster_authority: "{{ cluster_secrets_dir }}/ca.crt"
 cluster_authorities: "{{ lookup('ansible.builtin.file', cluster_authority) | certificate_fingerprints if cluster_authority is exists else [] }}"
 # The CA certificate and the revocation list, if there is one.
-cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_cert_dir ~ '/ca.revoked') is exists else []) }}"
+cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_secrets_dir ~ '/ca.revoked') is exists else []) }}"
+cluster_obsolete_trust: "{{ ['ca.revoked'] | difference(cluster_trust) }}"
 # IDs of the nodes that join an existing cluster with an empty data directory.
 cluster_new_ids: >-
   {{ cluster_inventory_nodes | selectattr('host', 'in', paxosnode_init_hosts | default([]) + [replace_node | default('')]) | map(attribute='id') }}

@@ -33,6 +33,7 @@
     dest: "{{ crash_test_work_dir }}/machines.json"
     mode: "0600"
   diff: false
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   run_once: true

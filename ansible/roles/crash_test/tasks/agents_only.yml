@@ -1,10 +1,7 @@
 ---
 # The entry point for `paxoscluster --inventory`, which injects its own faults.
-- name: Check that the hosts belong to this cluster
-  ansible.builtin.import_role:
-    name: cluster
-    tasks_from: preflight_owner
-  become: true
+- name: Check the hosts and the credentials
+  ansible.builtin.import_tasks: credentials.yml
 
 - name: Prepare the hosts
   ansible.builtin.import_tasks: prepare.yml

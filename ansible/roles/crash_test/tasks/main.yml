@@ -2,20 +2,20 @@
 - name: Run the preflight checks
   ansible.builtin.import_tasks: preflight.yml
 
-- name: Check that the hosts belong to this cluster
-  ansible.builtin.import_role:
-    name: cluster
-    tasks_from: preflight_owner
-  become: true
+- name: Check the hosts and the credentials
+  ansible.builtin.import_tasks: credentials.yml
 
-# Users share the report directory, so credentials go here instead.
+# Users share the report directory, so credentials go here instead. Ansible deletes its temporary directory even after
+# Ctrl-C, which skips the tasks under `always`.
 - name: Create a private work directory
   ansible.builtin.tempfile:
     state: directory
+    path: "{{ crash_test_secrets.path | dirname }}"
     prefix: paxos-failover-
   register: crash_test_temporary
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   run_once: true
 
 - name: Run the test
@@ -75,16 +75,9 @@
       register: crash_test_report
       changed_when: true
       failed_when: false
-      become: false
       delegate_to: localhost
-      run_once: true
-
-    - name: Remove the work directory
-      ansible.builtin.file:
-        path: "{{ crash_test_temporary.path }}"
-        state: absent
-      become: false
-      delegate_to: localhost
+      vars:
+        ansible_connection: paxos_controller
       run_once: true
 
     - name: Stop the agents and the relay

@@ -6,8 +6,9 @@
   changed_when: false
   failed_when: false
   check_mode: false
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   run_once: true
 
 - name: Validate the options
@@ -31,7 +32,8 @@
     argv: "{{ crash_test_runner + ['check', cluster_application] }}"
   environment: "{{ crash_test_environment }}"
   changed_when: false
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   run_once: true
   when: cluster_client[0] == 'paxosclient'

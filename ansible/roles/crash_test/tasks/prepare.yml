@@ -45,6 +45,7 @@
         name: nftables
         install_recommends: false
         update_cache: true
+        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
       when: cluster_machine.facts.can_install_packages and 'nft' not in cluster_machine.facts.commands
 
 - name: Find out how to reach the services
@@ -68,8 +69,9 @@
   run_once: true
 
 - name: Prepare the controller
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   run_once: true
   block:
     - name: Write the client configuration
@@ -79,9 +81,8 @@
         mode: "0600"
       diff: false
 
-    - name: Link the credentials into the work directory
-      ansible.builtin.file:
-        src: "{{ cluster_cert_dir }}"
-        dest: "{{ crash_test_work_dir }}/certs"
-        state: link
+    - name: Copy the credentials into the work directory
+      paxos_files:
+        files: "{{ (cluster_trust + ['operator.crt', 'operator.key']) | copy_files(crash_test_secrets.path, crash_test_work_dir ~ '/certs', mode='0600') }}"
+      diff: false
       when: cluster_security == 'tls'

@@ -5,8 +5,9 @@
   environment: "{{ crash_test_environment }}"
   register: crash_test_result
   changed_when: true
-  become: false
   delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
   run_once: true
 
 - name: Show the result of {{ crash_test_scenario }}

@@ -9,9 +9,9 @@ grafana_repo: https://apt.grafana.com
 grafana_repo_key: "{{ grafana_repo }}/gpg.key"
 # Grafana requires an IP address here, so a host that the inventory lists by name listens on every interface.
 grafana_listen_address: >-
-  {{ '127.0.0.1' if cluster_monitoring_loopback | bool else ansible_host if ansible_host | default('') is match('[0-9.]+$') else '0.0.0.0' }}
+  {{ '127.0.0.1' if cluster_monitoring_loopback | bool else cluster_host.address if cluster_host.address is match('[0-9.]+$') else '0.0.0.0' }}
 grafana_port: "{{ cluster_host.grafana_port }}"
-grafana_admin_password_file: "{{ cluster_cert_dir }}/grafana-admin-password"
+grafana_admin_password_file: "{{ cluster_secrets_dir }}/grafana-admin-password"
 grafana_anonymous: true
 grafana_config_dir: >-
   {{ cluster_layout.monitoring_dir ~ '/grafana'

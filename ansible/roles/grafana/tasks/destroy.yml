@@ -36,6 +36,7 @@
         name: grafana
         state: absent
         purge: true
+        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
 
     - name: Remove the Grafana settings and repository
       ansible.builtin.file:

@@ -16,6 +16,7 @@
         name: [ca-certificates, python3-debian]
         install_recommends: false
         update_cache: "{{ not grafana_state.installed }}"
+        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
 
     - name: Add the Grafana repository
       ansible.builtin.deb822_repository:
@@ -30,4 +31,5 @@
     name: grafana={{ grafana_version }}
     install_recommends: false
     update_cache: true
+    lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
   notify: Restart Grafana

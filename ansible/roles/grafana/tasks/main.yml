@@ -52,8 +52,9 @@
 
 - name: Record the Grafana URL and password file
   ansible.builtin.set_fact:
-    grafana_url: "{{ 'http://' ~ grafana_host | host_port(grafana_port) if grafana_is_ours or grafana_install_method == 'existing' else '' }}"
-    grafana_admin_password_file: "{{ grafana_admin_password_file if grafana_is_ours else '' }}"
+    grafana_deployed:
+      url: "{{ 'http://' ~ grafana_host | host_port(grafana_port) if grafana_is_ours or grafana_install_method == 'existing' else '' }}"
+      password_file: "{{ grafana_admin_password_file if grafana_is_ours else '' }}"
   vars:
-    grafana_host: "{{ ansible_host | default(inventory_hostname) if grafana_listens_everywhere else grafana_listen_address }}"
+    grafana_host: "{{ cluster_host.address if grafana_listens_everywhere else grafana_listen_address }}"
   tags: [verify]

@@ -35,6 +35,18 @@
     msg: grafana_package_file is "{{ grafana_package_file }}", which is not a file on the controller. Download the .deb from grafana.com.
   when: grafana_install_method == 'file' and grafana_package_file is not file
 
+- name: Check that Grafana can listen on the host's address
+  ansible.builtin.fail:
+    msg: "{{ inventory_hostname }}: {{ cluster_machine.facts | bind_problems | first }}. No changes were made."
+  when: (grafana_may_install or grafana_is_standalone) and grafana_listen_address == cluster_host.address and cluster_machine.facts | bind_problems | length > 0
+
+- name: Check that the dashboards are valid
+  ansible.builtin.fail:
+    msg: "{{ grafana_dashboard_problems | join('; ') }}. No changes were made."
+  vars:
+    grafana_dashboard_problems: "{{ grafana_dashboards | syntax_problems('**/*.json') }}"
+  when: grafana_dashboard_problems | length > 0
+
 # Grafana ignores an empty setting and falls back to its default password.
 - name: Check the length of the admin password
   ansible.builtin.fail:

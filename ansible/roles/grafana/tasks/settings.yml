@@ -1,18 +1,9 @@
 ---
-# The password lookup creates the file on the controller, with mode 0600.
-- name: Write the Grafana admin password
-  paxos_files:
-    files:
-      - path: "{{ grafana_environment_file }}"
-        secret: |
-          # Written by ansible/deploy.yml.
-          GF_SECURITY_ADMIN_PASSWORD={{ grafana_initial_password | to_json(ensure_ascii=false) }}
-        mode: "0600"
-  vars:
-    grafana_initial_password: >-
-      {{ grafana_admin_password if grafana_admin_password_file is file
-         else lookup('ansible.builtin.password', grafana_admin_password_file, length=32, chars=['ascii_letters', 'digits']) }}
-  when: not ansible_check_mode or grafana_admin_password_file is file
+- name: Generate the Grafana admin password
+  paxos_secrets:
+    directory: "{{ cluster_secrets_dir }}"
+    password_file: "{{ [playbook_dir, grafana_admin_password_file | expanduser] | path_join }}"
+  when: grafana_admin_password_file is not file
 
 # Another user may have created the file since the preflight checks.
 - name: Check the owner of the password file
@@ -21,6 +12,16 @@
   vars:
     grafana_path_problems: "{{ [grafana_admin_password_file] | planted_path_problems(playbook_dir) }}"
   when: grafana_path_problems | length > 0
+
+- name: Write the Grafana admin password
+  paxos_files:
+    files:
+      - path: "{{ grafana_environment_file }}"
+        secret: |
+          # Written by ansible/deploy.yml.
+          GF_SECURITY_ADMIN_PASSWORD={{ grafana_admin_password | to_json(ensure_ascii=false) }}
+        mode: "0600"
+  when: not ansible_check_mode or grafana_admin_password_file is file
 
 - name: Write the Grafana unit or systemd override
   paxos_files:

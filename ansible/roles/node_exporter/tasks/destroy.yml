@@ -21,4 +21,5 @@
         name: prometheus-node-exporter
         state: absent
         purge: true
+        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
       when: destroy_packages | default(false) | bool

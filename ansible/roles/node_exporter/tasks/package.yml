@@ -14,5 +14,6 @@
     name: prometheus-node-exporter
     install_recommends: false
     update_cache: true
+    lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
   register: node_exporter_package
   when: not node_exporter_state.installed and not ansible_check_mode

@@ -7,6 +7,14 @@
       No changes were made. Set node_exporter_install_method=standalone to run a server for this cluster.
   when: node_exporter_is_managed and (node_exporter_owner | length > 0 or not cluster_machine.facts.can_install_packages)
 
+- name: Check that the node exporter can listen on the host's address
+  ansible.builtin.fail:
+    msg: "{{ inventory_hostname }}: {{ cluster_machine.facts | bind_problems | first }}. No changes were made."
+  when:
+    - cluster_machine.facts | bind_problems | length > 0
+    - node_exporter_is_managed or node_exporter_is_standalone
+    - node_exporter_listen_address == cluster_host.address
+
 - name: Check for another node exporter
   when: node_exporter_is_managed
   block:

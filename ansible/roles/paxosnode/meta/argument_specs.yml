@@ -9,6 +9,11 @@ argument_specs:
         type: int
         required: true
         description: Unique node ID, from 1 to 999. It must never change.
+      paxosnode_address:
+        type: str
+        description: >-
+          IP address or name on which the host's services listen, and at which the other hosts reach them. It also applies to
+          hosts that run no node. The default is ansible_host.
       paxosnode_user:
         type: str
         description: With root, the system account that runs the node. By default, each cluster has its own.

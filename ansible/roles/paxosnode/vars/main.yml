@@ -1,8 +1,10 @@
 ---
 paxosnode_as_user: "{{ ['runuser', '--user=' ~ paxosnode_user, '--'] if cluster_machine.facts.is_root else [] }}"
 paxosnode_certificate_files: >-
-  {{ (cluster_trust + [paxosnode_cert | basename, paxosnode_key | basename] if cluster_security == 'tls' else [])
-     | copy_files(cluster_cert_dir, cluster_node_certs, owner=paxosnode_user, group=paxosnode_user, mode='0400') }}
+  {{ (cluster_trust + [paxosnode_cert | basename, paxosnode_key | basename])
+     | copy_files(cluster_secrets.path, cluster_node_certs, owner=paxosnode_user, group=paxosnode_user, mode='0400')
+     + [cluster_node_certs] | product(cluster_obsolete_trust) | map('path_join') | absent_files
+     if cluster_security == 'tls' else [] }}
 paxosnode_config: "{{ cluster_config_content | from_yaml }}"
 # A hash of the node's configuration, release and unit. It is stored in the process environment, so a rerun after an
 # interrupted deployment can find the nodes that still need a restart. Peers are excluded from the hash because nodes learn

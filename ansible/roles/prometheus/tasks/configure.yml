@@ -4,6 +4,7 @@
 
 - name: Check whether Prometheus can reach benchmarks on the controller
   paxos_login:
+    host_address: "{{ cluster_host.address }}"
     callback_port: "{{ prometheus_controller_port }}"
   register: prometheus_login
   check_mode: false
@@ -34,7 +35,7 @@
         group: "{{ prometheus_group }}"
         mode: "0640"
         backup: true
-        validate: "{{ 'promtool check config --syntax-only %s' if prometheus_is_managed else '' }}"
+        validate: "{{ prometheus_promtool }} check config --syntax-only %s"
   when: prometheus_install_method != 'existing'
   notify: Reload Prometheus
 

@@ -31,6 +31,7 @@
         name: "{{ prometheus_packages }}"
         state: absent
         purge: true
+        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
       when: destroy_packages | default(false) | bool and prometheus_packages | length > 0
 
 # On someone else's server, files with these names belong to its owner.

@@ -23,6 +23,17 @@
          + prometheus_alertmanager_state.foreign_installation + prometheus_alertmanager_state.foreign_files }}
   when: prometheus_is_managed and prometheus_conflicts | length > 0
 
+# The host checks these files fully before it replaces them, but it may not have the programs for that yet.
+- name: Check the syntax of the rules and of Alertmanager's configuration
+  ansible.builtin.fail:
+    msg: "{{ prometheus_syntax_problems | join('; ') }}. No changes were made."
+  vars:
+    prometheus_syntax_problems: >-
+      {{ prometheus_source_dir | syntax_problems('**/*.yml')
+         + (lookup('ansible.builtin.file', prometheus_alertmanager_config) | text_syntax_problems(prometheus_alertmanager_config)
+            if prometheus_is_managed else []) }}
+  when: prometheus_syntax_problems | length > 0
+
 - name: Check that prometheus_user and prometheus_group exist
   ansible.builtin.getent:
     database: "{{ item.key }}"

@@ -1,9 +1,10 @@
 ---
 - name: Record the Prometheus URL
   ansible.builtin.set_fact:
-    prometheus_url: http://{{ prometheus_host | host_port(prometheus_port) }}
+    prometheus_deployed:
+      url: http://{{ prometheus_host | host_port(prometheus_port) }}
   vars:
-    prometheus_host: "{{ ansible_host | default(inventory_hostname) if prometheus_listen_address == '0.0.0.0' else prometheus_listen_address }}"
+    prometheus_host: "{{ cluster_host.address if prometheus_listen_address == '0.0.0.0' else prometheus_listen_address }}"
 
 - name: Query the Prometheus API
   when: prometheus_install_method != 'existing' and not ansible_check_mode

@@ -20,6 +20,10 @@ prometheus_program:
   binary: "{{ prometheus_binary }}"
   port: "{{ prometheus_port }}"
 prometheus_executable: "{{ prometheus_binary or prometheus_program | archive_dir(cluster_layout) ~ '/prometheus' }}"
+# A release archive has promtool next to the server. If it is missing there, this command accepts every file.
+prometheus_promtool: >-
+  {{ 'promtool' if prometheus_is_managed
+     else ['sh', '-c', 'test ! -x "$0" || exec "$0" "$@"', prometheus_executable | dirname ~ '/promtool'] | map('quote') | join(' ') }}
 prometheus_rule_files: "{{ (prometheus_source_dir ~ '/rules') | list_files('*.yml') }}"
 prometheus_config: >-
   {{ lookup('ansible.builtin.file', prometheus_source_dir ~ '/prometheus.yml')

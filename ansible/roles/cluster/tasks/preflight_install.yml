@@ -1,0 +1,32 @@
+---
+# Check what is about to be installed, and whether it can work there. Run this on all available hosts, after
+# preflight_cluster.yml and before the first change.
+
+- name: Refuse to go backward
+  ansible.builtin.import_tasks: preflight_rollback.yml
+
+# The hosts check the file again, with their release and with a custom application, which the controller may not have.
+- name: Check the new configuration
+  ansible.builtin.command:
+    argv: ["{{ ansible_playbook_python }}", -m, paxos_twisted.cli.main, config, check, /dev/stdin, --as, cluster.yml]
+    stdin: "{{ cluster_config_content | regex_replace('(?m)^application: .*', 'application: ' ~ cluster_builtin_application) }}"
+  environment:
+    PYTHONPATH: "{{ cluster_source_dir }}:{{ cluster_source_dir }}/client"
+  register: cluster_config_check
+  changed_when: false
+  failed_when: cluster_config_check.rc == 2
+  check_mode: false
+  run_once: true
+  delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
+    cluster_builtin_application: "{{ 'bank' if cluster_client[0] == 'paxosclient' and cluster_application != 'etcd' else cluster_application }}"
+  when: cluster_machine.facts.config != cluster_config_content
+
+- name: Check the network
+  ansible.builtin.import_tasks: preflight_network.yml
+  when: cluster_check_ports | bool
+
+# This comes last, because it may write to cluster_cert_dir.
+- name: Prepare the certificates
+  ansible.builtin.import_tasks: secrets.yml

@@ -1,0 +1,40 @@
+---
+# Check that the hosts can reach each other's ports. Without this, a firewall shows only as nodes that never become ready. A
+# firewall that is enabled later even spares the open connections, so that the next restart loses the quorum.
+
+- name: Plan the test of the connections
+  ansible.builtin.set_fact:
+    cluster_connections: "{{ cluster_machines | plan_connections(cluster_inventory_hosts, groups, cluster_deploys_monitoring) }}"
+  run_once: true
+
+- name: Open the ports of the services that are not running
+  paxos_ports:
+    listen: "{{ cluster_connections[inventory_hostname].listen }}"
+  register: cluster_stand_in
+  when: cluster_connections[inventory_hostname].listen | length > 0
+
+- name: Connect to the other hosts
+  paxos_ports:
+    connect: "{{ cluster_connections[inventory_hostname].connect }}"
+  register: cluster_probe
+  when: cluster_connections[inventory_hostname].connect | length > 0
+
+- name: Close the ports again
+  paxos_ports:
+    stop: "{{ cluster_stand_in.name }}"
+  when: cluster_stand_in.name is defined
+
+- name: Refuse to deploy to hosts that cannot reach each other
+  ansible.builtin.fail:
+    msg: |-
+      The hosts cannot reach each other. No changes were made. If a host has a firewall, run one of its commands there:
+      {% for problem in cluster_failures | connection_problems %}
+      - {{ problem }}
+      {% endfor %}
+      These commands admit everyone, so restrict the sources on a public network. In a cloud, also check the security groups.
+      If the hosts should use other addresses, set paxosnode_address. To skip this check, add -e cluster_check_ports=no.
+  vars:
+    cluster_probes: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_probe') }}"
+    cluster_failures: "{{ dict(ansible_play_hosts | zip(cluster_probes | map(attribute='failures', default=[]))) }}"
+  when: cluster_failures.values() | select | length > 0
+  run_once: true

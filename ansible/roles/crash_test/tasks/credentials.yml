@@ -1,0 +1,21 @@
+---
+- name: Check that the hosts belong to this cluster
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: preflight_owner
+  become: true
+
+# The test's clients would be rejected if their certificate has been revoked since.
+- name: Refuse to use superseded certificates
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: preflight_rollback
+  vars:
+    cluster_installs_release: false
+
+- name: Check the operator's certificate
+  paxos_secrets:
+    directory: "{{ cluster_secrets_dir }}"
+    users: "{{ ['operator'] if cluster_security == 'tls' else [] }}"
+  register: crash_test_secrets
+  run_once: true

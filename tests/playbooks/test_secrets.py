@@ -1,0 +1,121 @@
+"""The playbooks decrypt and check the certificate directory, and never leave a decrypted key behind."""
+
+import json
+import shutil
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from paxos_twisted.security.ca import issue_certificates
+from paxos_twisted.security.identity import IdentityError, load_credentials
+from tests.playbooks.test_playbooks import find_program, run
+
+pytestmark = pytest.mark.ansible
+
+
+@dataclass
+class Controller:
+    """A controller with the certificates of a cluster of two nodes."""
+
+    directory: Path
+
+    @property
+    def certs(self) -> Path:
+        return self.directory / "certs"
+
+    @property
+    def vault_option(self) -> str:
+        return f"--vault-id=team@{self.directory}/password"
+
+    def read_files(self) -> dict[str, bytes]:
+        return {path.name: path.read_bytes() for path in self.certs.iterdir()}
+
+    def run_vault(self, command: str, pattern: str) -> None:
+        run(find_program("ansible-vault"), command, self.vault_option, *map(str, self.certs.glob(pattern)), code=0)
+
+    def play(self, *options: str, code: int = 0, **arguments: Any) -> str:
+        """Run the action, keep its private copy as `installed`, and return the output."""
+        nodes = [{"id": node, "names": []} for node in (1, 2)]
+        arguments = {"directory": str(self.certs), "cluster": "lab", "nodes": nodes, "users": ["operator"]} | arguments
+        tasks = [
+            {"import_role": {"name": "cluster", "tasks_from": "cleanup"}, "when": False},  # This loads its plugins.
+            {"paxos_secrets": arguments, "register": "secrets"},
+            {"command": f"cp -r {{{{ secrets.path }}}} {self.directory}/installed"},
+        ]
+        playbook = self.directory / "play.yml"
+        playbook.write_text(json.dumps([{"hosts": "localhost", "tasks": tasks}]))
+        return " ".join(run(find_program("ansible-playbook"), "-vvv", str(playbook), *options, code=code).split())
+
+
+@pytest.fixture
+def controller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Controller:
+    monkeypatch.setenv("ANSIBLE_LOCAL_TEMP", str(tmp_path / "temporary"))
+    (tmp_path / "password").write_text("a vault password\n")
+    issue_certificates(tmp_path / "certs", "lab", {1: [], 2: []})
+    return Controller(tmp_path)
+
+
+@pytest.mark.parametrize("pattern", ["*.key", "*"])
+def test_renewal_keeps_the_secrets_encrypted(controller: Controller, pattern: str) -> None:
+    old_key = (controller.certs / "node-1.key").read_bytes()
+    controller.run_vault("encrypt", pattern)
+    password_file = controller.certs / "new-password"
+    users = ["operator", "prometheus"]
+    output = controller.play(controller.vault_option, renew=True, users=users, password_file=str(password_file))
+
+    assert "PRIVATE KEY" not in output
+    assert list((controller.directory / "temporary").iterdir()) == []
+    for path in [*controller.certs.glob("*.key"), password_file]:
+        assert path.read_text().startswith("$ANSIBLE_VAULT;1.2;AES256;team\n")
+    assert (controller.certs / "node-1.crt").read_text().startswith("$ANSIBLE_VAULT") == (pattern == "*")
+    with pytest.raises(IdentityError, match="is encrypted with Ansible Vault"):
+        load_credentials(controller.certs / "operator.crt")
+
+    controller.run_vault("decrypt", "*.key")
+    installed = controller.directory / "installed"
+    load_credentials(installed / "node-1.crt")
+    assert (installed / "node-1.key").read_bytes() == (controller.certs / "node-1.key").read_bytes() != old_key
+
+
+@pytest.mark.parametrize(("options", "renew"), [((), False), (("--check",), True)], ids=["valid", "check mode"])
+def test_files_are_not_rewritten(controller: Controller, options: tuple[str, ...], renew: bool) -> None:
+    """Encrypting a file again would give another ciphertext, and thus a change to commit."""
+    controller.run_vault("encrypt", "*")
+    for path in controller.certs.iterdir():
+        path.chmod(0o644)  # Git does not keep modes.
+    before = controller.read_files()
+    controller.play(controller.vault_option, *options, renew=renew)
+    assert controller.read_files() == before
+
+
+def swap_identities(controller: Controller) -> None:
+    for suffix in "crt", "key":
+        shutil.copy(controller.certs / f"node-2.{suffix}", controller.certs / f"node-1.{suffix}")
+
+
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        (lambda controller: controller.run_vault("encrypt", "node-2.key"), "pass the right password"),
+        (lambda controller: (controller.certs / "node-2.key").write_text(""), "node-2.key is corrupt"),
+        (lambda controller: (controller.certs / "operator.crt").write_text("<<<<<<<"), "is not a PEM certificate"),
+        (
+            lambda controller: shutil.copy(controller.certs / "node-1.key", controller.certs / "operator.key"),
+            "operator.key does not match",
+        ),
+        (lambda controller: (controller.certs / "ca.revoked").write_text("<<<<<<<"), "ca.revoked is malformed"),
+        (lambda controller: (controller.certs / "ca.revoked").write_text("node-2\n"), "revokes node 2"),
+        (swap_identities, "node-1.crt identifies node 2"),
+    ],
+    ids=["no password", "empty key", "merge conflict", "wrong key", "bad revocations", "revoked", "another node"],
+)
+def test_unusable_file_is_refused(controller: Controller, damage: Callable[[Controller], object], message: str) -> None:
+    damage(controller)
+    before = controller.read_files()
+    output = controller.play(users=["operator", "prometheus"], code=2)
+    assert message in output
+    assert f"secrets are unusable: {controller.certs}/" in output
+    assert controller.read_files() == before
