@@ -15,6 +15,7 @@ from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import AuthenticationError
 from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.sanitize import escape_control_chars, escape_strings
+from paxos_twisted.common.socket_errors import describe_socket_error
 from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Role, StateStatus
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import DiskState
@@ -447,7 +448,7 @@ class AdminClient:
         except AuthenticationError as error:
             raise NodeTlsError(f"{address}: {error}") from error
         except (OSError, http_client.HTTPException) as error:
-            reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+            reason = describe_socket_error(error) if isinstance(error, OSError) else str(error) or type(error).__name__
             raise NodeUnreachableError(f"{address}: {reason}", may_be_applied=is_sent) from error
         finally:
             connection.close()

@@ -46,6 +46,7 @@ from paxos_twisted.cli.tables import format_elapsed
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.resolver import connect
+from paxos_twisted.common.socket_errors import describe_socket_error
 from paxos_twisted.common.types import NodeId, Role
 from paxos_twisted.config.config import Config, ConfigError
 from paxos_twisted.consensus.engine import DiskState
@@ -528,7 +529,7 @@ def _check_addresses(running: list[MemberStatus], old_members: list[MemberStatus
         try:
             connect(parse_address(member.address), TIMEOUT_S).close()
         except OSError as error:
-            errors[member] = error.strerror or str(error)
+            errors[member] = describe_socket_error(error)
     for member, reason in errors.items():
         if member not in old_members and len(errors) < len(running):
             fail(

@@ -15,6 +15,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.server.assemble import NodeComponents, NodeNetwork
 from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.listener import Listener, make_plaintext_rejection
+from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.gate import GateFactory
 from paxos_twisted.transport.tls import TlsServerFactory
 
@@ -93,7 +94,7 @@ class ListenerService(Service):
         try:
             self.port = self.listen(self.address)
         except CannotListenError as error:
-            self._lifecycle.fail(f"cannot listen on {self.address}: {error.socketError}")
+            self._lifecycle.fail(f"cannot listen on {self.address}: {describe_network_error(error)}")
 
     def stopService(self) -> None:
         """Stop listening. Established connections stay open."""

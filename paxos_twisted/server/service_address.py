@@ -27,6 +27,7 @@ from twisted.python.failure import Failure
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.transport.errors import describe_network_error
 
 POLL_INTERVAL_S: Final = 0.02
 """Time between leadership checks, equal to one engine tick."""
@@ -123,7 +124,7 @@ class ServiceAddress(Service):
                 log.info(
                     "cannot bind service address {service}; retrying: {error}",
                     service=str(address),
-                    error=error.socketError,
+                    error=describe_network_error(error),
                 )
             self.bind_failures += 1
             return

@@ -18,6 +18,7 @@ from paxos_twisted.server.monitor import MonitorService
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.http import AccessPolicy, HttpEndpoint, SiteInfo, make_site
 from paxos_twisted.server.web.status import NodeStatusProvider
+from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.transport import SocketFactory
 
 
@@ -71,7 +72,7 @@ class WebService(Service):
         try:
             self.port = self._sockets.listen(self._address, self._site)
         except CannotListenError as error:
-            self._on_failure(f"cannot listen for HTTP on {self._address}: {error.socketError}")
+            self._on_failure(f"cannot listen for HTTP on {self._address}: {describe_network_error(error)}")
 
     def stopService(self) -> Any:
         """Stop listening, and drop the unanswered requests."""

@@ -6,20 +6,11 @@ Addresses are tried in the resolver's order. The next attempt starts when the pr
 # mypy: disallow-untyped-calls=False
 # Failure and Twisted's exceptions are unannotated.
 
-import os
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Protocol
 
-from twisted.internet.error import (
-    ConnectError,
-    ConnectionLost,
-    ConnectionRefusedError,
-    NoRouteError,
-    NotConnectingError,
-    TCPTimedOutError,
-    TimeoutError,
-)
+from twisted.internet.error import ConnectionRefusedError, NoRouteError, NotConnectingError, TimeoutError
 from twisted.internet.interfaces import IConnector, IDelayedCall
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
@@ -134,17 +125,3 @@ def _rank_failure(failure: Failure) -> int:
     A missing route is normal on hosts without IPv6. A refusal implies a crash only if all routable addresses refuse.
     """
     return 2 if failure.check(NoRouteError) else 1 if failure.check(ConnectionRefusedError) else 0
-
-
-def describe_connect_failure(failure: Failure) -> str:
-    """Return a short, human-readable description of a connection failure."""
-    error = failure.value
-    if isinstance(error, ConnectionRefusedError):
-        return "connection refused"
-    if isinstance(error, ConnectionLost):
-        return "connection lost"
-    if isinstance(error, TimeoutError | TCPTimedOutError):
-        return "timed out"
-    if isinstance(error, ConnectError) and isinstance(error.osError, int):
-        return os.strerror(error.osError).lower()
-    return str(error) if isinstance(error, NameResolutionError) else failure.getErrorMessage().rstrip(".")

@@ -2,6 +2,7 @@
 # mypy: disallow-untyped-calls=False
 
 import errno
+import os
 import socket
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -10,7 +11,7 @@ from typing import Any, Final, cast
 
 from twisted.internet import tcp
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
-from twisted.internet.error import CannotListenError
+from twisted.internet.error import CannotListenError, getConnectError
 from twisted.internet.interfaces import IConnector, IListeningPort, IStreamClientEndpoint
 from twisted.internet.protocol import ClientFactory
 from twisted.python.failure import Failure
@@ -55,6 +56,27 @@ class _Port(tcp.Port):
         self.numberAccepts = min(max(due_count, ACCEPTS_PER_TURN_MIN), ACCEPTS_PER_TURN_MAX)
         super().doRead()
         self._accepted_at = self.reactor.seconds()
+
+
+class _Client(tcp.Client):
+    """An outgoing connection that reports the kernel's reason if it fails to open.
+
+    When a firewall answers with an ICMP message, Linux may flag the socket as failed without making it readable.
+    Twisted then closes the socket without asking for the error, and reports "Connection was closed cleanly".
+    """
+
+    def connectionLost(self, reason: Failure) -> None:
+        is_connecting = not self.connected and not self.disconnected
+        if is_connecting and (code := self._take_socket_error()):
+            self.failIfNotConnected(getConnectError((code, os.strerror(code))))
+        else:
+            super().connectionLost(reason)
+
+    def _take_socket_error(self) -> int:
+        try:
+            return int(self.getHandle().getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+        except (OSError, AttributeError):  # Twisted has already closed the socket, or could not create it.
+            return 0
 
 
 class SocketFactory:
@@ -110,6 +132,8 @@ class SocketFactory:
 
     def _connect(self, small_segments: bool, host: str, port: int, factory: Any, timeout_s: float) -> IConnector:
         connector: Any = self._reactor.connectTCP(host, port, WriteThroughFactory(factory), timeout_s)
+        if type(connector.transport) is tcp.Client:  # Twisted has no public way to choose the class of the transport.
+            connector.transport.__class__ = _Client
         if small_segments:  # Twisted has created the socket, unless that failed, but connects it in a later turn.
             with suppress(OSError, AttributeError):
                 connector.transport.getHandle().setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SMALL_SEGMENT_BYTES)

@@ -26,7 +26,8 @@ from paxos_twisted.common.resolver import (
     resolve_async,
 )
 from paxos_twisted.transport import dial as dial_module
-from paxos_twisted.transport.dial import ATTEMPT_DELAY_S, HostnameConnector, describe_connect_failure
+from paxos_twisted.transport.dial import ATTEMPT_DELAY_S, HostnameConnector
+from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.transport import ACCEPTS_PER_TURN_MIN, SocketFactory, TcpEndpoint
 from paxos_twisted_lab.local.ports import allocate_ports
 
@@ -74,7 +75,7 @@ class DialHarness:
         return "protocol"
 
     def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
-        self.results.append(describe_connect_failure(reason))
+        self.results.append(describe_network_error(reason))
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 import _thread
 import errno
-import os
 import socket
 import ssl
 import sys
@@ -12,6 +11,7 @@ from typing import Any, Final, Protocol
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.resolver import ATTEMPT_DELAY_S, LookupResult, look_up, resolve_async
+from paxos_twisted.common.socket_errors import describe_connect_errno
 from paxos_twisted.security.identity import Certificate, Identity, describe_tls_error
 from paxos_twisted_client.core.interfaces import Timer, TransportObserver
 
@@ -130,7 +130,7 @@ class Dialer:
         if self._hosts:
             self._try_next()
         elif not self._attempts:
-            self._on_done(os.strerror(self._error).lower())
+            self._on_done(describe_connect_errno(self._error))
 
 
 class SocketTransport:

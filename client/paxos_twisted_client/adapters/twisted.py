@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.security.identity import Identity, TlsError
-from paxos_twisted.transport.dial import describe_connect_failure
+from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO, Transport, TransportObserver
@@ -102,7 +102,7 @@ class EndpointTransport(Protocol):
         if isinstance(reason.value, ConnectionDone):
             self._observer.on_disconnected()
         else:
-            error = describe_connect_failure(reason) or "connection lost"
+            error = describe_network_error(reason)
             self._observer.on_disconnected(error, is_tls_error=isinstance(reason.value, TlsError))
 
     def pauseProducing(self) -> None:

@@ -187,6 +187,7 @@ def _start_exporter(
         return None
     from twisted.internet.error import CannotListenError  # noqa: PLC0415 - keeps startup fast
 
+    from paxos_twisted.transport.errors import describe_network_error  # noqa: PLC0415 - keeps startup fast
     from paxos_twisted_client.cli.metrics import BenchMetrics  # noqa: PLC0415 - keeps startup fast
     from paxos_twisted_client.cli.metrics_exporter import MetricsExporter  # noqa: PLC0415 - keeps startup fast
 
@@ -196,10 +197,11 @@ def _start_exporter(
         bench.observers.append(metrics.on_done)
         return exporter
     except CannotListenError as error:
+        reason = describe_network_error(error)
         if port is None:
-            click.echo(f"warning: not exporting metrics on port {default_port}: {error.socketError}", err=True)
+            click.echo(f"warning: not exporting metrics on port {default_port}: {reason}", err=True)
             return _start_exporter(reactor, bench, None, None, file)
-        text = f"--metrics-port {port}: {error.socketError}"
+        text = f"--metrics-port {port}: {reason}"
     except OSError as error:
         text = f"--metrics-file {file}: {error.strerror}"
     click.echo(text, err=True)

@@ -15,9 +15,11 @@ from paxos_twisted_lab.commands.command_line import directory_option
 if TYPE_CHECKING:
     from twisted.internet import error as twisted_errors
 
+    from paxos_twisted.transport import errors as network_errors
     from paxos_twisted_lab.webui import bank, cluster, gallery, lessons, play, server, simulation
 else:
     twisted_errors = LazyModule("twisted.internet.error")
+    network_errors = LazyModule("paxos_twisted.transport.errors")
     bank = LazyModule("paxos_twisted_lab.webui.bank")
     cluster = LazyModule("paxos_twisted_lab.webui.cluster")
     gallery = LazyModule("paxos_twisted_lab.webui.gallery")
@@ -66,6 +68,7 @@ def ui(lesson_dirs: tuple[Path, ...], port: int, directory: Path) -> None:
     try:
         listener = reactor.listenTCP(port, site, interface="127.0.0.1")
     except twisted_errors.CannotListenError as error:
-        raise ClusterError(f"port {port} is in use; choose another one with --port") from error
+        reason = network_errors.describe_network_error(error)
+        raise ClusterError(f"cannot listen on port {port}: {reason}; choose another one with --port") from error
     click.echo(f"http://127.0.0.1:{listener.getHost().port}/#{key}   (press Ctrl-C to stop)")
     reactor.run()

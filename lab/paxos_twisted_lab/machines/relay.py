@@ -13,11 +13,13 @@ from typing import Any, Final
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet import task
 from twisted.internet.defer import Deferred
+from twisted.internet.error import CannotListenError
 from twisted.internet.threads import blockingCallFromThread
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
 from paxos_twisted.common.address import parse_address
+from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted_lab.machines.channel import accept_controllers, read_requests, send_reply
 
 HTTP_TIMEOUT_S: Final = 120
@@ -52,7 +54,10 @@ def main(reactor: Any, listen: str, channel: str) -> "Deferred[None]":
     address = parse_address(listen)
     relay = MetricsRelay()  # type: ignore[no-untyped-call]
     site = Site(relay, requestFactory=_BodilessRequest, timeout=HTTP_TIMEOUT_S)  # type: ignore[no-untyped-call]
-    reactor.listenTCP(address.port, site, interface=address.host)
+    try:
+        reactor.listenTCP(address.port, site, interface=address.host)
+    except CannotListenError as error:
+        sys.exit(f"cannot listen on {address}: {describe_network_error(error)}")
     idle: Deferred[None] = Deferred()
 
     def receive_pushes() -> None:

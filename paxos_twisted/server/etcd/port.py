@@ -31,6 +31,7 @@ from paxos_twisted.server.etcd.http2 import Http2Session
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.etcd.server_call import CallContext
 from paxos_twisted.server.lifecycle import Lifecycle
+from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.gate import GateFactory
 from paxos_twisted.transport.tls import AlpnServerFactory
 
@@ -175,7 +176,7 @@ class EtcdService(Service):
         try:
             self._listening_port = self._network.sockets.listen(self._address, GateFactory(factory, self._gate))
         except CannotListenError as error:
-            self._lifecycle.fail(f"cannot listen for etcd clients on {self._address}: {error.socketError}")
+            self._lifecycle.fail(f"cannot listen for etcd clients on {self._address}: {describe_network_error(error)}")
 
     def stopService(self) -> "Deferred[None] | None":
         """Stop listening and send clients elsewhere. The node closes the connections after it has drained.

@@ -52,7 +52,8 @@ from paxos_twisted.protocol.handshake import HandshakeRejected
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection, get_tcp_info, set_dead_peer_timeout
 from paxos_twisted.server.handshake import HandshakeError, LocalNode, decode_peer_reply
-from paxos_twisted.transport.dial import Connector, describe_connect_failure
+from paxos_twisted.transport.dial import Connector
+from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.tls import TlsClientFactory
 from paxos_twisted.transport.transport import SocketFactory
 
@@ -252,7 +253,7 @@ class PeerLink(ClientFactory[Protocol]):
         if self.phase is LinkPhase.STOPPED:
             return
         is_refused = isinstance(reason.value, ConnectionRefusedError)
-        self._record_connect_error(describe_connect_failure(reason), is_refused=is_refused)
+        self._record_connect_error(describe_network_error(reason), is_refused=is_refused)
         self._may_drop_large_packets &= not is_refused
         if is_refused and self._reported_state is LinkState.LOST:
             self._report_state(LinkState.REFUSED)
