@@ -134,9 +134,13 @@ def check_limits(
     leader_changes = sum(impact.leader_changed for impact in scenario.faults)
     heal_gaps_ms = [impact.heal_gap_ms for impact in scenario.faults if impact.heal_gap_ms]
     healing_ms = (healing_ms or worst_ms) if heal_gaps_ms else None
+    # A client suffers from a wait whether or not it contains the election. If only the outage had a limit, a new leader
+    # could pass by answering one request and then stalling.
+    longer_wait_ms = max((wait.duration_ms for wait in scenario.longer_waits), default=0.0)
     observed = (
         ("median outage", scenario.median_ms, median_ms, " ms", ""),
         ("longest outage", scenario.worst_ms, worst_ms, " ms", derivation and f" ({derivation})"),
+        ("longer wait", longer_wait_ms, worst_ms if longer_wait_ms else None, " ms", ""),
         ("outage at healing", max(heal_gaps_ms, default=0), healing_ms, " ms", ""),
         ("leader changes", leader_changes, changes, "", ""),
     )

@@ -44,7 +44,7 @@ from paxos_twisted_lab.checkers import (
 )
 from paxos_twisted_lab.faults import LEADER_TRANSFER, Fault
 from paxos_twisted_lab.host_load import HostSample, find_longest_lag_s, measure_load, parse_reactor_lag
-from paxos_twisted_lab.report.analysis import Observations, analyze
+from paxos_twisted_lab.report.analysis import Observations, analyze, measure_outage
 from paxos_twisted_lab.report.model import FaultImpact, Report, ScenarioResult
 from paxos_twisted_lab.windowed_checker import WindowedChecker
 
@@ -271,7 +271,7 @@ class Experiment:
         elif observe_s:  # The fault affects a majority, so `heal` measures the outage.
             await self.sleep(observe_s)
         nodes = ", ".join(map(str, targets))
-        detail = f"outage: {impact.gap_ms:.0f} ms" if impact.gap_ms else ""
+        detail = f"outage: {impact.outage_text}" if impact.gap_ms else ""
         self.reporter.on_step(f"Injected {name}: node {nodes}", detail)
         return impact
 
@@ -440,8 +440,8 @@ class Experiment:
     ) -> None:
         """Check outage durations and leader changes against limits. Do nothing for a leaderless engine.
 
-        `derivation` explains the value of `worst_ms` in the report. That limit also applies at healing, unless
-        `healing_ms` is given.
+        `derivation` explains the value of `worst_ms` in the report. That limit also applies to waits that took
+        longer than a failover, and at healing unless `healing_ms` is given.
         """
         if not self.is_leaderless:
             self.scenario.limit_ms = worst_ms
@@ -499,11 +499,11 @@ class Experiment:
             }
             self.observations.timelines = load.timelines
         scenario.seconds = round(self.elapsed_s, 3)
-        analyze(self.observations, scenario)
         if self._counted_leader_changes is not None:
             scenario.leader_changes = self._counted_leader_changes
         elif not self.is_leaderless:
             scenario.leader_changes = sum(impact.leader_changed for impact in scenario.faults)
+        analyze(self.observations, scenario)
         return self.report
 
     # Helpers
@@ -536,7 +536,9 @@ class Experiment:
     async def _measure_outage(self, impact: FaultImpact, served_ns: int) -> None:
         """Measure a fault's outage, which has ended, and save a recording if it is the longest so far."""
         impact.served_ns = served_ns
-        impact.gap_ms = self.load.longest_wait_ms(impact.injected.start_ns, served_ns)
+        self.observations.timelines = self.load.timelines
+        self.observations.add_events(await self.backend.fetch_events())
+        measure_outage(impact, self.observations)
         if impact.gap_ms >= self.scenario.worst_ms:
             self.scenario.recording = await self.backend.export_recording() or self.scenario.recording
 

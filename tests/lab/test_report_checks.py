@@ -25,6 +25,7 @@ from paxos_twisted_lab.commands.runner import run_experiment
 from paxos_twisted_lab.experiment import Reporter
 from paxos_twisted_lab.experiments import auction, chat, epaxos_examples, soak
 from paxos_twisted_lab.local.overlapping_faults import OverlapScheduler
+from paxos_twisted_lab.report.model import LongerWait
 from tests.admin.statuses import UNREACHABLE, make_status, make_statuses
 from tests.check_sites import format_site, get_callee, walk_source
 
@@ -100,6 +101,14 @@ async def exceed_limits(experiment: Any, patch: pytest.MonkeyPatch) -> None:
     experiment.expect(median_ms=1, worst_ms=0, changes=0)
 
 
+async def stall_after_failover(experiment: Any, patch: pytest.MonkeyPatch) -> None:
+    load = await experiment.start(clients=1)
+    await experiment.wait_until(lambda: load.completed > 0)
+    impact = await experiment.inject("kill-leader")
+    impact.longer_wait = LongerWait("1", 500.0, 20_000.0)
+    experiment.expect(worst_ms=10_000)
+
+
 async def fail_admin_command(experiment: Any, patch: pytest.MonkeyPatch) -> None:
     scheduler = OverlapScheduler(1.0)
     backend = AsyncMock(overlap_scheduler=scheduler, config=Mock(members=(1, 2, 3)), now_ns=lambda: 0)
@@ -165,6 +174,7 @@ CASES: list[tuple[list[str], str, Script]] = [
     (["the simulator's invariants hold"], "violation", stop_node),
     (["the restored cluster matches the backup"], "violation", restore_other_state),
     (["median outage", "longest outage", "outage at healing", "leader changes"], "over limit", exceed_limits),
+    (["longer wait"], "over limit", stall_after_failover),
     (["admin commands succeed despite concurrent faults"], "violation", fail_admin_command),
     (
         ["no command was chosen twice"],

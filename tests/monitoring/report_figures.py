@@ -68,6 +68,7 @@ def assert_dashboard_matches_report(api: Api, report_dir: Path) -> None:
         (summary,) = [line for line in markdown.splitlines() if line.startswith(f"| [{name}]")]
         safety, timing, outage, limit, _, changes = (cell.strip() for cell in summary.split("|")[2:-1])
         assert (row["safety"], row.get("timing", "")) == (safety[2:], timing[2:])
+        outage = outage.partition(" (longer wait")[0]
         assert [f"{row[column]:.0f} ms" if column in row else "" for column in ("outage", "limit")] == [outage, limit]
         assert (f"{row['leader changes']:.0f}" if "leader changes" in row else "") == changes
         assert row.get("host CPU") == max((host["cpu_share"] for host in scenario["hosts"]), default=None)

@@ -177,7 +177,7 @@ def render_fault(experiment: Experiment, impact: FaultImpact) -> Group:
     observations, start_ns = experiment.observations, impact.injected.start_ns
     reply_times_ns = sorted(time_ns for timeline in observations.timelines for time_ns, _ in timeline.replies)
     later_events = [event for event in observations.events if event.time_ns > start_ns]
-    wins = [event for event in later_events if event.event == "leader" and event.peer == event.node]
+    wins = [event for event in later_events if event.is_election_win]
     first_reply_ms = find_first_reply_ms(reply_times_ns, start_ns, wins[0].time_ns if wins else start_ns)
     first_commits = [event for event in later_events if event.event == "first_commit"] or wins
     cutoff_ms = (
@@ -198,7 +198,7 @@ def render_fault(experiment: Experiment, impact: FaultImpact) -> Group:
         table.add_row(f"+{first_reply_ms:.1f} ms", Text("the next request completes", "bold green"))
     if not reply_times_ns:
         return Group(table)
-    summary = ("Outage: ", (f"{impact.gap_ms:.0f} ms", "bold"), ".")
+    summary = ("Outage: ", (impact.outage_text, "bold"), ".")
     lines = render_timeline(
         make_timeline(reply_times_ns, start_ns, first_reply_ms), impact.injected.fault.kind, first_reply_ms
     )
@@ -251,6 +251,9 @@ def render_outage_table(scenario: ScenarioResult) -> Table:
         table.add_row("phases", Text.assemble(_format_phases(scenario), ("  medians in ms", "dim")))
         share = statistics.median(breakdown.timer_share for breakdown in scenario.breakdowns)
         table.add_row("timeouts", Text.assemble((f"{share:.0%}", "bold"), (" of an outage; see --report", "dim")))
+    if waits := scenario.longer_waits:
+        count = f"  the longest of {len(waits):,}" if len(waits) > 1 else ""
+        table.add_row("longer wait", Text.assemble(f"{waits[0]}, without an election", (count, "dim")))
     worst_ms = max(impact.heal_gap_ms for impact in scenario.faults)
     table.add_row("during healing", f"max gap {worst_ms:.0f} ms")
     return table

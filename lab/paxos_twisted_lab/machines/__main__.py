@@ -160,8 +160,10 @@ def print_summary(scenario: ScenarioResult) -> None:
     if scenario.timing is not None:
         parts.append(f"timing {scenario.timing_text}")
     if scenario.gap_ms is not None:
-        share = f", {scenario.timeout_share:.0%} in timeouts" if scenario.timeout_share else ""
+        share = f", {scenario.timeout_share:.0%} in timeouts" if scenario.timeout_share is not None else ""
         parts.append(f"outage {scenario.gap_ms:.0f} ms{share}")
+    if scenario.longer_wait_ms is not None:
+        parts.append(f"longer wait {scenario.longer_wait_ms:.0f} ms")
     lines = [f"{VERDICT_SYMBOLS[scenario.verdict]} {scenario.name:<29}{'; '.join(parts)}"]
     failed = [check for check in scenario.checks if check.verdict is not Verdict.OK]
     lines += [f"    {VERDICT_SYMBOLS[check.verdict]} {check.name}: {check.text}" for check in failed]

@@ -1,18 +1,25 @@
-"""Derivation of failover breakdowns and plot data from an experiment's observations."""
+"""Derivation of failover breakdowns and plot data from an experiment's observations.
+
+On a busy host, an ordinary request can take longer than a failover. The longest wait during a fault is then the wrong
+one to explain, because nothing in it belongs to the election. The analysis therefore starts from the elections, and
+looks for the waits that contain them. A wait that took longer is reported beside the outage, as a `LongerWait`.
+"""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from paxos_twisted.checker.failover import model
-from paxos_twisted.checker.failover.breakdown import FailoverBreakdown, NoFailoverError, split_outage
+from paxos_twisted.checker.failover.breakdown import FailoverBreakdown, split_outage
 from paxos_twisted.checker.failover.loaders import ClientTimeline, merge_events
-from paxos_twisted.checker.failover.model import Event, OutageContext
+from paxos_twisted.checker.failover.model import ClientOutage, Event, OutageContext
 from paxos_twisted_lab.faults import InjectedFault
 from paxos_twisted_lab.report.model import (
     DOWN,
     PAUSED,
     Annotation,
     FaultImpact,
+    LongerWait,
     PlotData,
     ReplySample,
     ScenarioResult,
@@ -23,7 +30,7 @@ NS_PER_S = 1_000_000_000
 NS_PER_MS = 1_000_000
 
 OUTAGE_NS_MIN = 10 * NS_PER_MS
-"""Minimum outage to break down. Shorter gaps are normal request latency."""
+"""Minimum outage to break down in a cluster without elections. Shorter gaps are normal request latency."""
 
 
 @dataclass
@@ -50,26 +57,54 @@ class Observations:
         self.events, self.impacts = (), []
 
 
+class _FailoverWait(NamedTuple):
+    """A client's wait, and the time of the election to which it is attributed, or None if there is no leader."""
+
+    outage: ClientOutage
+    election_ns: int | None
+
+
+def measure_outage(impact: FaultImpact, observations: Observations) -> None:
+    """Set the outage and the longer wait of a fault from which the clients have recovered."""
+    longest = next(iter(_find_longest_waits(impact, observations)), None)
+    if longest is None:
+        return
+    failover_waits = _find_failover_waits(impact, observations)
+    outage = failover_waits[0].outage if failover_waits else longest
+    impact.gap_ms = outage.duration_ns / NS_PER_MS
+    impact.longer_wait = None
+    if longest.duration_ns > outage.duration_ns:
+        start_ms = (longest.start_ns - impact.injected.start_ns) / NS_PER_MS
+        impact.longer_wait = LongerWait(longest.client, start_ms, longest.duration_ns / NS_PER_MS)
+
+
 def analyze(observations: Observations, scenario: ScenarioResult) -> None:
-    """Populate the scenario's breakdowns and plot data."""
+    """Populate the scenario's outages, breakdowns and plot data. Its `leader_changes` must be set already."""
     injected_faults, plot_data = [impact.injected for impact in observations.impacts], PlotData()
     scenario.plot_data, scenario.breakdowns, scenario.client_breakdowns = plot_data, [], []
-    reasons, fault_times_ns = [], []
+    fault_times_ns = []
     for impact in observations.impacts:
-        reasons.append(_add_breakdown(scenario, impact, observations))
+        measure_outage(impact, observations)
+        breakdown = _add_fault_breakdown(scenario, impact, observations)
         # The injection is confirmed only after it has taken effect, so prefer the breakdown's estimate.
-        if not reasons[-1] and (fault_ms := scenario.breakdowns[-1].fault_ms) is not None:
-            fault_times_ns.append(round(plot_data.outage_starts_s[-1] * NS_PER_S + fault_ms * NS_PER_MS))
+        if breakdown is not None and breakdown.fault_ms is not None:
+            fault_times_ns.append(round(plot_data.outage_starts_s[-1] * NS_PER_S + breakdown.fault_ms * NS_PER_MS))
         else:
             fault_times_ns.append(impact.injected.done_ns)
-    scenario.no_breakdown_reason = reasons[-1] if reasons and not scenario.breakdowns else ""
+    if not scenario.breakdowns:
+        _add_unrelated_breakdown(scenario, observations)
+    scenario.no_breakdown_reason = "" if scenario.breakdowns else _explain_missing_breakdown(scenario, observations)
     scenario.gap_ms = scenario.worst_ms if any(impact.served_ns is not None for impact in scenario.faults) else None
+    longer_wait_ms = max((wait.duration_ms for wait in scenario.longer_waits), default=0.0)
+    scenario.longer_wait_ms = longer_wait_ms if longer_wait_ms > scenario.worst_ms else None
     longest = scenario.longest_breakdown
     scenario.timeout_share = None if longest is None else round(longest.timer_share, 4)
     origin_ns = injected_faults[0].start_ns if injected_faults else _find_first_request_ns(observations.timelines)
     if scenario.breakdowns and scenario.breakdowns[0].fault_ms is not None and plot_data.outage_starts_s:
         origin_ns = round(plot_data.outage_starts_s[0] * NS_PER_S + scenario.breakdowns[0].fault_ms * NS_PER_MS)
     plot_data.outage_starts_s = [begin_s - origin_ns / NS_PER_S for begin_s in plot_data.outage_starts_s]
+    for reply in plot_data.longer_waits.values():
+        reply.time_s -= origin_ns / NS_PER_S
     plot_data.replies = collect_replies(observations.timelines, origin_ns)
     stop_s = max((reply.time_s for reply in plot_data.replies), default=0.0)
     plot_data.annotations = []
@@ -90,31 +125,120 @@ def analyze(observations: Observations, scenario: ScenarioResult) -> None:
         _overlay_fault(plot_data, injected, fault_ns, observations.events, origin_ns)
 
 
-def _add_breakdown(scenario: ScenarioResult, impact: FaultImpact, observations: Observations) -> str:
-    """Split a fault's outage, and the longest wait of each other client. Return why that is impossible, or ""."""
-    injected = impact.injected
+def _find_longest_waits(impact: FaultImpact, observations: Observations) -> list[ClientOutage]:
+    """Return each client's longest wait between a fault and the recovery from it, longest first."""
     if impact.served_ns is None:
-        return "the clients did not recover"
+        return []
+    start_ns = impact.injected.start_ns
+    found = (timeline.find_longest_outage(start_ns, impact.served_ns) for timeline in observations.timelines)
+    return sorted((wait for wait in found if wait is not None), key=lambda wait: -wait.duration_ns)
+
+
+def _find_failover_waits(impact: FaultImpact, observations: Observations) -> list[_FailoverWait]:
+    """Return each client's wait for the failover that a fault caused, longest first."""
+    if impact.served_ns is None:
+        return []
+    if observations.is_leaderless:
+        waits = _find_longest_waits(impact, observations)
+        return [_FailoverWait(wait, None) for wait in waits if wait.duration_ns >= OUTAGE_NS_MIN]
+    start_ns = impact.injected.start_ns
+    margin_ns = observations.uncertainty_ns
+    elections = [
+        event
+        for event in observations.events
+        if event.is_election_win and start_ns - margin_ns <= event.time_ns <= impact.served_ns + margin_ns
+        # With uncertain clocks, the margin can reach back to the election of the leader that the fault has hit.
+        if event.time_ns > start_ns or (event.node, event.rnd) != impact.previous_leader
+    ]
+    return _find_election_waits(elections, observations, start_ns, impact.served_ns)
+
+
+def _find_election_waits(
+    elections: Sequence[Event], observations: Observations, from_ns: int, until_ns: float
+) -> list[_FailoverWait]:
+    """Return each client's longest wait for any of `elections` that ended in `(from_ns, until_ns]`, longest first."""
+
+    def is_in_period(outage: ClientOutage) -> bool:
+        # Of several replies that arrive at the same instant, only the first ends a wait.
+        return from_ns < outage.end_ns <= until_ns and outage.duration_ns > 0
+
+    timelines = observations.timelines
+    waits: list[_FailoverWait] = []
+    for election in elections:
+        found = [timeline.find_outage_at(election.time_ns, observations.uncertainty_ns) for timeline in timelines]
+        if not any(outage and is_in_period(outage) for outage in found):
+            # A quick election can fall between two requests of every client. They then pay for it with their next
+            # request, which has to find the new leader.
+            found = [timeline.find_next_outage(election.time_ns) for timeline in timelines]
+        waits += [_FailoverWait(outage, election.time_ns) for outage in found if outage and is_in_period(outage)]
+    by_client: dict[str, _FailoverWait] = {}
+    for wait in sorted(waits, key=lambda wait: -wait.outage.duration_ns):
+        by_client.setdefault(wait.outage.client, wait)
+    return list(by_client.values())
+
+
+def _add_fault_breakdown(
+    scenario: ScenarioResult, impact: FaultImpact, observations: Observations
+) -> FailoverBreakdown | None:
+    """Add and return the breakdown of a fault's outage, or return None if there was no failover."""
+    injected = impact.injected
     fault = model.Fault(injected.start_ns, injected.done_ns, frozenset(map(int, injected.fault.nodes)))
-    found = (timeline.find_longest_outage(fault.start_ns, impact.served_ns) for timeline in observations.timelines)
-    waits = [wait for wait in found if wait is not None and wait.duration_ns >= OUTAGE_NS_MIN]
-    if not waits:
-        return "no client saw a significant outage"
-    waits.sort(key=lambda wait: -wait.duration_ns)
-    breakdowns: list[FailoverBreakdown] = []
-    for wait in waits:
-        addresses = dict(observations.addresses)
-        try:
-            breakdowns.append(
-                split_outage(OutageContext(wait, observations.events, fault, observations.uncertainty_ns, addresses))
-            )
-        except NoFailoverError as reason:
-            if not breakdowns:
-                return str(reason)
+    breakdown = _add_breakdown(scenario, _find_failover_waits(impact, observations), fault, observations)
+    if breakdown is not None and (wait := impact.longer_wait):
+        end_s = injected.start_ns / NS_PER_S + (wait.start_ms + wait.duration_ms) / 1000
+        scenario.plot_data.longer_waits[len(scenario.breakdowns) - 1] = ReplySample(
+            end_s, wait.duration_ms, wait.client
+        )
+    return breakdown
+
+
+def _add_unrelated_breakdown(scenario: ScenarioResult, observations: Observations) -> None:
+    """Break down a leader change outside the faults' outages, as when a node returns or a busy host causes one."""
+    if not scenario.leader_changes:
+        return
+    start_ns = _find_first_request_ns(observations.timelines)
+    elections = [event for event in observations.events if event.is_election_win and event.time_ns > start_ns]
+    waits = _find_election_waits(elections, observations, start_ns, float("inf"))
+    if breakdown := _add_breakdown(scenario, waits, None, observations):
+        notes = [*breakdown.notes, "this election is not part of the outage of an injected fault"]
+        scenario.breakdowns[-1] = replace(breakdown, notes=notes)
+
+
+def _add_breakdown(
+    scenario: ScenarioResult, waits: Sequence[_FailoverWait], fault: model.Fault | None, observations: Observations
+) -> FailoverBreakdown | None:
+    """Split the waits of one failover, and add them to the scenario. Return the breakdown of the first, if any."""
+    if not waits or not observations.events:
+        return None
+    addresses = dict(observations.addresses)
+    breakdowns = [
+        split_outage(OutageContext(outage, observations.events, fault, observations.uncertainty_ns, addresses, time_ns))
+        for outage, time_ns in waits
+    ]
     scenario.breakdowns.append(breakdowns[0])
     scenario.client_breakdowns.append(breakdowns)
-    scenario.plot_data.outage_starts_s.append(waits[0].start_ns / NS_PER_S)
-    return ""
+    scenario.plot_data.outage_starts_s.append(waits[0].outage.start_ns / NS_PER_S)
+    return breakdowns[0]
+
+
+def _explain_missing_breakdown(scenario: ScenarioResult, observations: Observations) -> str:
+    """Say why a scenario has no breakdown, or return "" if it has neither a fault nor a leader change."""
+    impacts = observations.impacts
+    has_leader_changed = scenario.leader_changes or any(impact.leader_changed for impact in impacts)
+    if not impacts and not has_leader_changed:
+        return ""
+    if impacts and impacts[-1].served_ns is None:
+        return "the clients did not recover"
+    if not observations.events:
+        return "no events were collected from the nodes"
+    if observations.is_leaderless:
+        return "no client saw a significant outage"
+    start_ns = _find_first_request_ns(observations.timelines)
+    if any(event.is_election_win and event.time_ns > start_ns for event in observations.events):
+        return "no client waited for the election"
+    if has_leader_changed:
+        return "the leader changed, but the collected events do not include its election"
+    return "the leader did not change"
 
 
 def collect_replies(timelines: Sequence[ClientTimeline], origin_ns: int) -> list[ReplySample]:

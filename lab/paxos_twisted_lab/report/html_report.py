@@ -10,6 +10,7 @@ from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_lab.report.model import (
+    LONGER_WAIT_NOTE,
     MAX_GAP_NOTE,
     OK,
     OVER_LIMIT,
@@ -50,6 +51,7 @@ def render_html(report: Report) -> str:
         classes=VERDICT_CLASSES,
         symbols=VERDICT_SYMBOLS,
         messages=VERDICT_MESSAGES,
+        longer_wait_note=LONGER_WAIT_NOTE,
         max_gap_note=MAX_GAP_NOTE,
         phases=PHASES,
         phase_labels=PHASE_LABELS,

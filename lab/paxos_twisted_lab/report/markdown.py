@@ -3,7 +3,7 @@
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES, FailoverBreakdown
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted_lab.report.model import MAX_GAP_NOTE, VERDICT_MESSAGES, Report, ScenarioResult
+from paxos_twisted_lab.report.model import LONGER_WAIT_NOTE, MAX_GAP_NOTE, VERDICT_MESSAGES, Report, ScenarioResult
 
 
 def render_markdown(report: Report) -> str:
@@ -19,7 +19,8 @@ def render_markdown(report: Report) -> str:
             f"[{scenario.name}](#{scenario.name})",
             f"{VERDICT_SYMBOLS[scenario.safety]} {scenario.safety}",
             "" if scenario.timing is None else f"{VERDICT_SYMBOLS[scenario.timing]} {scenario.timing_text}",
-            *("" if ms is None else f"{ms:.0f} ms" for ms in (scenario.gap_ms, scenario.limit_ms)),
+            _render_outage(scenario),
+            "" if scenario.limit_ms is None else f"{scenario.limit_ms:.0f} ms",
             "" if scenario.timeout_share is None else f"{scenario.timeout_share:.0%}",
             "" if scenario.leader_changes is None else str(scenario.leader_changes),
         ]
@@ -32,6 +33,13 @@ def render_markdown(report: Report) -> str:
     if report.settings:
         lines += ["", "## Settings", "", "```yaml", report.settings.rstrip("\n"), "```"]
     return escape_control_chars("\n".join(lines), keep="\n") + "\n"
+
+
+def _render_outage(scenario: ScenarioResult) -> str:
+    if scenario.gap_ms is None:
+        return ""
+    suffix = "" if scenario.longer_wait_ms is None else f" (longer wait: {scenario.longer_wait_ms:.0f} ms)"
+    return f"{scenario.gap_ms:.0f} ms{suffix}"
 
 
 def _render_scenario(scenario: ScenarioResult) -> list[str]:
@@ -51,6 +59,12 @@ def _render_scenario(scenario: ScenarioResult) -> list[str]:
         lines += ["", f"[Recording]({scenario.recording_name})"]
     if scenario.breakdowns:
         lines += ["", *_render_phase_table(scenario.breakdowns)]
+        if len(scenario.breakdowns) == 1 and (notes := scenario.breakdowns[0].notes):
+            lines += ["", f"Note: {'; '.join(notes)}."]
+    elif scenario.no_breakdown_reason:
+        lines += ["", f"No failover breakdown is available ({scenario.no_breakdown_reason})."]
+    if scenario.longer_waits:
+        lines += ["", LONGER_WAIT_NOTE, "", *(f"- {wait}" for wait in scenario.longer_waits)]
     if scenario.clients:
         lines += ["", "| client | completed | mean | min | max | median | std dev | p99 | max gap |"]
         lines += ["| --- |" + " --- |" * 8]

@@ -33,12 +33,15 @@ OVER_LIMIT_TEXTS = {
     "leader changes": f"leader changes {OVER_LIMIT}",
     "no command was chosen twice": f"slots {OVER_LIMIT}",
     "each request used one slot": f"slots {OVER_LIMIT}",
+    "longer wait": f"longer wait {OVER_LIMIT}",
 }
 """The timing verdict by the first of these checks that fails. Summary tables show only the longest outage's limit."""
 
 SATURATED_SUFFIX = ", host saturated"
 
 MAX_GAP_NOTE = "The max gap is the longest wait for a reply at any time, not only during a fault."
+
+LONGER_WAIT_NOTE = "The outage is the wait that contains the election. Another wait, without an election, took longer:"
 
 PHASE_COLORS = {
     breakdown.BEFORE_FAULT: "#d7dce2",
@@ -57,6 +60,20 @@ DOWN, PAUSED = -2, -3
 """Sentinel values of `Span.leader` for a node that is down or paused."""
 
 
+@dataclass(frozen=True)
+class LongerWait:
+    """A wait during a fault that contains no election, but took longer than the failover."""
+
+    client: str
+    start_ms: float
+    """The start of the wait, relative to the start of the fault's injection."""
+    duration_ms: float
+
+    def __str__(self) -> str:
+        offset = f"{abs(self.start_ms):.0f} ms {'after' if self.start_ms >= 0 else 'before'} the fault"
+        return f"client {self.client} waited {self.duration_ms:.0f} ms, starting {offset}"
+
+
 @dataclass
 class FaultImpact:
     """An injected fault and its effect on clients."""
@@ -71,12 +88,23 @@ class FaultImpact:
     is_served: bool = False
     """Whether clients were confirmed to be served before the fault was healed."""
     gap_ms: float = 0.0
-    """The outage: the longest time that a client waited for a reply, among the waits from the fault to `served_ns`."""
+    """The outage, which is one of the clients' waits for a reply between the fault and `served_ns`.
+
+    It is the longest wait that contains an election or, if there was no election, the longest wait.
+    """
+    longer_wait: LongerWait | None = None
+    """The longest wait in the same period, unless that is the outage."""
     served_ns: int | None = None
     """The time by which every client had been served again, or None if that has not happened."""
     heal_gap_ms: float = 0.0
     """The longest wait for a reply from healing until leadership has settled, or 0 if `is_served` is False."""
     leader_changed: bool = False
+
+    @property
+    def outage_text(self) -> str:
+        """The length of the outage, followed by that of the longer wait if there is one."""
+        suffix = f" (longer wait: {self.longer_wait.duration_ms:.0f} ms)" if self.longer_wait else ""
+        return f"{self.gap_ms:.0f} ms{suffix}"
 
 
 @dataclass
@@ -117,6 +145,8 @@ class PlotData:
     lanes: dict[str, list[Span]] = field(default_factory=dict)
     outage_starts_s: list[float] = field(default_factory=list)
     """Start time of the outage for each of the scenario's breakdowns."""
+    longer_waits: dict[int, ReplySample] = field(default_factory=dict)
+    """The reply that ended each `LongerWait`, by the index of the breakdown that it exceeds."""
 
 
 @dataclass
@@ -133,8 +163,10 @@ class ScenarioResult:
     """Why the scenario was skipped, or "" if it was not."""
     gap_ms: float | None = None
     """The longest outage of any fault, or None if there was no fault."""
+    longer_wait_ms: float | None = None
+    """The longest wait during any fault if it exceeds `gap_ms`, which is possible if it contains no election."""
     limit_ms: float | None = None
-    """The limit on `gap_ms`, or None if there is none."""
+    """The limit on `gap_ms` and `longer_wait_ms`, or None if there is none."""
     timeout_share: float | None = None
     leader_changes: int | None = None
     breakdowns: list[FailoverBreakdown] = field(default_factory=list)
@@ -201,6 +233,12 @@ class ScenarioResult:
     def longest_breakdown(self) -> FailoverBreakdown | None:
         """The breakdown of the outage `gap_ms`, or None if no failover caused it."""
         return next((failover for failover in self.breakdowns if failover.gap_ms == self.gap_ms), None)
+
+    @property
+    def longer_waits(self) -> list[LongerWait]:
+        """The waits that took longer than their fault's outage, longest first."""
+        waits = [impact.longer_wait for impact in self.faults if impact.longer_wait]
+        return sorted(waits, key=lambda wait: -wait.duration_ms)
 
     @property
     def history_name(self) -> str:

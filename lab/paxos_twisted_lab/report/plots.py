@@ -71,6 +71,8 @@ def plot_latency(scenario: ScenarioResult) -> str:
         _set_latency_axis(axes, plot_data.replies)
         axes.set_xlabel("seconds" + (" after the fault" if plot_data.annotations else ""))
         _draw_annotations(axes, plot_data)
+        for reply in plot_data.longer_waits.values():
+            _mark_longer_wait(axes, reply)
         axes.margins(x=0.01)
     return svg[0]
 
@@ -104,6 +106,9 @@ def plot_failover(scenario: ScenarioResult, index: int) -> str:
             va="top",
             fontweight="bold",
         )
+        longer = plot_data.longer_waits.get(index)
+        if longer is not None and start_s <= longer.time_s <= stop_s:
+            _mark_longer_wait(top, ReplySample((longer.time_s - origin_s) * 1000, longer.rtt_ms, longer.client))
         bar = figure.add_subplot(grid[1], sharex=top)
         _draw_segments(bar, breakdown, (begin_s - origin_s) * 1000)
         lower_axes: list[Any] = [bar]
@@ -120,8 +125,9 @@ def plot_failover(scenario: ScenarioResult, index: int) -> str:
     return svg[0]
 
 
-def plot_breakdowns(breakdowns: Sequence[FailoverBreakdown]) -> str:
+def plot_breakdowns(scenario: ScenarioResult) -> str:
     """Plot each failover as a bar that is split into phases."""
+    breakdowns = scenario.breakdowns
     with _create_figure(0.24 * len(breakdowns) + 0.9) as (figure, svg):
         axes = figure.add_subplot()
         for row, breakdown in enumerate(breakdowns):
@@ -129,8 +135,9 @@ def plot_breakdowns(breakdowns: Sequence[FailoverBreakdown]) -> str:
                 _draw_bar(
                     axes, row, segment.start_ms, segment.duration_ms, segment.phase, bool(segment.timer), height=0.74
                 )
+            longer = scenario.plot_data.longer_waits.get(row)
             axes.annotate(
-                f" {breakdown.gap_ms:.0f} ms",
+                f" {breakdown.gap_ms:.0f} ms" + (f" (longer wait: {longer.rtt_ms:.0f} ms)" if longer else ""),
                 (breakdown.gap_ms, row),
                 va="center",
                 ha="left",
@@ -142,7 +149,7 @@ def plot_breakdowns(breakdowns: Sequence[FailoverBreakdown]) -> str:
         axes.set_ylabel("failover")
         axes.set_xlabel("milliseconds since the start of the outage")
         axes.grid(axis="y", visible=False)
-        axes.margins(x=0.06)
+        axes.margins(x=0.25 if scenario.plot_data.longer_waits else 0.06)  # Leave space for the labels.
         axes.set_xlim(left=0)
     return svg[0]
 
@@ -258,6 +265,21 @@ def _draw_annotations(axes: Any, plot_data: PlotData) -> None:
             fontsize=7.5,
             color=MUTED_COLOR if is_healed else FAULT_COLOR,
         )
+
+
+def _mark_longer_wait(axes: Any, reply: ReplySample) -> None:
+    point = reply.time_s, reply.rtt_ms
+    axes.scatter(*point, s=60, facecolors="none", edgecolors=TEXT_COLOR, linewidths=0.9, zorder=4)
+    is_in_left_half = reply.time_s < sum(axes.get_xlim()) / 2
+    axes.annotate(
+        f"longer wait: {reply.rtt_ms:.0f} ms",
+        point,
+        xytext=(7 if is_in_left_half else -7, 0),
+        textcoords="offset points",
+        ha="left" if is_in_left_half else "right",
+        va="center",
+        fontsize=7.5,
+    )
 
 
 def _draw_segments(axes: Any, breakdown: FailoverBreakdown, start_ms: float) -> None:

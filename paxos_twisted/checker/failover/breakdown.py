@@ -147,6 +147,10 @@ def split_outage(context: OutageContext) -> FailoverBreakdown:
     start_ns = outage.start_ns if fault_ns is None else max(fault_ns, outage.start_ns)
     if context.events and not any(event.event == "leader" for event in context.events):
         return _split_leaderless(context, fault_ns)
+    if context.election_ns is not None and context.election_ns <= start_ns:
+        # The client was idle during the election, so its events precede the wait. The phases that were already over
+        # get no segments, but the client may still wait for gap filling, or for the old leader.
+        start_ns = context.election_ns - 1
     old_leader = _find_old_leader(context, start_ns)
     election = _find_election(context, start_ns, old_leader)
     builder = _SegmentBuilder(outage.start_ns, outage.end_ns)
@@ -285,7 +289,7 @@ def _find_election(context: OutageContext, start_ns: int, old_leader: int | None
     end_ns = context.outage.end_ns + context.uncertainty_ns
     from_ns = start_ns - context.uncertainty_ns
     events = [event for event in context.events if from_ns <= event.time_ns <= end_ns]
-    wins = [event for event in events if event.event == "leader" and event.peer == event.node]
+    wins = [event for event in events if event.is_election_win]
     if not wins:
         if not context.events:
             raise NoFailoverError("no events were collected from the nodes")
@@ -429,6 +433,8 @@ def _format_node(addresses: Mapping[str, int], address: str) -> str:
 
 def _build_notes(context: OutageContext, fault_ns: int | None) -> list[str]:
     notes = []
+    if context.election_ns is not None and context.election_ns + context.uncertainty_ns < context.outage.start_ns:
+        notes.append("no client was waiting during the election, so this is the first request after it")
     if context.fault is not None and fault_ns is not None:
         injection_ms = (context.fault.done_ns - context.fault.start_ns) / NS_PER_MS
         if injection_ms > TOLERANCE_MS:

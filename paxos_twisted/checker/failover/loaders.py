@@ -1,7 +1,7 @@
 """Extraction of client outages from histories, and merging of node events."""
 
 import json
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice, takewhile
 from typing import Any
@@ -90,8 +90,21 @@ class ClientTimeline:
         first = bisect_right(self._outages, from_ns, key=lambda outage: outage.end_ns)
         overlapping = takewhile(lambda outage: outage.end_ns <= until_ns, islice(self._outages, first, None))
         outage = max(overlapping, key=lambda outage: outage.duration_ns, default=None)
-        if outage is None:
-            return None
+        return None if outage is None else self._add_steps(outage)
+
+    def find_outage_at(self, time_ns: int, uncertainty_ns: int) -> ClientOutage | None:
+        """Return the longest outage that may have been in progress at `time_ns`, which another host has measured."""
+        first = bisect_left(self._outages, time_ns - uncertainty_ns, key=lambda outage: outage.end_ns)
+        stop = bisect_right(self._outages, time_ns + uncertainty_ns, key=lambda outage: outage.start_ns)
+        outage = max(self._outages[first:stop], key=lambda outage: outage.duration_ns, default=None)
+        return None if outage is None else self._add_steps(outage)
+
+    def find_next_outage(self, time_ns: int) -> ClientOutage | None:
+        """Return the first outage that started after `time_ns`, or None if there is none."""
+        index = bisect_right(self._outages, time_ns, key=lambda outage: outage.start_ns)
+        return self._add_steps(self._outages[index]) if index < len(self._outages) else None
+
+    def _add_steps(self, outage: ClientOutage) -> ClientOutage:
         steps = sorted(self._steps.values(), key=lambda step: step.time_ns)
         outage_steps = tuple(step for step in steps if outage.start_ns <= step.time_ns <= outage.end_ns)
         return ClientOutage(outage.client, outage.start_ns, outage.end_ns, outage.sent_ns, outage_steps)

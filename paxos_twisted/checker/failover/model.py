@@ -46,6 +46,11 @@ class Event:
     rnd: int | None = None
     cause: str = ""
 
+    @property
+    def is_election_win(self) -> bool:
+        """Whether the node reports that it has become the leader."""
+        return self.event == "leader" and self.peer == self.node
+
 
 @dataclass(frozen=True)
 class Fault:
@@ -69,3 +74,5 @@ class OutageContext:
     """Maximum error of node clocks relative to the client's clock, after offset correction."""
     addresses: dict[str, int] = field(default_factory=dict)
     """Node IDs by address, for use in descriptions."""
+    election_ns: int | None = None
+    """Time of the election to which the outage is attributed, if known. An idle client starts to wait only after it."""
