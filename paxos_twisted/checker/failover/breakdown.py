@@ -363,6 +363,16 @@ def _add_detection(
         if event.event == "leader" and event.time_ns == election.detected_ns and event.node == election.detected_by
     ]
     if causes and causes[0] == "handover":
+        # The followers see a handover, too, when the leader can still send but has stopped hearing from them. Only its
+        # own events show that it first had to wait for a timeout.
+        if any(
+            (event.node, event.event, event.cause) == (old_leader, "stepped_down", "quorum")
+            for event in context.events
+            if start_ns - context.uncertainty_ns <= event.time_ns <= election.detected_ns + context.uncertainty_ns
+        ):
+            text = f"{leader_name} hears from no quorum, and steps down"
+            builder.extend_to(election.detected_ns, DETECT, text, DETECTOR_TIMER)
+            return DETECTOR_TIMER
         builder.extend_to(election.detected_ns, DETECT, f"{leader_name} steps down")
     elif election.started_ns is not None:
         builder.extend_to(election.detected_ns, DETECT, f"node {election.detected_by} starts and connects to its peers")

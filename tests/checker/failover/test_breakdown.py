@@ -157,6 +157,12 @@ def test_failed_campaign_counts_toward_election() -> None:
     assert breakdown.phases_ms[ELECT] == 43 - 14
 
 
+def test_leader_that_loses_its_quorum_waits_for_its_failure_detector() -> None:
+    step_down = [event(800, 3, "stepped_down", cause="quorum"), event(801, 2, "leader", NO_LEADER, cause="handover")]
+    breakdown = split_outage(make_context([*INITIAL_EVENTS, *step_down, *election_events(801)], 830, 825))
+    assert breakdown.timers_ms == {DETECTOR_TIMER: 800}
+
+
 def test_leadership_transfer_involves_no_timer() -> None:
     events = [*INITIAL_EVENTS, event(3, 2, "leader", NO_LEADER, cause="handover"), *election_events(3)]
     breakdown = split_outage(make_context(events, 30, 4, *RECONNECT_STEPS))
