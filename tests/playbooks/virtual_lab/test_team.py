@@ -195,7 +195,8 @@ def test_address_that_a_host_does_not_have_is_refused(ann: Operator) -> None:
 
 def test_second_operator_changes_nothing_and_can_use_the_clients(bob: Operator) -> None:
     output = bob.play("deploy.yml")
-    assert sum(row["changed"] for row in parse_recap(output).values()) == 1  # It writes Bob's client configuration.
+    changed_tasks = re.findall(r"TASK \[(.*)\].*\n(?:ok: .*\n)*changed: ", output)
+    assert changed_tasks == ["cluster : Write the controller's client configuration"]
     assert "Tunnel:" not in output
     printed = re.search(r"(?s)Vault:[^\n]*\n(.*?)From here:(.*?paxosctl status)", output)
     assert printed is not None
@@ -205,7 +206,7 @@ def test_second_operator_changes_nothing_and_can_use_the_clients(bob: Operator) 
 
 def test_firewall_that_spares_open_connections_is_found(run: Run, bob: Operator) -> None:
     with firewall(run, "node2", "reject with icmpx admin-prohibited"):
-        bob.assert_is_refused("ansible/upgrade.yml", "cannot connect to port 7101, 7201 (No route to host)")
+        bob.assert_is_refused("ansible/upgrade.yml", "node3 cannot connect to port 7101, 7201")
 
 
 def test_invalid_configuration_is_refused(bob: Operator) -> None:
