@@ -2,75 +2,8 @@
 # Install the release and the configuration on all hosts, and start stopped nodes. Running nodes are not restarted unless
 # deploy_stop_all is set. deploy.yml and upgrade.yml import this playbook.
 
-- name: Check the inventory
-  ansible.builtin.import_playbook: check_inventory.yml
-
-# any_errors_fatal is off so that unreachable hosts are reported together with all other problems.
-- name: Run host preflight checks
-  hosts: paxosnodes:clients:monitoring
-  gather_facts: false
-  become: true
-  tags: [always]
-  tasks:
-    - name: Run host preflight checks
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: preflight_hosts
-
-- name: Run cluster preflight checks
-  hosts: paxosnodes:&paxos_available
-  gather_facts: false
-  become: true
-  any_errors_fatal: true
-  tags: [always]
-  tasks:
-    - name: Run cluster preflight checks
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: preflight_cluster
-
-- name: Check what will be installed
-  hosts: paxos_available
-  gather_facts: false
-  become: true
-  any_errors_fatal: true
-  tags: [always]
-  tasks:
-    - name: Check the release, the configuration, the network and the certificates
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: preflight_install
-
-# This precedes the first change to any host. deploy.yml enables it; upgrade.yml does not touch monitoring.
-- name: Check for existing monitoring services
-  hosts: paxos_available
-  gather_facts: false
-  become: true
-  any_errors_fatal: true
-  tags: [monitoring]
-  tasks:
-    - name: Run the preflight checks for the node exporter
-      ansible.builtin.include_role:
-        name: node_exporter
-        tasks_from: preflight
-      when:
-        - prepare_monitoring | default(false)
-
-    - name: Run the preflight checks for Prometheus and Alertmanager
-      ansible.builtin.include_role:
-        name: prometheus
-        tasks_from: preflight
-      when:
-        - prepare_monitoring | default(false)
-        - inventory_hostname in groups['monitoring']
-
-    - name: Run the preflight checks for Grafana
-      ansible.builtin.include_role:
-        name: grafana
-        tasks_from: preflight
-      when:
-        - prepare_monitoring | default(false)
-        - inventory_hostname in groups['monitoring']
+- name: Run the preflight checks and build the release
+  ansible.builtin.import_playbook: preflight.yml
 
 - name: Prepare hosts that run daemons
   hosts: paxos_available
@@ -92,11 +25,6 @@
   any_errors_fatal: true
   tags: [nodes, clients]
   tasks:
-    - name: Build the release
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: build
-
     - name: Install the release
       ansible.builtin.include_role:
         name: cluster

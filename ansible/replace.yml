@@ -10,10 +10,9 @@
   vars:
     preflight_required_hosts: ["{{ replace_node if replace_node | default('') in groups['paxosnodes'] else 'paxosnodes' }}"]
 
-- name: Run host preflight checks
+- name: Check the option
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
-  become: true
   tasks:
     - name: Validate replace_node
       ansible.builtin.assert:
@@ -22,23 +21,19 @@
         fail_msg: "replace_node must name a host in paxosnodes, such as -e replace_node={{ groups['paxosnodes'] | first }}. No changes were made."
       run_once: true
 
-    - name: Run host preflight checks
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: preflight_hosts
+- name: Run the preflight checks
+  ansible.builtin.import_playbook: preflight.yml
+  vars:
+    prepare_monitoring: true
 
-- name: Run cluster preflight checks
+- name: Check the quorum
   hosts: paxosnodes
   gather_facts: false
   become: true
   any_errors_fatal: true
+  roles:
+    - role: cluster # for its variables
   tasks:
-    - name: Run cluster preflight checks
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: preflight_cluster
-        public: true
-
     - name: Query the node's readiness
       ansible.builtin.uri:
         url: http://{{ cluster_inventory_nodes | selectattr('host', 'equalto', inventory_hostname) | map(attribute='http') | first }}/readyz
@@ -70,18 +65,6 @@
              | map(attribute='stdout') | map('from_json') }}
         replace_count: "{{ (replace_responses[0].members if replace_responses | length > 0 else groups['paxosnodes']) | length }}"
       run_once: true
-
-# scale.yml repeats these checks, but by then the node has been stopped.
-- name: Check what will be installed
-  hosts: paxos_available
-  gather_facts: false
-  become: true
-  any_errors_fatal: true
-  tasks:
-    - name: Check the release, the configuration, the network and the certificates
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: preflight_install
 
 - name: Rename the old data directory
   hosts: "{{ replace_node | default([]) }}"

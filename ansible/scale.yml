@@ -5,24 +5,21 @@
 #
 #   ansible-playbook ansible/scale.yml
 
-- name: Check the inventory and the hosts
-  ansible.builtin.import_playbook: check_hosts.yml
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
   vars:
-    preflight_changed_hosts: clients
     preflight_required_hosts: [paxosnodes]
+
+- name: Run the preflight checks
+  ansible.builtin.import_playbook: preflight.yml
+  vars:
+    prepare_monitoring: true
 
 - name: Start the test load
   hosts: clients
   gather_facts: false
   become: true
-  any_errors_fatal: true
   tasks:
-    # deploy.yml repeats this check on all hosts, but by then the load would be running.
-    - name: Refuse to go backward
-      ansible.builtin.include_role:
-        name: cluster
-        tasks_from: preflight_rollback
-
     - name: Start the test load
       ansible.builtin.include_role:
         name: cluster

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any, TypedDict
 
 if TYPE_CHECKING:
     from library.paxos_facts import Facts
 
-NODE_PORTS = ("port", "http_port", "etcd_port")
+WILDCARDS = ("*", "0.0.0.0", "::")
 
 Hosts = Mapping[str, Mapping[str, Any]]
 """The result of the filter `cluster_hosts`."""
@@ -42,11 +43,11 @@ def plan_connections(
     """
     plan: dict[str, HostPlan] = {host: {"listen": [], "connect": []} for host in machines}
     for host, facts in machines.items():
-        open_ports = {listener["port"] for listener in facts["listeners"]}
+        ips = (*facts["address"]["local_ips"], *WILDCARDS)
+        open_ports = {listener["port"] for listener in facts["listeners"] if listener["host"].strip("[]") in ips}
         for kind, callers in _list_callers(host, hosts[host], groups, with_monitoring).items():
             port = int(hosts[host][kind])
-            # A node opens its ports after it has read its log. If a stand-in took them meanwhile, the node would fail.
-            if port not in open_ports and kind in NODE_PORTS and facts["unit"]["pid"]:
+            if port not in open_ports and _is_about_to_open(facts, port):
                 continue
             others = [caller for caller in machines if caller in callers and caller != host]
             for caller in others:
@@ -54,6 +55,12 @@ def plan_connections(
             if others and port not in open_ports:
                 plan[host]["listen"].append(port)
     return plan
+
+
+def _is_about_to_open(facts: Facts, port: int) -> bool:
+    """Return whether a running node will open a port once it has read its log. A stand-in would make it fail."""
+    endpoint = rf'"\[?{re.escape(facts["address"]["text"])}\]?:{port}"'
+    return bool(facts["unit"]["pid"] and re.search(endpoint, facts["config"]))
 
 
 def _list_callers(

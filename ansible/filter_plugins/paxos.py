@@ -205,11 +205,11 @@ def inventory_problems(hosts: Mapping[str, Mapping[str, Any]], groups: Mapping[s
     return problems
 
 
-def inventory_warnings(hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
-    """Name the variables that may belong to other roles, or be misspelled. `hosts` comes from `with_variables`."""
+def inventory_warnings(hostvars: Any, hosts: Iterable[str]) -> list[str]:
+    """Name the variables of these hosts that may belong to other roles, or be misspelled."""
     warnings = {}
-    for host, host_info in hosts.items():
-        names = [name for name in _list_unknown_variables(host_info["variables"]) if name.startswith(SHARED_PREFIXES)]
+    for host in hosts:
+        names = [name for name in _list_unknown_variables(hostvars[host]) if name.startswith(SHARED_PREFIXES)]
         warnings[host] = [_describe_unknown_variable(name) for name in names]
     return _merge_hosts(warnings)
 
@@ -655,7 +655,7 @@ def _list_unknown_variables(variables: Mapping[str, Any]) -> list[str]:
 
 def _is_typo(name: str, option: str) -> bool:
     """Return whether one wrong, missing or extra character, or two swapped ones, turn `option` into `name`."""
-    if abs(len(name) - len(option)) > 1:
+    if abs(len(name) - len(option)) > 1 or name == f"{option}s":  # A plural, such as backup_dirs, is another word.
         return False
     start = 0
     while start < len(name) and name[start : start + 1] == option[start : start + 1]:

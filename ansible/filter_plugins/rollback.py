@@ -7,7 +7,6 @@ revocations and releases. Each returns the differences in which a host is ahead 
 
 from __future__ import annotations
 
-import contextlib
 import re
 import subprocess
 import time
@@ -35,30 +34,52 @@ class Rollback(TypedDict):
 
 
 def describe_source(directory: str) -> Source:
-    """Return the version of a source tree and, if it is in a Git repository, its commit."""
+    """Return the version of a source tree and, if Git tracks it, its commit."""
     version = tomllib.loads(Path(directory, "pyproject.toml").read_text())["project"]["version"]
-    with contextlib.suppress(OSError, ValueError, subprocess.CalledProcessError):
-        command = ["git", "-C", directory, "log", "-1", "--no-show-signature", "--format=%h %ct"]
-        commit, committed_at = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
-        return {"version": version, "commit": commit, "committed_at": int(committed_at)}
-    return {"version": version, "commit": "", "committed_at": 0}
+    is_tracked = _run_git(directory, "ls-files", "pyproject.toml")
+    head = _run_git(directory, "log", "-1", "--no-show-signature", "--format=%H %ct") if is_tracked else None
+    commit, committed_at = head.split() if head else ("", "0")
+    return {"version": version, "commit": commit, "committed_at": int(committed_at)}
 
 
-def release_rollbacks(machines: Mapping[str, Facts], source: Source) -> list[Rollback]:
-    """Find the hosts whose release has a higher version than `source`, or the same one from a later commit."""
+def release_rollbacks(machines: Mapping[str, Facts], directory: str) -> list[Rollback]:
+    """Find the hosts whose release has a higher version than a source tree, or a commit that the tree lacks."""
+    source = describe_source(directory)
     found: list[Rollback] = []
     for host, facts in machines.items():
         installed = facts["programs"]["source"]
-        if not installed["version"]:
+        if not installed["version"] or installed == source:
             continue
-        if Version(installed["version"]) != Version(source["version"]):
-            is_ahead = Version(installed["version"]) > Version(source["version"])
-        else:
-            is_ahead = 0 < source["committed_at"] < installed["committed_at"]
-        if is_ahead:
-            text = f"the release is {_format_source(installed)}, but cluster_source has {_format_source(source)}"
+        text = f"the release is {_format_source(installed)}, but cluster_source has {_format_source(source)}"
+        if Version(installed["version"]) > Version(source["version"]):
             _add(found, "release", host, text)
+        elif installed["version"] == source["version"] and not _includes_commit(directory, source, installed):
+            _add(found, "release", host, f"{text}, which does not include that commit")
     return found
+
+
+def _includes_commit(directory: str, source: Source, installed: Source) -> bool:
+    """Return whether a source tree has the changes of the installed commit, or cannot be shown to lack them.
+
+    The commits' times cannot decide this. An outdated checkout would pass after any commit of its own.
+    """
+    if not (source["commit"] and installed["commit"]):
+        return True
+    if _run_git(directory, "merge-base", "--is-ancestor", "--end-of-options", installed["commit"], "HEAD") is not None:
+        return True
+    # A rebase or an amendment replaces the commit with a later one, and a shallow clone has forgotten it.
+    was_checked_out = installed["commit"] in (_run_git(directory, "reflog", "show", "--format=%H") or "")
+    is_shallow = _run_git(directory, "rev-parse", "--is-shallow-repository") == "true"
+    return (was_checked_out or is_shallow) and source["committed_at"] > installed["committed_at"]
+
+
+def _run_git(directory: str, *arguments: str) -> str | None:
+    """Return the output of a Git command, or None if it fails."""
+    try:
+        result = subprocess.run(["git", "-C", directory, *arguments], capture_output=True, text=True, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        return None
+    return result.stdout.strip()
 
 
 def certificate_rollbacks(
@@ -111,8 +132,9 @@ def _read_issue_time(pem: str) -> float:
 
 
 def _format_source(source: Source) -> str:
-    commit = f" (commit {source['commit']} of {_format_time(source['committed_at'])})" if source["commit"] else ""
-    return source["version"] + commit
+    if not source["commit"]:
+        return source["version"]
+    return f"{source['version']} (commit {source['commit'][:8]} of {_format_time(source['committed_at'])})"
 
 
 def _format_time(time_s: float) -> str:

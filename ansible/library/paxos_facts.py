@@ -152,7 +152,8 @@ class Address(TypedDict):
 
     text: str
     is_loopback: bool  # What this host resolves it to.
-    bind_error: str  # Why no service can listen on it.
+    local_ips: list[str]  # Those of its IP addresses on which a service can listen.
+    bind_error: str  # Why there are none.
     alternatives: list[str]  # With `bind_error`, the addresses of the host's interfaces.
 
 
@@ -192,6 +193,7 @@ class Facts(TypedDict):
     unit_config: str  # The path of the configuration that the node's unit names.
     config_file_system: str
     trusted_accounts: list[str]
+    node_login: list[str]  # The home directory and the shell of the node's account, if it exists.
     has_supervisor: bool
     has_daemon_log: bool
     config: str  # The text of the node's cluster.yml.
@@ -353,6 +355,15 @@ def plan_user_layout(name: str, user: pwd.struct_passwd, user_root: str, install
         "node_account": user.pw_name,
         "monitoring_account": user.pw_name,
     }
+
+
+def read_login(account: str) -> list[str]:
+    """Return the home directory and the shell of an account, or an empty list if it does not exist."""
+    try:
+        entry = pwd.getpwnam(account)
+    except KeyError:
+        return []
+    return [entry.pw_dir, entry.pw_shell]
 
 
 def is_lingering(user: pwd.struct_passwd) -> bool:
@@ -530,6 +541,7 @@ def inspect_address(text: str) -> Address:
     return {
         "text": text,
         "is_loopback": bool(ipv4_addresses) and ipv4_addresses[0].startswith("127."),
+        "local_ips": [str(result[4][0]) for index, result in enumerate(results) if not errors[index]],
         "bind_error": bind_error,
         "alternatives": re.findall(r"inet6? ([^\s/]+)", interfaces),
     }
@@ -603,6 +615,7 @@ def inspect_host(
         ),
         "config_file_system": find_mount(find_existing_ancestor(layout["node_dir"]), read("/proc/self/mounts"))[1],
         "trusted_accounts": accounts,
+        "node_login": read_login(layout["node_account"]),
         "has_supervisor": os.path.exists(f"{layout['run_dir']}/supervisord.conf"),
         "has_daemon_log": os.path.exists(f"{layout['run_dir']}/paxosnode.log"),
         "config": read(f"{layout['node_dir']}/cluster.yml"),

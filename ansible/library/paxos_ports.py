@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import itertools
 import os
 import socket
 import uuid
@@ -21,6 +23,7 @@ description:
   - This module changes nothing that outlasts the stand-in, and runs in check mode.
 options:
   listen: {description: Ports for which to start a stand-in. The result has its C(name)., type: list, elements: int}
+  ips: {description: The stand-in's IP addresses. The default is every IPv4 address., type: list, elements: str}
   connect:
     description: Mappings with an C(address) and a C(port). The result lists the C(failures), each with a C(reason).
     type: list
@@ -34,17 +37,26 @@ CONNECT_TIMEOUT_S = 5
 """Connection timeout, which allows for two lost SYNs."""
 
 
-def start_stand_in(ports: list[int]) -> str:
+def open_listeners(ips: list[str], ports: list[int]) -> list[socket.socket]:
+    """Listen on the ports that are free. The kernel completes the connections, so nothing needs to accept them."""
+    listeners = []
+    for ip, port in itertools.product(ips, ports):
+        try:
+            listeners.append(socket.create_server((ip, port), family=socket.AF_INET6 if ":" in ip else socket.AF_INET))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:  # The service may have started since the host was inspected.
+                raise
+    return listeners
+
+
+def start_stand_in(ips: list[str], ports: list[int]) -> str:
     """Start a process that listens on the ports, and return the name of the abstract socket that stops it."""
     name = f"paxos-ports-{uuid.uuid4().hex}"
     control = socket.socket(socket.AF_UNIX)
     control.bind(f"\0{name}")
     control.listen()
     control.settimeout(STAND_IN_LIFETIME_S)
-    has_ipv6 = socket.has_dualstack_ipv6()
-    family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
-    # The kernel completes the connections, so nothing needs to accept them.
-    listeners = [socket.create_server(("", port), family=family, dualstack_ipv6=has_ipv6) for port in ports]
+    listeners = open_listeners(ips, ports)
     if os.fork():
         return name
     try:
@@ -80,6 +92,7 @@ def main() -> None:
     """Run the module."""
     options: dict[str, Any] = {
         "listen": {"type": "list", "elements": "int"},
+        "ips": {"type": "list", "elements": "str"},
         "connect": {"type": "list", "elements": "dict"},
         "stop": {},
     }
@@ -87,7 +100,7 @@ def main() -> None:
     result: dict[str, Any] = {"changed": False}
     if ports := module.params["listen"]:
         try:
-            result["name"] = start_stand_in(ports)
+            result["name"] = start_stand_in(module.params["ips"] or ["0.0.0.0"], ports)
         except OSError as error:
             module.fail_json(msg=f"Cannot test the ports {ports}: {error.strerror}. No changes were made.")
     if targets := module.params["connect"]:

@@ -218,18 +218,26 @@ def test_misspelled_variable_is_an_error_unless_it_is_declared_foreign(name: str
     (problem,) = paxos.inventory_problems(HOSTS | {"monitor": make_host("10.0.0.9", **variables)}, GROUPS)
     assert f"unknown variable {name}" in problem
     hosts = HOSTS | {"monitor": make_host("10.0.0.9", cluster_foreign_variables=[name[:4] + "*"], **variables)}
-    assert paxos.inventory_problems(hosts, GROUPS) == paxos.inventory_warnings(hosts) == []
+    assert paxos.inventory_problems(hosts, GROUPS) == []
+    assert paxos.inventory_warnings({"monitor": hosts["monitor"]["variables"]}, ["monitor"]) == []
 
 
 @pytest.mark.parametrize(
     "name",
-    ["backup_hour", "prometheus_version", "prometheus_web_listen_address", "grafana_url", "cluster_domain"],
+    [
+        "backup_hour",
+        "backup_dirs",
+        "prometheus_version",
+        "prometheus_web_listen_address",
+        "grafana_url",
+        "cluster_domain",
+    ],
 )
 def test_variable_of_another_role_causes_only_a_warning(name: str) -> None:
     variables: dict[str, Any] = {name: None, "nginx_port": None}
     hosts = HOSTS | {"monitor": make_host("10.0.0.9", **variables)}
     assert paxos.inventory_problems(hosts, GROUPS) == []
-    (warning,) = paxos.inventory_warnings(hosts)
+    (warning,) = paxos.inventory_warnings({"monitor": hosts["monitor"]["variables"]}, ["monitor"])
     assert warning.startswith(f"monitor: unknown variable {name};")
 
 

@@ -23,9 +23,12 @@ HOSTS = {
 
 
 def make_plan(with_monitoring: bool = True, **changes: Any) -> dict[str, tuple[list[int], list[str]]]:
-    """Return each host's stand-ins and targets. `changes` replaces the facts of hosts, and None leaves a host out."""
-    machines = {name: {"listeners": [], "unit": {"pid": None}} for name in HOSTS} | changes
-    available = {name: facts for name, facts in machines.items() if facts}
+    """Return each host's stand-ins and targets. `changes` updates the facts of hosts, and None leaves a host out."""
+    available = {}
+    for name in HOSTS:
+        facts = {"listeners": [], "unit": {"pid": None}, "config": "", "address": {"text": name, "local_ips": ["::5"]}}
+        if changes.get(name, {}) is not None:
+            available[name] = facts | changes.get(name, {})
     return {
         name: (part["listen"], [f"{target['address']}:{target['port']}" for target in part["connect"]])
         for name, part in network.plan_connections(available, HOSTS, GROUPS, with_monitoring).items()
@@ -46,10 +49,22 @@ def test_hosts_and_monitoring_that_are_left_out_are_not_tested() -> None:
     assert plan == {"node1": ([], []), "monitor": ([], [])}
 
 
-def test_stand_in_never_takes_the_ports_of_a_running_node() -> None:
-    plan = make_plan(node2={"listeners": [{"port": 2}], "unit": {"pid": 7}})
-    assert plan["node2"][0] == [6]
-    assert plan["node1"][1] == ["node2:2"]
+@pytest.mark.parametrize(
+    ("config", "listening", "stand_ins", "targets"),
+    [
+        pytest.param('"node2:1" "node2:2" "node2:3"', ["[::5] 1", "* 2", "[::5] 3"], [6], 2, id="running"),
+        pytest.param('"node2:1" "node2:2" "node2:3"', ["[::5] 2"], [6], 1, id="still reading its log"),
+        pytest.param('"node2:11" "node2:12"', ["[::5] 11", "[::5] 12"], [1, 2, 3, 6], 2, id="moving to other ports"),
+        pytest.param('"old:1" "old:2"', ["[::4] 1", "[::4] 2"], [1, 2, 3, 6], 2, id="moving to another address"),
+    ],
+)
+def test_stand_in_takes_only_ports_that_a_running_node_does_not_use(
+    config: str, listening: list[str], stand_ins: list[int], targets: int
+) -> None:
+    listeners = [{"host": host, "port": int(port)} for host, port in map(str.split, listening)]
+    plan = make_plan(node2={"config": config, "listeners": listeners, "unit": {"pid": 7}})
+    assert plan["node2"][0] == stand_ins
+    assert len(plan["node1"][1]) == targets
 
 
 def test_problem_has_the_firewall_commands() -> None:
@@ -66,7 +81,7 @@ def test_problem_has_the_firewall_commands() -> None:
 def test_stand_in_holds_a_port_until_it_is_stopped() -> None:
     (port,) = allocate_ports(1)
     target = {"address": "127.0.0.1", "port": port}
-    name = run_module("paxos_ports", listen=[port])["name"]
+    name = run_module("paxos_ports", listen=[port], ips=["127.0.0.1"])["name"]
     assert run_module("paxos_ports", connect=[target])["failures"] == []
     run_module("paxos_ports", stop=name)
     socket.create_server(("127.0.0.1", port)).close()

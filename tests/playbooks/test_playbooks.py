@@ -198,7 +198,8 @@ def test_backup_file_is_looked_up_in_the_current_directory() -> None:
 def test_deploy_documents_all_tags() -> None:
     """An undocumented tag would go untested."""
     texts = [
-        path.read_text() for path in (ANSIBLE / "deploy.yml", ANSIBLE / "prepare.yml", *ANSIBLE.glob("roles/**/*.yml"))
+        path.read_text()
+        for path in (ANSIBLE / "deploy.yml", *ANSIBLE.glob("pre*.yml"), *ANSIBLE.glob("roles/**/*.yml"))
     ]
     tags = {tag for text in texts for line in re.findall(r" tags: \[(.*)\]", text) for tag in line.split(", ")}
     assert tags - set(re.findall(r"\w+", " ".join(re.findall(r"--tags .*", texts[0])))) == {"always"}
@@ -241,7 +242,12 @@ def test_tools_are_activated_only_after_compatibility_check(tag: str) -> None:
 @pytest.mark.ansible
 @pytest.mark.parametrize(
     ("name", "check"),
-    [("deploy.yml", "Write the node's systemd unit"), ("replace.yml", "remaining nodes form a quorum")],
+    [
+        ("deploy.yml", "Write the node's systemd unit"),
+        ("replace.yml", "remaining nodes form a quorum"),
+        ("replace.yml", "preflight checks for Grafana"),
+        ("replace.yml", "Build the release"),
+    ],
 )
 def test_no_node_is_stopped_before_the_last_check(name: str, check: str) -> None:
     tasks = run(find_program("ansible-playbook"), name, "--list-tasks", code=0)

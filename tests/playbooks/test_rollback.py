@@ -1,6 +1,5 @@
 """The comparison that keeps an outdated checkout from undoing a deployment."""
 
-import os
 import subprocess
 import time
 from pathlib import Path
@@ -64,36 +63,53 @@ def test_files_of_a_lost_ca_do_not_block_its_replacement(rollback: Any) -> None:
     assert rollback.certificate_rollbacks(make_machines(("ca.revoked", "node-4"), authority="lost"), {}, ["ours"]) == []
 
 
-@pytest.mark.parametrize(
-    ("installed", "source", "is_refused"),
-    [
-        (("0.10.0", 1), ("0.9.0", 2), True),
-        (("0.6.0", 0), ("0.6.0.dev0", 2), True),
-        (("0.5.0", 2), ("0.6.0", 1), False),
-        (("0.6.0", 2), ("0.6.0", 1), True),
-        (("0.6.0", 2), ("0.6.0", 2), False),
-        (("0.6.0", 2), ("0.6.0", 0), False),
-        (("", 0), ("0.6.0", 1), False),
-    ],
-)
-def test_later_release_is_kept(
-    rollback: Any, installed: tuple[str, int], source: tuple[str, int], is_refused: bool
-) -> None:
-    def describe(version: str, committed_at: int) -> dict[str, Any]:
-        return {"version": version, "commit": "abc" if committed_at else "", "committed_at": committed_at}
+def is_release_refused(rollback: Any, installed: dict[str, Any], source: Path) -> bool:
+    return bool(rollback.release_rollbacks({"node1": {"programs": {"source": installed}}}, str(source)))
 
-    machines = {"node1": {"programs": {"source": describe(*installed)}}}
-    assert bool(rollback.release_rollbacks(machines, describe(*source))) == is_refused
+
+@pytest.mark.parametrize(
+    ("version", "is_refused"), [("0.10.0", True), ("0.6.0", True), ("0.6.0.dev0", False), ("0.5.0", False), ("", False)]
+)
+def test_higher_version_is_kept(rollback: Any, tmp_path: Path, version: str, is_refused: bool) -> None:
+    (tmp_path / "pyproject.toml").write_text('[project]\nversion = "0.6.0.dev0"\n')
+    installed = {"version": version, "commit": "a" * 40, "committed_at": 1}
+    assert is_release_refused(rollback, installed, tmp_path) == is_refused
+
+
+GIT_FUNCTIONS = """
+git() { command git -c user.name=Ann -c user.email=ann@example.com "$@"; }
+commit() { year=$1; shift; export GIT_COMMITTER_DATE=$year-01-01T00:00Z; git commit --allow-empty -m "$year" "$@"; }
+"""
 
 
 @pytest.mark.requires("git")
-def test_source_has_a_commit_only_in_a_repository(rollback: Any, tmp_path: Path) -> None:
-    (tmp_path / "pyproject.toml").write_text('[project]\nversion = "1.2"\n')
-    assert rollback.describe_source(str(tmp_path)) == {"version": "1.2", "commit": "", "committed_at": 0}
-    script = "git init -q && git -c user.name=Ann -c user.email=ann@example.com commit -q --allow-empty -m first"
-    environment = os.environ | {"GIT_COMMITTER_DATE": "1700000000 +0000"}
-    subprocess.run(["sh", "-c", script], cwd=tmp_path, env=environment, check=True)
-    assert rollback.describe_source(str(tmp_path))["committed_at"] == 1_700_000_000
+@pytest.mark.parametrize(
+    ("script", "is_refused"),
+    [
+        pytest.param("true", True, id="behind"),
+        pytest.param("commit 2003", True, id="behind, with a later commit of its own"),
+        pytest.param("git fetch; commit 2003", True, id="fetched but not merged"),
+        pytest.param("git pull; git checkout HEAD~", True, id="gone back"),
+        pytest.param("git pull", False, id="the same commit"),
+        pytest.param("git pull; commit 2000", False, id="ahead, with a slow clock"),
+        pytest.param("git pull; commit 2003 --amend", False, id="amended"),
+        pytest.param(
+            "cd ../theirs; commit 2003; cd ..; rm -rf ours; git clone --depth 1 file://$PWD/theirs ours",
+            False,
+            id="a shallow clone that is ahead",
+        ),
+    ],
+)
+def test_commit_that_the_checkout_lacks_is_kept(rollback: Any, tmp_path: Path, script: str, is_refused: bool) -> None:
+    def run_in(name: str, commands: str) -> None:
+        subprocess.run(["sh", "-ec", GIT_FUNCTIONS + commands], cwd=tmp_path / name, check=True, capture_output=True)
+
+    (tmp_path / "theirs").mkdir()
+    (tmp_path / "theirs/pyproject.toml").write_text('[project]\nversion = "1.2"\n')
+    run_in("theirs", "git init; git add .; commit 2001; git clone . ../ours; commit 2002")
+    installed = rollback.describe_source(str(tmp_path / "theirs"))
+    run_in("ours", script)
+    assert is_release_refused(rollback, installed, tmp_path / "ours") == is_refused
 
 
 def test_version_of_a_release_without_a_record_is_found(tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import signal
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,11 +45,14 @@ class Controller:
         tasks = [
             {"import_role": {"name": "cluster", "tasks_from": "cleanup"}, "when": False},  # This loads its plugins.
             {"paxos_secrets": arguments, "register": "secrets"},
-            {"command": f"cp -r {{{{ secrets.path }}}} {self.directory}/installed"},
+            {"command": f"cp -rT {{{{ secrets.path }}}} {self.directory}/installed"},
+            {"shell": f"kill -KILL $(cat {self.directory}/pid)", "when": code == -signal.SIGKILL},
         ]
         playbook = self.directory / "play.yml"
         playbook.write_text(json.dumps([{"hosts": "localhost", "tasks": tasks}]))
-        return " ".join(run(find_program("ansible-playbook"), "-vvv", str(playbook), *options, code=code).split())
+        record_pid = "sh", "-c", f'echo $$ > {self.directory}/pid; exec "$@" >{self.directory}/output 2>&1', "sh"
+        run(*record_pid, find_program("ansible-playbook"), "-vvv", str(playbook), *options, code=code)
+        return " ".join((self.directory / "output").read_text().split())
 
 
 @pytest.fixture
@@ -88,6 +93,26 @@ def test_files_are_not_rewritten(controller: Controller, options: tuple[str, ...
         path.chmod(0o644)  # Git does not keep modes.
     before = controller.read_files()
     controller.play(controller.vault_option, *options, renew=renew)
+    assert controller.read_files() == before
+
+
+def test_killed_playbook_leaves_no_decrypted_key(controller: Controller) -> None:
+    controller.run_vault("encrypt", "*.key")
+    controller.play(controller.vault_option, code=-signal.SIGKILL)
+    keys = {path.name for path in (controller.directory / "installed").glob("*.key")}
+    assert keys == {"node-1.key", "node-2.key", "operator.key"}
+    deadline = time.monotonic() + 60
+    while list((controller.directory / "temporary").glob("*/secrets-*")):
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+@pytest.mark.parametrize("name", ["ca.key", "ca.dates"])
+def test_password_of_the_ca_is_needed_only_to_issue(controller: Controller, name: str) -> None:
+    controller.run_vault("encrypt", name)
+    before = controller.read_files()
+    controller.play()
+    assert "pass the right password" in controller.play(renew=True, code=2)
     assert controller.read_files() == before
 
 

@@ -126,6 +126,8 @@ def write_inventory(directory: Path, ssh_config: Path, forwarded_port: int) -> N
         "cluster_build_dir": str(ANSIBLE / ".build"),
         "grafana_install_method": "none",
         "backup_hour": 3,
+        "grafana_dashboards": [{"dashboard_id": 1860}],
+        "prometheus_alertmanager_config": [{"scheme": "http"}],
         "prometheus_version": "{{ undefined_variable }}",
     }
     (directory / "inventory/group_vars").mkdir(parents=True)
@@ -233,11 +235,12 @@ def test_revocation_is_undone_only_on_request(run: Run, ann: Operator, bob: Oper
 
 
 def test_older_release_is_installed_only_on_request(ann: Operator, bob: Operator) -> None:
-    ann.shell("echo '# A later change.' >> paxos_twisted/__init__.py")
-    ann.git("project", "commit", "--all", "--message", "Change the release")
+    ann.shell("echo '# A later change.' >> ansible/roles/paxosnode/templates/paxosnode.service.j2")
+    ann.git("project", "commit", "--all", "--message", "Change only a role")
     ann.play("ansible/upgrade.yml")
     for command in "deploy.yml", "ansible/upgrade.yml", "ansible/replace.yml -e replace_node=node2":
         bob.assert_is_refused(command, "but cluster_source has", "add -e confirm_older=release")
+    bob.play("deploy.yml --tags verify")
     bob.play(f"ansible/upgrade.yml -e cluster_source={bob.home}/project")
 
 

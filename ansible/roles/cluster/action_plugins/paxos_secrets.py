@@ -5,7 +5,7 @@ merge. If it replaced a working key, the nodes would keep running and could neve
 
 The playbooks therefore install nothing from the directory itself. This action decrypts it into a private copy, issues
 certificates there, and loads every identity with the node's own code. Only then does it save the new files, encrypted
-like the others. The copy is in Ansible's temporary directory, which Ansible deletes when it exits.
+like the others. The copy keeps only the requested identities, and is deleted when the playbook ends in any way.
 
 Options:
 
@@ -24,6 +24,7 @@ The result has these keys:
 
 import os
 import secrets
+import subprocess
 import sys
 import tempfile
 from dataclasses import dataclass
@@ -70,6 +71,8 @@ class SecretStore:
         self.directory = directory
         self.contents: dict[str, bytes] = {}
         self.encryptions: dict[str, Encryption] = {}
+        self.locked: list[str] = []
+        """The files for which there is no password. A team may keep that of the CA key from some operators."""
         self._vault = vault
         for path in sorted({path for pattern in FILE_PATTERNS for path in directory.glob(pattern)}):
             self.contents[path.name] = self._read(path)
@@ -80,11 +83,9 @@ class SecretStore:
             return data
         try:
             plaintext, _, secret = self._vault.decrypt_and_get_vault_id(data)
-        except AnsibleError as error:
-            raise IdentityError(
-                f"{path} is encrypted with Ansible Vault, and cannot be decrypted; "
-                "pass the right password with --ask-vault-pass or --vault-password-file"
-            ) from error
+        except AnsibleError:
+            self.locked.append(path.name)  # That is an error only if something needs the file.
+            return data
         self.encryptions[path.name] = Encryption(secret, vault_id=parse_vaulttext_envelope(data)[3])
         return bytes(plaintext)
 
@@ -92,7 +93,7 @@ class SecretStore:
         """Write a file. It is encrypted if its predecessor was, and so is a secret if any other file is."""
         encryption = self.encryptions.get(path.name)
         if is_secret and not encryption:
-            # The CA key comes last, because a team may keep its password from some of the operators.
+            # The CA key's password is the last choice, because fewer operators may know it.
             names = sorted(self.encryptions, key=lambda name: name == "ca.key")
             encryption = self.encryptions[names[0]] if names else None
         if encryption:
@@ -102,9 +103,16 @@ class SecretStore:
         write_atomically(path.resolve(), data, 0o600 if is_secret else 0o644)
 
     def save_changes(self, copy: Path) -> None:
-        """Write the files that differ in `copy`."""
+        """Write the files that differ in `copy`.
+
+        Raises:
+            IdentityError: One of them could not be decrypted, and thus cannot be encrypted as before.
+        """
+        names = self.list_changes(copy)
+        if locked := sorted(set(names).intersection(self.locked)):
+            raise IdentityError(f"{self.directory / locked[0]} must be rewritten")
         # The certificates come last. After an interruption, the next run then issues a missing one again.
-        for name in sorted(self.list_changes(copy), key=lambda name: name.endswith(".crt")):
+        for name in sorted(names, key=lambda name: name.endswith(".crt")):
             self.write(self.directory / name, (copy / name).read_bytes(), is_secret=name.endswith(".key"))
 
     def list_changes(self, copy: Path) -> list[str]:
@@ -112,8 +120,8 @@ class SecretStore:
         return [path.name for path in copy.iterdir() if path.read_bytes() != self.contents.get(path.name)]
 
 
-def check_identity(directory: Path, kind: str, name: str) -> None:
-    """Load an identity as its program will.
+def check_identity(directory: Path, kind: str, name: str) -> Path:
+    """Load an identity as its program will, and return the path of its certificate.
 
     Raises:
         IdentityError: It is unusable, revoked or someone else's.
@@ -124,6 +132,31 @@ def check_identity(directory: Path, kind: str, name: str) -> None:
         raise IdentityError(f"{file} identifies {credentials.principal}, not {kind} {name}")
     if kind == NODE and name in credentials.revoked:
         raise IdentityError(f"{directory / REVOCATION_FILE} revokes node {name}, which is still in the inventory")
+    return file
+
+
+def describe_problem(error: Exception, store: SecretStore, copy: Path) -> str:
+    """Explain an error in the private copy in terms of the operator's own files."""
+    problem = str(error).replace(str(copy), str(store.directory))
+    if any(f"{store.directory / name} " in problem for name in store.locked):
+        problem = (
+            f"{store.directory}/ has files that Ansible Vault cannot decrypt ({', '.join(store.locked)}); "
+            "pass the right password with --ask-vault-pass or --vault-password-file"
+        )
+    return f"The controller's secrets are unusable: {problem}. No host was changed."
+
+
+def make_private_directory() -> Path:
+    """Create a directory that lasts as long as the playbook.
+
+    Ansible deletes its temporary directory only if it exits by itself, and not if its terminal closes or a CI job is
+    canceled. A separate process therefore waits for it, too.
+    """
+    directory = tempfile.mkdtemp(prefix="secrets-", dir=DEFAULT_LOCAL_TMP)
+    playbook_pid = os.getppid()  # Actions run in workers.
+    script = '(while kill -0 "$1"; do sleep 1; done; rm -rf "$2") </dev/null >/dev/null 2>&1 &'
+    subprocess.run(["sh", "-c", script, "sh", str(playbook_pid), directory], start_new_session=True, check=True)
+    return Path(directory)
 
 
 class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
@@ -136,23 +169,25 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
         super().run(tmp, task_vars)
         _, options = self.validate_argument_spec(OPTIONS)
         directory = Path(options["directory"])
-        copy = Path(tempfile.mkdtemp(prefix="secrets-", dir=DEFAULT_LOCAL_TMP))
+        copy = make_private_directory()
+        # No public attribute holds the vault passwords. pyproject.toml pins the minor version of Ansible.
+        store = SecretStore(directory, self._loader._vault)
+        identities = [(NODE, str(node["id"])) for node in options["nodes"]]
+        identities += [(USER, user) for user in options["users"]]
+        needed_keys = set()
         try:
-            # No public attribute holds the vault passwords. pyproject.toml pins the minor version of Ansible.
-            store = SecretStore(directory, self._loader._vault)
             for name, data in store.contents.items():
                 write_atomically(copy / name, data, 0o600)
             if options["cluster"]:
                 self._issue(copy, options)
-            for node in options["nodes"]:
-                check_identity(copy, NODE, str(node["id"]))
-            for user in options["users"]:
-                check_identity(copy, USER, user)
+            needed_keys = {check_identity(copy, kind, name).with_suffix(".key") for kind, name in identities}
             is_changed = self._save(store, copy, options["password_file"])
         except (IdentityError, OSError) as error:
-            problem = str(error).replace(str(copy), str(directory))
-            raise AnsibleActionFail(f"The controller's secrets are unusable: {problem}. No host was changed.") from None
-        return {"changed": is_changed, "path": str(copy), "encrypted": sorted(store.encryptions)}
+            raise AnsibleActionFail(describe_problem(error, store, copy)) from None
+        finally:
+            for key in set(copy.glob("*.key")) - needed_keys:
+                key.unlink()
+        return {"changed": is_changed, "path": str(copy), "encrypted": sorted([*store.encryptions, *store.locked])}
 
     def _issue(self, copy: Path, options: dict[str, Any]) -> None:
         nodes = {int(node["id"]): node["names"] for node in options["nodes"]}

@@ -29,6 +29,8 @@
           {{ cluster_download }} --dest {{ cluster_backend_dir | quote }}
           --requirement {{ cluster_lock_dir | quote }}/build.txt
         creates: "{{ cluster_backend_dir }}/hatchling-*.whl"
+      # `creates` alone would start a Python interpreter to find that out.
+      when: query('ansible.builtin.fileglob', cluster_backend_dir ~ '/hatchling-*.whl') | length == 0
 
     # One archive uploads much faster than many files.
     - name: Download the dependencies for each target platform
@@ -48,6 +50,7 @@
       vars:
         cluster_architecture: "{{ item.split('-')[1] | quote }}"
       loop: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_platform') | unique }}"
+      when: (cluster_cache_dir ~ '/' ~ item ~ '.tar') is not file
 
     # The build is reproducible, so unchanged sources keep their release ID. The backend runs directly from its wheels.
     - name: Build the project's wheel
@@ -63,29 +66,21 @@
       register: cluster_built
       changed_when: false
 
-    - name: Compute the wheels' checksums
-      ansible.builtin.stat:
-        path: "{{ item }}"
-        follow: true
-        checksum_algorithm: sha256
-      loop: "{{ [cluster_built.stdout] + ([cluster_application_build.wheel] if cluster_application_build else []) + cluster_extra_wheels }}"
-      register: cluster_wheels
-
-    - name: Check that the extra wheels exist
-      ansible.builtin.fail:
-        msg: cluster_extra_wheels lists {{ item.item }}, which is not a .whl file on the controller. No changes were made.
-      loop: "{{ cluster_wheels.results[1:] }}"
-      loop_control:
-        label: "{{ item.item }}"
-      when: item.stat.checksum is not defined or not item.item.endswith('.whl')
+- name: Check that the extra wheels exist
+  ansible.builtin.fail:
+    msg: cluster_extra_wheels lists {{ item }}, which is not a .whl file on the controller. No changes were made.
+  loop: "{{ cluster_extra_wheel_paths }}"
+  when: item is not file or not item.endswith('.whl')
+  run_once: true
 
 - name: Identify the release for the host's platform
   ansible.builtin.set_fact:
     cluster_release:
       release: "{{ ((cluster_inputs + cluster_checksums) | join(' ') | hash('sha256'))[:12] }}"
       dependencies: "{{ cluster_cache_dir }}/{{ cluster_platform }}.tar"
-      wheels: "{{ cluster_wheels.results | map(attribute='stat.path') }}"
+      wheels: "{{ cluster_wheels }}"
       commands: "{{ lookup('ansible.builtin.file', cluster_source_dir ~ '/pyproject.toml') | console_scripts }}"
   vars:
     cluster_inputs: "{{ [cluster_platform, cluster_python.executable | default(''), cluster_lock_digest] }}"
-    cluster_checksums: "{{ cluster_wheels.results | map(attribute='stat.checksum') | sort }}"
+    cluster_wheels: "{{ [cluster_built.stdout] + ([cluster_application_build.wheel] if cluster_application_build else []) + cluster_extra_wheel_paths }}"
+    cluster_checksums: "{{ cluster_wheels | map('file_digest') | sort }}"

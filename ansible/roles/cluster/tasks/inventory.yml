@@ -22,7 +22,7 @@
       - {{ warning }}
       {% endfor %}
   vars:
-    cluster_warnings: "{{ cluster_inventory_hosts | with_variables(hostvars) | inventory_warnings }}"
+    cluster_warnings: "{{ hostvars | inventory_warnings(groups | own_hosts) }}"
   when: cluster_inventory_checked is not defined and cluster_warnings | length > 0
   register: cluster_inventory_checked
   run_once: true

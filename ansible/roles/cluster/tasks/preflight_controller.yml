@@ -18,11 +18,19 @@
       - "{{ [cluster_cwd, paxosnode_restore_from | expanduser] | path_join if paxosnode_restore_from | default('') else '' }}"
       - "{{ grafana_admin_password_file | default('') }}"
       - "{{ grafana_package_file | default('') }}"
-      - "{{ grafana_dashboards | default('') }}"
+      - "{{ grafana_dashboards if grafana_dashboards | default(none) is string else '' }}"
       - "{{ prometheus_source_dir | default('') }}"
-      - "{{ prometheus_alertmanager_config | default('') }}"
+      - "{{ prometheus_alertmanager_config if prometheus_alertmanager_config | default(none) is string else '' }}"
     cluster_problems: >-
       {{ cluster_inputs | flatten | planted_path_problems(playbook_dir)
          or cluster_outputs | planted_path_problems(playbook_dir, claim=not ansible_check_mode) }}
   when: cluster_problems | length > 0
+  run_once: true
+
+- name: Check that cluster_source is a source tree
+  ansible.builtin.fail:
+    msg: >-
+      cluster_source is {{ cluster_source_dir | normpath }}, which has no pyproject.toml. A relative path starts in {{ playbook_dir }}.
+      No changes were made.
+  when: (cluster_source_dir ~ '/pyproject.toml') is not file
   run_once: true

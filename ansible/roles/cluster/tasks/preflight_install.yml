@@ -4,6 +4,7 @@
 
 - name: Refuse to go backward
   ansible.builtin.import_tasks: preflight_rollback.yml
+  when: not cluster_only_verifies
 
 # The hosts check the file again, with their release and with a custom application, which the controller may not have.
 - name: Check the new configuration
@@ -14,7 +15,7 @@
     PYTHONPATH: "{{ cluster_source_dir }}:{{ cluster_source_dir }}/client"
   register: cluster_config_check
   changed_when: false
-  failed_when: cluster_config_check.rc == 2
+  failed_when: cluster_config_check.rc == 2 # any other error means that the controller cannot run cluster_source
   check_mode: false
   run_once: true
   delegate_to: localhost

@@ -10,6 +10,7 @@
 - name: Open the ports of the services that are not running
   paxos_ports:
     listen: "{{ cluster_connections[inventory_hostname].listen }}"
+    ips: "{{ cluster_machine.facts.address.local_ips }}"
   register: cluster_stand_in
   when: cluster_connections[inventory_hostname].listen | length > 0
 

@@ -17,7 +17,7 @@
     cluster_public_texts: "{{ dict(cluster_public_files | map('basename') | zip(query('ansible.builtin.file', *cluster_public_files))) }}"
     cluster_rollbacks: >-
       {{ (cluster_machines | certificate_rollbacks(cluster_public_texts, cluster_authorities) if cluster_security == 'tls' else [])
-         + (cluster_machines | release_rollbacks(cluster_source_dir | describe_source)
+         + (cluster_machines | release_rollbacks(cluster_source_dir)
             if cluster_installs_release | default(true) and not upgrade_names_source | default(false) else []) }}
     cluster_refused: "{{ cluster_rollbacks | rejectattr('kind', 'in', (confirm_older | default('')).split(',')) }}"
   when: cluster_refused | length > 0

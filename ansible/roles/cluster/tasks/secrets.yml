@@ -5,7 +5,7 @@
 - name: Check the certificates, and issue those that are missing or expiring
   paxos_secrets:
     directory: "{{ cluster_secrets_dir }}"
-    cluster: "{{ cluster_name | string }}"
+    cluster: "{{ omit if cluster_only_verifies else cluster_name | string }}"
     nodes: "{{ cluster_inventory_nodes | certificate_subjects(cluster_inventory_hosts, cluster_tls_extra_names | default([])) }}"
     users: "{{ ['operator'] + (['prometheus'] if cluster_needs_prometheus | default(cluster_deploys_monitoring or cluster_has_prometheus) else []) }}"
     renew: "{{ cluster_renew_all | default(false) }}"

@@ -16,6 +16,7 @@ cluster_secrets_dir: "{{ [playbook_dir, cluster_cert_dir | expanduser] | path_jo
 cluster_controller_config: "{{ cluster_secrets_dir }}/client/cluster.yml"
 # The facts of the hosts that the playbook may change, by host.
 cluster_machines: "{{ hostvars | collect_facts(groups['paxos_available'] | default(ansible_play_hosts)) }}"
+cluster_only_verifies: "{{ ansible_run_tags | list == ['verify'] }}"
 cluster_deploys_monitoring: >-
   {{ prepare_monitoring | default(false) and 'monitoring' not in ansible_skip_tags and ansible_run_tags | intersect(['all', 'monitoring']) | length > 0 }}
 # The reachable hosts on which a tunnel can end. The monitoring host comes first, and those that a test disrupts come last.
@@ -36,6 +37,7 @@ cluster_needs_python: "{{ cluster_machine.facts.python[:2] < [3, 11] }}"
 # unattended-upgrades can hold the lock for minutes after a host's first boot.
 cluster_apt_lock_timeout_s: 600
 cluster_source_dir: "{{ [playbook_dir, cluster_source | expanduser] | path_join }}"
+cluster_extra_wheel_paths: "{{ [playbook_dir] | product(cluster_extra_wheels | map('expanduser')) | map('path_join') }}"
 # cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
 cluster_lock_dir: "{{ cluster_source_dir if (cluster_source_dir ~ '/requirements') is directory else cluster_repository }}/requirements"
 # etcd.txt is a superset of runtime.txt.

@@ -5,12 +5,12 @@
 - name: Check the hosts and the credentials
   ansible.builtin.import_tasks: credentials.yml
 
-# Users share the report directory, so credentials go here instead. Ansible deletes its temporary directory even after
+# Users share the report directory, so credentials go here instead. The copy of the secrets is deleted even after
 # Ctrl-C, which skips the tasks under `always`.
 - name: Create a private work directory
   ansible.builtin.tempfile:
     state: directory
-    path: "{{ crash_test_secrets.path | dirname }}"
+    path: "{{ crash_test_secrets.path }}"
     prefix: paxos-failover-
   register: crash_test_temporary
   delegate_to: localhost

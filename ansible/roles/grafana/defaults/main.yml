@@ -18,6 +18,4 @@ grafana_config_dir: >-
      if grafana_install_method == 'standalone' or (grafana_install_method != 'existing' and not cluster_machine.facts.use_packages.grafana)
      else '/etc/grafana' }}
 grafana_prometheus_url: http://127.0.0.1:{{ cluster_host.prometheus_port }}
-# cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
-grafana_dashboards: >-
-  {{ (cluster_source if (cluster_source ~ '/grafana') is directory else (role_path ~ '/../../..') | realpath) ~ '/grafana/dashboards' }}
+grafana_dashboards: "{{ grafana_own_dashboards }}"

@@ -47,5 +47,5 @@ argument_specs:
         type: str
         description: URL at which Grafana reaches Prometheus.
       grafana_dashboards:
-        type: path
+        type: raw # a path; a list is another role's value, and is ignored
         description: Directory of dashboards on the controller. Subdirectories become Grafana folders.

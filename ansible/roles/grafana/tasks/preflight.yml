@@ -44,7 +44,7 @@
   ansible.builtin.fail:
     msg: "{{ grafana_dashboard_problems | join('; ') }}. No changes were made."
   vars:
-    grafana_dashboard_problems: "{{ grafana_dashboards | syntax_problems('**/*.json') }}"
+    grafana_dashboard_problems: "{{ grafana_dashboard_source | syntax_problems('**/*.json') }}"
   when: grafana_dashboard_problems | length > 0
 
 # Grafana ignores an empty setting and falls back to its default password.

@@ -45,7 +45,11 @@ grafana_provisioning_files:
 grafana_admin_password: "{{ lookup('ansible.builtin.file', grafana_admin_password_file) }}"
 grafana_listens_everywhere: "{{ grafana_listen_address in ['', '0.0.0.0', '::'] }}"
 grafana_api_url: http://{{ ('127.0.0.1' if grafana_listens_everywhere else grafana_listen_address) | host_port(grafana_port) }}/api
-grafana_dashboard_files: "{{ grafana_dashboards | list_files('**/*.json') | copy_files(grafana_dashboards, grafana_config_dir ~ '/paxos') }}"
+# cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
+grafana_own_dashboards: "{{ cluster_source_dir if (cluster_source_dir ~ '/grafana') is directory else cluster_repository }}/grafana/dashboards"
+# In the collection grafana.grafana, the same variable is a list.
+grafana_dashboard_source: "{{ grafana_dashboards if grafana_dashboards is string else grafana_own_dashboards }}"
+grafana_dashboard_files: "{{ grafana_dashboard_source | list_files('**/*.json') | copy_files(grafana_dashboard_source, grafana_config_dir ~ '/paxos') }}"
 grafana_dashboard_uids: "{{ grafana_dashboard_files | map(attribute='content') | map('from_json') | map(attribute='uid') }}"
 grafana_state: "{{ grafana_inspection.stdout | from_yaml }}"
 # The other cluster that the packaged service serves, or "".

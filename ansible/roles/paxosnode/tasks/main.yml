@@ -7,7 +7,7 @@
     shell: /usr/sbin/nologin
     home: "{{ cluster_layout.state_dir }}"
     create_home: false
-  when: cluster_machine.facts.is_root
+  when: cluster_machine.facts.is_root and cluster_machine.facts.node_login != [cluster_layout.state_dir, '/usr/sbin/nologin']
 
 - name: Run node preflight checks
   ansible.builtin.include_tasks:

@@ -47,7 +47,7 @@ argument_specs:
         type: int
         description: Port that Alertmanager listens on.
       prometheus_alertmanager_config:
-        type: path
+        type: raw # a path; a list is another role's value, and is ignored
         description: Alertmanager configuration on the controller. The default sends no notifications.
       prometheus_user:
         type: str

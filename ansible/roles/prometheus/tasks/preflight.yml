@@ -30,7 +30,7 @@
   vars:
     prometheus_syntax_problems: >-
       {{ prometheus_source_dir | syntax_problems('**/*.yml')
-         + (lookup('ansible.builtin.file', prometheus_alertmanager_config) | text_syntax_problems(prometheus_alertmanager_config)
+         + (lookup('ansible.builtin.file', prometheus_alertmanager_file) | text_syntax_problems(prometheus_alertmanager_file)
             if prometheus_is_managed else []) }}
   when: prometheus_syntax_problems | length > 0
 

@@ -24,6 +24,9 @@ prometheus_executable: "{{ prometheus_binary or prometheus_program | archive_dir
 prometheus_promtool: >-
   {{ 'promtool' if prometheus_is_managed
      else ['sh', '-c', 'test ! -x "$0" || exec "$0" "$@"', prometheus_executable | dirname ~ '/promtool'] | map('quote') | join(' ') }}
+# In the collection prometheus.prometheus, the same variable is a list.
+prometheus_alertmanager_file: >-
+  {{ prometheus_alertmanager_config if prometheus_alertmanager_config is string else prometheus_source_dir ~ '/alertmanager.yml' }}
 prometheus_rule_files: "{{ (prometheus_source_dir ~ '/rules') | list_files('*.yml') }}"
 prometheus_config: >-
   {{ lookup('ansible.builtin.file', prometheus_source_dir ~ '/prometheus.yml')

@@ -1,0 +1,91 @@
+---
+# Do everything that can refuse a deployment, without changing any host: inspect the hosts, check what will be installed,
+# issue missing certificates and build the release. prepare.yml imports this playbook. So do those that change a host
+# before they get there, because a refusal must come first.
+#
+# The importing playbook may set:
+#
+#   prepare_monitoring         Whether the monitoring will be deployed too.
+#   preflight_may_be_partial   Whether hosts that are down may be left out.
+
+- name: Check the inventory
+  ansible.builtin.import_playbook: check_inventory.yml
+
+# any_errors_fatal is off so that unreachable hosts are reported together with all other problems.
+- name: Run host preflight checks
+  hosts: paxosnodes:clients:monitoring
+  gather_facts: false
+  become: true
+  tags: [always]
+  tasks:
+    - name: Run host preflight checks
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_hosts
+
+- name: Run cluster preflight checks
+  hosts: paxosnodes:&paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [always]
+  tasks:
+    - name: Run cluster preflight checks
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_cluster
+
+- name: Check what will be installed
+  hosts: paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [always]
+  tasks:
+    - name: Check the release, the configuration, the network and the certificates
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_install
+
+# upgrade.yml does not touch monitoring.
+- name: Check for existing monitoring services
+  hosts: paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [monitoring]
+  tasks:
+    - name: Run the preflight checks for the node exporter
+      ansible.builtin.include_role:
+        name: node_exporter
+        tasks_from: preflight
+      when:
+        - prepare_monitoring | default(false)
+
+    - name: Run the preflight checks for Prometheus and Alertmanager
+      ansible.builtin.include_role:
+        name: prometheus
+        tasks_from: preflight
+      when:
+        - prepare_monitoring | default(false)
+        - inventory_hostname in groups['monitoring']
+
+    - name: Run the preflight checks for Grafana
+      ansible.builtin.include_role:
+        name: grafana
+        tasks_from: preflight
+      when:
+        - prepare_monitoring | default(false)
+        - inventory_hostname in groups['monitoring']
+
+- name: Build the release
+  hosts: paxosnodes:clients:&paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [nodes, clients]
+  tasks:
+    - name: Build the release
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: build
