@@ -12,14 +12,45 @@ had `READY_LAG_MS` ago::
 """
 
 from collections.abc import Collection
+from typing import NamedTuple
 
-from paxos_twisted.common.types import Slot
+from paxos_twisted.common.types import Label, Slot
 
 READY_LAG_MS = 1000
 """Maximum lag of a ready node. It is measured in time because the rate of slots varies widely with load."""
 
 ProgressVector = tuple[Slot, ...]
 """A node's last slot in each log. EPaxos has one log per replica, and the other engines have one in total."""
+
+
+class NotReadyCause(Label):
+    """A kind of reason for which a node is not ready. Unlike the reasons' texts, these can be the values of a label."""
+
+    STOPPING = "stopping"
+    RECOVERING = "recovering"
+    """The node is replaying its log or loading a snapshot."""
+    RECONFIGURING = "reconfiguring"
+    CLUSTER_CONFLICT = "cluster_conflict"
+    FENCED = "fenced"
+    REJECTED = "rejected"
+    """The node has no link, and a handshake was rejected."""
+    JOINING = "joining"
+    DISK_FULL = "disk_full"
+    DISK_STALLED = "disk_stalled"
+    NO_QUORUM = "no_quorum"
+    BEHIND = "behind"
+    """The node cannot confirm that it has, and has applied, what its peers have decided."""
+    NO_LEADER = "no_leader"
+    COMMIT_STALLED = "commit_stalled"
+    NO_CLUSTER_TIME = "no_cluster_time"
+
+
+class NotReady(NamedTuple):
+    """Why a node is not ready."""
+
+    cause: NotReadyCause
+    reason: str
+    """The explanation for operators and clients."""
 
 
 class ReadinessTracker:

@@ -16,6 +16,7 @@ from prometheus_client import (
 import paxos_twisted
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.consensus.events import LeaderChangeCause
+from paxos_twisted.consensus.readiness import NotReadyCause
 from paxos_twisted.observability.application_metrics import make_application_group
 from paxos_twisted.observability.buckets import COMMIT_BOUNDS, GAP_BOUNDS
 from paxos_twisted.observability.engine_metrics import EPaxosMetrics, PrimaryBackupMetrics, ThriftyMetrics
@@ -77,6 +78,17 @@ class SecurityMetrics(MetricGroup):
     certificate_expiry: float = gauge(
         "paxos_certificate_expiry_timestamp_seconds",
         "Unix time at which the node's certificate expires, or 0 if TLS is disabled.",
+    )
+
+
+class ReadinessMetrics(MetricGroup):
+    """Whether the node can serve requests, as `/readyz` reports it."""
+
+    not_ready: dict[str, int] = gauge(
+        "paxos_not_ready",
+        "1 for the most fundamental cause for which this node is not ready, and 0 for the others. All are 0 if the "
+        "node is ready.",
+        cause=tuple(NotReadyCause),
     )
 
 
@@ -255,6 +267,11 @@ class DiskMetrics(MetricGroup):
     fsync_duration: Histogram = histogram(
         "paxos_wal_fsync_duration_seconds", "Duration of each group commit to the write-ahead log.", FSYNC_BOUNDS
     )
+    write_wait: float = gauge(
+        "paxos_wal_write_wait_seconds",
+        "Time for which the disk has completed no write although one is pending. Unlike the histogram of group "
+        "commits, it shows a disk that hangs.",
+    )
     wal_size: int = gauge("paxos_wal_size_bytes", "Size of the log and its snapshots on disk.")
     write_queue: int = gauge("paxos_write_queue_bytes", "Size of the records that are waiting to be written to SQLite.")
     wal_errors: int = counter("paxos_wal_errors_total", "Total failed log writes. A failed write stops the node.")
@@ -264,6 +281,11 @@ class DiskMetrics(MetricGroup):
     snapshot_slot: int = gauge("paxos_snapshot_slot", "Slot of the latest durable snapshot, or -1 if there is none.")
     disk_free: int | None = gauge(
         "paxos_disk_free_bytes", "Free space on the file system of the data directory, absent until it is measured."
+    )
+    disk_space_low: int = gauge(
+        "paxos_disk_space_low",
+        "1 if the disk has no free space beyond the node's reserves, otherwise 0. Unless a majority of the nodes has "
+        "space, writes that grow the state are rejected.",
     )
 
 
@@ -286,6 +308,7 @@ _applications = [app.state_machine() for app in APPLICATIONS.values()]
 GROUPS: tuple[type[MetricGroup], ...] = (
     InfoMetrics,
     SecurityMetrics,
+    ReadinessMetrics,
     LeadershipMetrics,
     LogMetrics,
     ClientMetrics,
@@ -305,6 +328,7 @@ GROUPS: tuple[type[MetricGroup], ...] = (
 class Metrics(
     InfoMetrics,
     SecurityMetrics,
+    ReadinessMetrics,
     LeadershipMetrics,
     LogMetrics,
     ClientMetrics,

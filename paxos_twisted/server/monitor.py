@@ -14,6 +14,7 @@ from paxos_twisted.common.portability import find_memory_limit
 from paxos_twisted.common.types import NO_ROUND, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.readiness import NotReadyCause
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.observability.metric_types import NodeLabels
 from paxos_twisted.observability.metrics import Metrics
@@ -23,7 +24,9 @@ from paxos_twisted.security.identity import Identity
 from paxos_twisted.server.assemble import NodeComponents, peer_message_type
 from paxos_twisted.server.flight_recorder import FlightRecorder
 from paxos_twisted.server.health import HealthMonitor
+from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.memory import MemoryCheck
+from paxos_twisted.server.readiness import diagnose
 from paxos_twisted.server.storage_service import StorageService
 from paxos_twisted.server.web.live_ui import LiveUi
 from paxos_twisted.statemachine.state_machine import StateMachine
@@ -41,6 +44,7 @@ class MonitorService(Service):
         node: NodeId,
         clock: IReactorTime,
         application: StateMachine,
+        lifecycle: Lifecycle,
         storage: StorageService,
         identity: Identity | None,
     ) -> None:
@@ -52,6 +56,7 @@ class MonitorService(Service):
         self.memory = MemoryCheck(find_memory_limit())
         self.memory.note_initial_quota(config.shared.state_quota_mib)
         self._health = HealthMonitor(self.metrics, time.monotonic())
+        self._lifecycle = lifecycle
         self._storage = storage
         self._identity = identity
         self._components: NodeComponents | None = None
@@ -86,6 +91,9 @@ class MonitorService(Service):
         self.metrics.log_lines_dropped = count_dropped_lines()
         if self._identity is not None:
             self.metrics.certificate_expiry = self._identity.credentials.expires_s
+        not_ready = diagnose(self._lifecycle, self._components)
+        for cause in NotReadyCause:
+            self.metrics.not_ready[cause] = int(not_ready is not None and not_ready.cause is cause)
         _refresh_disk(self.metrics, self._storage.store)
         if self._components is not None:
             self._health.bind_driver(self._components.driver)
@@ -132,6 +140,8 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
     metrics.state_size = state.measure_size() or 0
     metrics.state_quota = state.settings.state_quota_bytes
     metrics.snapshot_slot = driver.status.snapshot_slot
+    metrics.write_wait = driver.writes.timer.waited_ms / 1000
+    metrics.disk_space_low = int(not driver.has_free_space)
     metrics.client_connections = len(clients.streams)
     for reason, count in links.drop_counts().items():
         metrics.messages_dropped[reason] = count

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from paxos_twisted.consensus.readiness import NotReady, NotReadyCause
 from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.server.assemble import NodeComponents
@@ -13,23 +14,32 @@ STALENESS_MS_MAX: Final = 5000
 
 
 def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) -> str | None:
-    """Return the reason the node cannot serve requests, or None if it is ready.
+    """Return the reason the node cannot serve requests, or None if it is ready."""
+    not_ready = diagnose(lifecycle, components)
+    return None if not_ready is None else not_ready.reason
+
+
+def diagnose(lifecycle: Lifecycle, components: NodeComponents | None) -> NotReady | None:
+    """Return why the node cannot serve requests, or None if it is ready.
 
     Everything that reports readiness uses this function. It adds the state of the process and of its connections to
     `Driver.not_ready_reason`.
     """
     if lifecycle.is_terminating:
-        return lifecycle.failure or "the node is shutting down"
+        return NotReady(NotReadyCause.STOPPING, lifecycle.failure or "the node is shutting down")
     if components is None:
-        return "the node is recovering its log"
+        return NotReady(NotReadyCause.RECOVERING, "the node is recovering its log")
     driver, links = components.driver, components.links
-    if components.clients.availability.is_draining:
-        return components.clients.availability.cluster_conflict or "membership change in progress"
+    availability = components.clients.availability
+    if availability.cluster_conflict:
+        return NotReady(NotReadyCause.CLUSTER_CONFLICT, availability.cluster_conflict)
+    if availability.is_draining:
+        return NotReady(NotReadyCause.RECONFIGURING, "membership change in progress")
     if driver.not_ready_reason or _get_rejection(links):
         return _explain(driver.status, links)
     # A native read has its own staleness bound, but etcd's watches and serializable reads have none.
     if components.clients.application.name == "etcd" and not driver.reads.is_fresh(STALENESS_MS_MAX):
-        return "the node has not caught up with the leader"
+        return NotReady(NotReadyCause.BEHIND, "the node has not caught up with the leader")
     return None
 
 
@@ -38,21 +48,21 @@ def _get_rejection(links: PeerManager) -> str:
     return "" if any(link.is_up for link in links.links.values()) else next(iter(links.rejections()), "")
 
 
-def _explain(status: ReplicaStatus, links: PeerManager) -> str:
+def _explain(status: ReplicaStatus, links: PeerManager) -> NotReady | None:
     """Return the most fundamental reason that the node is not ready."""
     if status.join_state is JoinState.FENCED:
-        return status.not_ready_reason
+        return status.not_ready
     if status.disk_problem:  # It can also keep the node from completing handshakes.
         return status.disk_problem
     if rejection := _get_rejection(links):
-        return rejection
+        return NotReady(NotReadyCause.REJECTED, rejection)
     if not status.is_participating:
-        return f"{status.not_ready_reason}{_format_link_errors(links)}"
+        return NotReady(NotReadyCause.JOINING, f"{status.not_ready_reason}{_format_link_errors(links)}")
     peer_count, connected_count = len(links.links), len(status.established_peers)
     if connected_count + 1 <= (peer_count + 1) // 2:
         reason = f"no quorum: connected to {connected_count} of {peer_count} peers"
-        return f"{reason}{_format_link_errors(links)}"
-    return status.not_ready_reason
+        return NotReady(NotReadyCause.NO_QUORUM, f"{reason}{_format_link_errors(links)}")
+    return status.not_ready
 
 
 def _format_link_errors(links: PeerManager) -> str:

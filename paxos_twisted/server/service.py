@@ -116,7 +116,7 @@ def make_node(
     application = APPLICATIONS[config.shared.application].state_machine()
     application.format = storage.format_at_startup
     get_installed_versions(application)  # Read the source now, before a deployment can replace it.
-    monitor = MonitorService(config, node.id, reactor, application, storage, identity)
+    monitor = MonitorService(config, node.id, reactor, application, lifecycle, storage, identity)
     fd_limit = get_fd_limit(DESIRED_FD_LIMIT)
     connections = ConnectionRegistry(reactor, TurnScheduler(reactor), monitor.metrics.connections_rejected, fd_limit)
     if fd_limit < DESIRED_FD_LIMIT and not USES_SELECT:

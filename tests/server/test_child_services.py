@@ -94,7 +94,7 @@ def test_warning_about_a_full_disk_counts_the_downloaded_snapshot(
 def test_free_space_is_exported_only_once_it_is_measured(config: Config, reactor: Any, pump: Pump) -> None:
     lifecycle = Lifecycle(NODE)
     storage = StorageService(config, NODE, reactor, lifecycle, FailStopDriver(lifecycle.fail))
-    registry = MonitorService(config, NODE, reactor, Bank(), storage, None).registry
+    registry = MonitorService(config, NODE, reactor, Bank(), lifecycle, storage, None).registry
     assert registry.get_sample_value("paxos_disk_free_bytes") is None
     try:
         wait_for(pump, Deferred.fromCoroutine(storage.recover()))
@@ -107,7 +107,7 @@ def test_loaded_replica_uses_the_network_only_once_its_siblings_start(config: Co
     lifecycle, application = Lifecycle(NODE), Bank()
     inputs = FailStopDriver(lifecycle.fail)
     storage = StorageService(config, NODE, reactor, lifecycle, inputs)
-    monitor = MonitorService(config, NODE, reactor, application, storage, None)
+    monitor = MonitorService(config, NODE, reactor, application, lifecycle, storage, None)
     connections = ConnectionRegistry(reactor, TurnScheduler(reactor), monitor.metrics.connections_rejected, 1024)
     network = NodeNetwork(None, SocketFactory(reactor, {}), connections)
     listener, peers = ListenerService(NODE, config.node(NODE).listen, network, lifecycle), PeerService()

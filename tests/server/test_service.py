@@ -79,6 +79,12 @@ def make_test_config(directory: Path, extra_config: str = RELAXED_CONFIG, engine
     return parse("\n".join(lines) + "\n", str(directory / "cluster.yml"))
 
 
+def get_not_ready_causes(node: NodeService) -> list[str]:
+    """Return the causes for which `paxos_not_ready` is 1."""
+    samples = (sample for metric in node.monitor.registry.collect() for sample in metric.samples)
+    return [sample.labels["cause"] for sample in samples if sample.name == "paxos_not_ready" and sample.value]
+
+
 class InProcessCluster:
     """Three nodes that share one reactor."""
 
@@ -351,6 +357,7 @@ def test_bootstrap_reports_missing_nodes(cluster: InProcessCluster) -> None:
     cluster.pump(lambda: cluster.nodes[1].replica.components)
     reason = "bootstrap requires all nodes: waiting for 2, 3"
     assert cluster.nodes[1].status.not_ready_reason() == reason
+    assert get_not_ready_causes(cluster.nodes[1]) == ["joining"]
     client = RawClient(cluster, 1)
     assert isinstance(client.read_reply(), ClientWelcome)
     assert isinstance(client.read_reply(), NoLeader)
@@ -372,12 +379,14 @@ def test_isolated_node_reports_missing_quorum(cluster: InProcessCluster) -> None
     client.deposit(1)
     assert isinstance(client.read_reply(), NoLeader)
     assert cluster.nodes[1].status.not_ready_reason() == "no quorum: connected to 0 of 2 peers"
+    assert get_not_ready_causes(cluster.nodes[1]) == ["no_quorum"]
     client.close()
 
 
 def test_start_returns_before_recovery_completes(cluster: InProcessCluster) -> None:
     cluster.start(1, init=True)
     assert cluster.nodes[1].status.not_ready_reason() == "the node is recovering its log"
+    assert get_not_ready_causes(cluster.nodes[1]) == ["recovering"]
     assert cluster.nodes[1].listener.port is None
     assert cluster.nodes[1].status.get_status()["ready"] is False
 
@@ -472,6 +481,7 @@ def test_node_with_lost_disk_is_fenced(cluster: InProcessCluster) -> None:
     cluster.start(victim, init=True)
     cluster.pump(lambda: "is fenced" in (cluster.nodes[victim].status.not_ready_reason() or ""))
     assert "a different data directory than before" in str(cluster.nodes[victim].status.not_ready_reason())
+    assert get_not_ready_causes(cluster.nodes[victim]) == ["fenced"]
     assert cluster.nodes[victim].replica.inputs.driver.leader == NO_NODE
     assert cluster.nodes[victim].replica.inputs.driver.describe()["role"] == "fenced"
     cluster.stop(victim)
@@ -553,6 +563,7 @@ def test_driver_exception_stops_only_its_node(cluster: InProcessCluster, method:
         reply = client.read_reply()
     assert reply is None, "a failed node must not send replies"
     assert victim.status.not_ready_reason() == cluster.failures[leader]
+    assert get_not_ready_causes(victim) == ["stopping"]
     assert victim.listener.port is None
     client.close()
     assert set(cluster.failures) == {leader}
@@ -593,9 +604,13 @@ def test_hung_fsync_on_all_nodes_fails_readiness(cluster: InProcessCluster, monk
         cluster.pump(
             lambda: all("completed no write" in str(node.status.not_ready_reason()) for node in cluster.nodes.values())
         )
+        for node in cluster.nodes.values():
+            assert get_not_ready_causes(node) == ["disk_stalled"]
+            assert node.monitor.metrics.write_wait >= 0.2
     finally:
         is_released.set()
     cluster.wait_ready()
+    assert not any(map(get_not_ready_causes, cluster.nodes.values()))
     client.close()
 
 
@@ -607,6 +622,8 @@ def test_disk_full_state_reaches_engine_and_clears(cluster: InProcessCluster) ->
     node.storage._on_full(True)
     cluster.pump(lambda: node.replica.inputs.driver.status.disk_state is DiskState.FULL)
     cluster.pump(lambda: cluster.leader not in (0, leader))
+    assert get_not_ready_causes(node) == ["disk_full"]
+    cluster.pump(lambda: node.monitor.registry.get_sample_value("paxos_disk_space_low") == 1)
     node.storage._on_full(False)
     cluster.pump(lambda: node.replica.inputs.driver.status.disk_state is DiskState.GOOD)
 
