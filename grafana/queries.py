@@ -14,6 +14,7 @@ from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.statemachine.state_machine import MetricSpec
 from prometheus import hosts
 from prometheus.recording import (
+    CAUSE,
     DOWN,
     FSYNC_P99,
     HEALTH,
@@ -23,13 +24,13 @@ from prometheus.recording import (
     LEADER,
     LEADER_CHANGES,
     LEADER_SINCE,
-    MEMBERS,
-    NODE_UP,
-    NODES_UP,
+    LINK_DELAY,
     REACTOR_P99,
+    STATUS,
 )
 from prometheus.rules import compact
-from prometheus.thresholds import ETCD_SHORT_CALLS, HOST_JOB, JOB
+from prometheus.status import Status
+from prometheus.thresholds import ETCD_SHORT_CALLS, FSYNC_S, HOST_JOB, JOB
 
 CLUSTER: Final = 'cluster="$cluster"'
 NODES: Final = 'cluster="$cluster", node=~"$node"'
@@ -119,11 +120,14 @@ HEALTH_OVER_TIME: Final = interval_minimum(f"{HEALTH}{{{CLUSTER}}}", "health")
 HEALTH_SINCE_NOW: Final = instant(f"{HEALTH_SINCE}{{{CLUSTER}}} * 1000", "since")
 LEADER_NOW: Final = instant(f"{LEADER}{{{CLUSTER}}} {_IF_ANY_SCRAPED}", "leader")
 LEADER_SINCE_NOW: Final = instant(f"{LEADER_SINCE}{{{CLUSTER}}} * 1000 {_IF_ANY_SCRAPED}", "since")
-NODES_MISSING: Final = instant(f"{MEMBERS}{{{CLUSTER}}} - {NODES_UP}{{{CLUSTER}}}", "missing")
+CAUSE_NOW: Final = instant(f"{CAUSE}{{{CLUSTER}}}", "cause")
+NODES_DOWN: Final = instant(f"sum({STATUS}{{{CLUSTER}}} <= bool {Status.UNREACHABLE})", "down")
+NODES_ISOLATED: Final = instant(f"sum({STATUS}{{{CLUSTER}}} == bool {Status.ISOLATED}) {_IF_ANY_SCRAPED}", "isolated")
+STATUS_OVER_TIME: Final = interval_minimum(f"{STATUS}{{{NODES}}}", NODE_LEGEND, "node")
 ALERTS_FIRING: Final = instant(f'count(ALERTS{{{CLUSTER}, alertstate="firing"}}) or 0 * {_AVAILABLE}', "alerts")
 ALERTS_SINCE: Final = or_message(
     table_query(
-        f"max by (alertname, node, severity) (ALERTS_FOR_STATE{{{CLUSTER}}} and ignoring (alertstate) "
+        f"max by (alertname, node, peer, severity) (ALERTS_FOR_STATE{{{CLUSTER}}} and ignoring (alertstate) "
         f'ALERTS{{{CLUSTER}, alertstate="firing"}}) * 1000',
         empty_when="no alert is firing",
     ),
@@ -300,6 +304,7 @@ CHANGES_BY_CAUSE: Final = event_count("paxos_leader_changes_total", "cause", "{{
 
 LINKS: Final = interval_minimum(f"paxos_peer_up{{{NODES}}}", "{{node}} to {{peer}}", "node, peer")
 PEER_RTT: Final = quantile(0.99, "paxos_peer_rtt_seconds", "node, peer", "{{node}} to {{peer}}")
+LINK_ROUND_TRIP: Final = Query(f"{LINK_DELAY}{{{NODES}}}", "{{node}} to {{peer}}")
 LINK_QUEUES: Final = Query(f"max by (node, peer) (paxos_peer_queued_bytes{{{NODES}}})", "{{node}} to {{peer}}")
 RETRANSMISSIONS: Final = rate(
     "paxos_peer_retransmitted_bytes_total", "node, peer, layer", "{{node}} to {{peer}}, {{layer}}"
@@ -320,6 +325,12 @@ SNAPSHOTS: Final = Query(
     empty_when="no snapshot was taken in five minutes",
 )
 FSYNC: Final = Query(f"{FSYNC_P99}{{{NODES}}} {_IF_SCRAPED}", NODE_LEGEND)
+FSYNC_PENDING: Final = Query(
+    f"max by (node) (paxos_wal_write_wait_seconds{{{NODES}}} > {FSYNC_S:g})",
+    f"{NODE_LEGEND}, still waiting",
+    empty_when="no disk hangs",
+)
+"""A write that hangs never reaches the histogram, whose percentile stays low and then disappears."""
 COMMITS: Final = rate("paxos_wal_fsync_duration_seconds_count", "node", NODE_LEGEND)
 WRITE_QUEUE: Final = gauge("paxos_write_queue_bytes")
 WAL_SIZE: Final = gauge("paxos_wal_size_bytes")
@@ -333,8 +344,8 @@ GC_RATE: Final = Query(
 )
 
 NODE_COLUMNS: Final[Sequence[tuple[str, str, Query]]] = (
-    ("up", "bool", or_message(table_query(f"max by (node) ({NODE_UP}{{{NODES}}})"), "node", NO_DATA)),
-    ("role", "bool", table_query(f"max by (node) (paxos_is_leader{{{NODES}}})")),
+    ("status", "name", or_message(table_query(f"max by (node) ({STATUS}{{{NODES}}})"), "node", NO_DATA)),
+    ("role", "name", table_query(f"max by (node) (paxos_is_leader{{{NODES}}})")),
     ("leader ID", "none", table_query(f"max by (node) (paxos_known_leader_id{{{NODES}}})")),
     ("applied slot", "none", table_query(f"max by (node) (paxos_applied_slot{{{NODES}}})")),
     ("lag (slots)", "none", table_query(f"max by (node) ({LAG}{{{NODES}}})")),
@@ -347,6 +358,9 @@ NODE_COLUMNS: Final[Sequence[tuple[str, str, Query]]] = (
     ),
 )
 """The (title, unit, query) of each column in the node table."""
+
+STATUS_COLUMNS: Final = tuple(column for column in NODE_COLUMNS if column[0] in ("status", "role", "free space"))
+"""The columns of the short node table."""
 
 # Hosts
 

@@ -1,9 +1,11 @@
 """Alerting rules. Problems that affect clients are critical; those that may soon do so are warnings."""
 
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from prometheus.hosts import PRESSURE_RESOURCES, cpu_share, pressure_share
 from prometheus.recording import (
+    BROKEN_LINKS,
     DECIDED,
     FSYNC_P99,
     LAG,
@@ -11,13 +13,16 @@ from prometheus.recording import (
     LEADER,
     LEADER_CHANGES,
     MEMBERS,
-    NODE_UP,
     NODES_UP,
     PROPOSALS,
     REACTOR_P99,
     SEEN_BY_PEERS,
+    SLOW_LINKS,
+    STATUS,
+    WRITE_REFUSAL,
 )
 from prometheus.rules import AlertRule
+from prometheus.status import CAUSE_TEXTS, NODE_TEXTS, NOT_READY, Status
 from prometheus.thresholds import (
     BACKUP_AGE_S,
     CERTIFICATE_WARNING_S,
@@ -33,6 +38,7 @@ from prometheus.thresholds import (
     LAG_SLOTS,
     LATENCY_S,
     LEADER_CHANGES_MARGIN,
+    LINK_DELAY_S,
     LINK_QUEUE_BYTES,
     REACTOR_LAG_S,
     STATE_QUOTA_SHARE,
@@ -57,6 +63,21 @@ _SATURATION: Final = "\n  or\n  ".join(
 )
 _ETCD_CALLS: Final = f'job="{JOB}", {ETCD_SHORT_CALLS}'
 _ETCD_FAILURES: Final = 'grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal"'
+_DOWN: Final = [status for status in Status if status <= Status.UNREACHABLE]
+_REFUSALS: Final = (Status.DISKS_FULL, Status.QUOTA_EXHAUSTED, Status.DISK_FULL, Status.DISK_STALLED)
+
+
+def _has_status(statuses: Iterable[Status]) -> str:
+    return "\nor ".join(f"{STATUS} == {status}" for status in statuses)
+
+
+def _name_value(statuses: Iterable[Status], texts: Mapping[Status, str]) -> str:
+    """Return a template that names the alert's value as the overview does.
+
+    The status is not a label, because each change of a label would restart the alert's `for` duration.
+    """
+    return "".join(f"{{{{ if eq $value {status}.0 }}}}{texts[status]}{{{{ end }}}}" for status in statuses)
+
 
 ALERTS: Final = (
     AlertRule(
@@ -72,22 +93,49 @@ ALERTS: Final = (
         severity="critical",
         expr=f"{NODES_UP} <= {MEMBERS} / 2",
         for_duration="5s",
-        summary=f"{CLUSTER} has lost its quorum: {{{{ $value }}}} node(s) are up",
+        summary=f"{CLUSTER} has lost its quorum",
         description=(
-            "Fewer than a majority of the nodes are connected and reachable from Prometheus. Unless only the "
-            "scrapes are failing, the cluster is unavailable. Acknowledged writes are not lost."
+            "Too many nodes are down, isolated or unable to take part. The cluster is unavailable, unless no node "
+            "is scraped and the fault is Prometheus's own. Acknowledged writes are not lost."
         ),
+    ),
+    AlertRule(
+        name="PaxosWritesRefused",
+        severity="critical",
+        expr=f"{WRITE_REFUSAL} < {Status.OK}",
+        for_duration="10s",
+        summary=f"{CLUSTER} refuses writes: {_name_value(_REFUSALS, CAUSE_TEXTS)}",
+        description="Writes that grow the state are rejected or time out. Acknowledged writes are not lost.",
     ),
     AlertRule(
         name="PaxosNodeDown",
         severity="warning",
-        expr=f"{NODE_UP} == 0",
+        expr=f"{STATUS} <= {Status.UNREACHABLE}",
         for_duration="30s",
-        summary=f"{NODE} is down or partitioned",
+        summary=f"{NODE} is down: {_name_value(_DOWN, NODE_TEXTS)}",
         description=(
-            "The node cannot be scraped, or no peer is connected to it. The cluster stays available while it "
+            "The node cannot be scraped, and no peer reports a link to it. The cluster stays available while it "
             "has a quorum, but tolerates fewer additional failures."
         ),
+    ),
+    AlertRule(
+        name="PaxosNodeIsolated",
+        severity="warning",
+        expr=f"{STATUS} == {Status.ISOLATED}",
+        for_duration="30s",
+        summary=f"{NODE} is running, but cut off from the majority",
+        description=(
+            "The node has lost its links to peers that are running too, which indicates a network partition or a "
+            "firewall. The cluster stays available if a majority of the nodes still reach each other."
+        ),
+    ),
+    AlertRule(
+        name="PaxosNodeNotReady",
+        severity="warning",
+        expr=_has_status(NOT_READY),
+        for_duration="30s",
+        summary=f"{NODE} is not ready: {_name_value(NOT_READY, NODE_TEXTS)}",
+        description="The node is running, but serves no clients. The cluster may tolerate fewer additional failures.",
     ),
     AlertRule(
         name="PaxosLeaderFlapping",
@@ -151,6 +199,25 @@ and on (cluster, node) up{{job="{JOB}"}}""",
         description=(
             "Processes on the host wait for a CPU, for memory or for I/O. Requests and failovers are slower, and the "
             "node may be suspected although it has not failed. This alert requires node-exporter."
+        ),
+    ),
+    AlertRule(
+        name="PaxosPeerLinkDown",
+        severity="warning",
+        expr=BROKEN_LINKS,
+        for_duration="30s",
+        summary=f"{NODE} has no link to node {{{{ $labels.peer }}}}",
+        description="Both nodes run and reach a majority, but not each other. Another failure may cost the quorum.",
+    ),
+    AlertRule(
+        name="PaxosPeerLinkSlow",
+        severity="warning",
+        expr=SLOW_LINKS,
+        for_duration="30s",
+        summary=f"{NODE} has round trips of {SECONDS} to node {{{{ $labels.peer }}}}",
+        description=(
+            f"Round trips take more than {LINK_DELAY_S:g} s, including the send queue, although the link carries "
+            "little traffic. Commits that need this link take at least as long."
         ),
     ),
     AlertRule(
@@ -273,12 +340,14 @@ max by (cluster, node) ({SEEN_BY_PEERS}) unless on (cluster, node) up{{job="{JOB
 or
 max by (cluster, node) (up{{job="{JOB}"}} == 1) unless on (cluster, node) paxos_node_info
 or
+{STATUS} == {Status.NOT_SCRAPED}
+or
 absent(up{{job="{JOB}"}})""",
         for_duration="30s",
         summary="{{ if $labels.node }}" + NODE + " is not monitored{{ else }}No node is monitored{{ end }}",
         description=(
-            "A cluster member is not a Prometheus target, or a target exports no node metrics. Other alerts "
-            "do not cover that node."
+            "A cluster member is not a Prometheus target, cannot be scraped although its peers reach it, or exports "
+            "no node metrics. Other alerts do not cover that node."
         ),
     ),
 )

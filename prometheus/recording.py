@@ -2,16 +2,39 @@
 
 The `cluster` and `node` target labels identify a node; see prometheus_sd.py. Slot numbers and leader IDs are aggregated
 with `max`, never summed.
+
+The rules diagnose a cluster in steps, each of which uses the results of the earlier ones:
+
+1. `ABSENCE`: which nodes are down, or stay out of the cluster for a reason of their own.
+2. `LINK_CUT` and `ISOLATED`: a link that is down although neither end is absent shows a fault of the network.
+3. `STATUS`: the most fundamental problem of each node.
+4. `WRITE_REFUSAL`, `CAUSE` and `HEALTH`: the consequences for the cluster.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
+from paxos_twisted.common.limits import DISK_RESERVE_BYTES
+from paxos_twisted.replica.status import STALL_TIMEOUT_MS
 from prometheus.rules import RecordingRule
-from prometheus.thresholds import EVALUATION_INTERVAL_S, JOB
+from prometheus.status import NOT_READY, Status
+from prometheus.thresholds import (
+    EVALUATION_INTERVAL_S,
+    HOST_JOB,
+    JOB,
+    LINK_BUSY_BYTES_PER_S,
+    LINK_DELAY_S,
+    SCRAPE_TIMEOUT_S,
+)
 
 SEEN_BY_PEERS: Final = 'label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")'
 """1 if any peer is connected to the node, otherwise 0. It includes nodes missing from service discovery."""
 
+LINK_CUT: Final = "link:paxos_cut:bool"
+LINK_DELAY: Final = "link:paxos_round_trip_seconds:mean15s"
+ABSENCE: Final = "node:paxos_absence:code"
+ISOLATED: Final = "node:paxos_isolated:bool"
+STATUS: Final = "node:paxos_status:code"
 NODE_UP: Final = "node:paxos_up:min"
 LAG: Final = "node:paxos_applied_slot:lag"
 FSYNC_P99: Final = "node:paxos_wal_fsync_duration_seconds:p99_1m"
@@ -20,6 +43,8 @@ MEMBERS: Final = "cluster:paxos_members:count"
 NODES_UP: Final = "cluster:paxos_up:sum"
 LEADER: Final = "cluster:paxos_known_leader_id:leader"
 LEADER_SINCE: Final = "cluster:paxos_known_leader_id:changed_timestamp_seconds"
+WRITE_REFUSAL: Final = "cluster:paxos_write_refusal:code"
+CAUSE: Final = "cluster:paxos_cause:code"
 HEALTH: Final = "cluster:paxos_health:state"
 HEALTH_SINCE: Final = "cluster:paxos_health:changed_timestamp_seconds"
 DECIDED: Final = "cluster:paxos_decided_slot:max"
@@ -27,8 +52,11 @@ PROPOSALS: Final = "cluster:paxos_proposals_pending:sum"
 LEADER_CHANGES: Final = "cluster:paxos_leader_changes:increase10m_max"
 LATENCY_P99: Final = "cluster:paxos_client_request_duration_seconds:p99_1m"
 
-DOWN, DEGRADED, HEALTHY = 0, 1, 2
-"""Values of `HEALTH`: unavailable, available despite a node that is down or an alert, and free of both."""
+DOWN, NO_WRITES, DEGRADED, HEALTHY = 0, 0.5, 1, 2
+"""Values of `HEALTH`: no leader or no quorum, writes are refused or stalled, any other problem, and no problem.
+
+`NO_WRITES` is a fraction so that the others keep the values that 0.5.0 recorded.
+"""
 
 
 def _last_change_time(series: str) -> str:
@@ -52,17 +80,208 @@ _LEADER_ROUNDS: Final = "(paxos_round and on (cluster, node) paxos_is_leader == 
 
 _PROBLEM_ALERTS: Final = 'ALERTS{alertname=~"Paxos.+", alertstate="firing", severity!="info"}'
 
+_NODE: Final = "cluster, node"
+_LINK: Final = "cluster, node, peer"
+
+
+def _first_match(labels: str, conditions: Mapping[float, str]) -> str:
+    """Return an expression for the first value whose condition has a series, for each combination of `labels`."""
+    return "\nor\n".join(f"{value:g} * group by ({labels}) ({condition})" for value, condition in conditions.items())
+
+
+def _as_peer(nodes: str) -> str:
+    """Return `nodes` with a `peer` label, to match the links that lead to them."""
+    return f'label_replace({nodes}, "peer", "$1", "node", "(.+)")'
+
+
+# Absent nodes
+
+_UNSCRAPED: Final = f'(up{{job="{JOB}"}} or {SEEN_BY_PEERS}) unless on ({_NODE}) paxos_node_info'
+_SILENT: Final = f"{_UNSCRAPED} unless on ({_NODE}) {SEEN_BY_PEERS} == 1"
+"""The nodes that are down. A failed scrape alone does not show that, because the fault may be Prometheus's own."""
+
+_CONFIRMED_DOWN: Final = f'up{{job="{JOB}"}} == 0 and on ({_NODE}) {SEEN_BY_PEERS} == 0'
+"""The nodes whose failed scrape a peer confirms. If no node is scraped, they may all be running."""
+
+_TIMED_OUT: Final = f'scrape_duration_seconds{{job="{JOB}"}} > {0.9 * SCRAPE_TIMEOUT_S:g}'
+"""A host refuses connections to a stopped process at once, but accepts those to a paused one."""
+
+_DOWN_CONDITIONS: Final[Mapping[float, str]] = {
+    Status.HOST_UNREACHABLE: f'{_SILENT} and on ({_NODE}) up{{job="{HOST_JOB}"}} == 0',
+    Status.STOPPED: f"{_CONFIRMED_DOWN} unless on ({_NODE}) {_TIMED_OUT}",
+    Status.UNRESPONSIVE: _CONFIRMED_DOWN,
+    Status.UNREACHABLE: _SILENT,
+}
+
+# Nodes that are not ready
+
+_LACKS_QUORUM: Final = f"1 + sum by ({_NODE}) (paxos_peer_up) <= on (cluster) group_left () {MEMBERS} / 2"
+_BELOW_RESERVE: Final = f"paxos_disk_free_bytes < {DISK_RESERVE_BYTES}"
+_STALL_WINDOW: Final = f"{STALL_TIMEOUT_MS // 1000}s"
+_WRITES_STUCK: Final = (
+    f"min_over_time(paxos_write_queue_bytes[{_STALL_WINDOW}]) > 0 "
+    f"and changes(paxos_wal_fsync_duration_seconds_count[{_STALL_WINDOW}]) == 0 "
+    f"and paxos_write_queue_bytes offset {_STALL_WINDOW} > 0 and paxos_write_queue_bytes > 0"
+)
+
+_INFERRED: Final = {
+    Status.RECOVERING: "paxos_state_quota_bytes == 0",  # The quota is part of the state that is being recovered.
+    Status.DISK_FULL: f"{_WRITES_STUCK} and {_BELOW_RESERVE}",
+    Status.DISK_STALLED: _WRITES_STUCK,
+    Status.NO_QUORUM: _LACKS_QUORUM,
+    Status.NO_LEADER: "paxos_known_leader_id < 0",
+}
+"""The causes that other metrics reveal on a node of 0.5.0, which does not export `paxos_not_ready`."""
+
+
+def _not_ready(status: Status) -> str:
+    """Return an expression for the nodes that are not ready because of `status`."""
+    reported = f'paxos_not_ready{{cause="{NOT_READY[status]}"}} == 1'
+    if status not in _INFERRED:
+        return reported
+    return f"{reported} or ({_INFERRED[status]} unless on ({_NODE}) paxos_not_ready)"
+
+
+# Links
+
+_RECENTLY_ABSENT: Final = f"min_over_time({ABSENCE}[5s]) < {Status.OK}"
+_CUT: Final = f"""
+  paxos_peer_up == 0
+  unless max_over_time(paxos_peer_up[3s]) == 1
+  unless on ({_NODE}) {_RECENTLY_ABSENT}
+  unless on (cluster, peer) {_as_peer(_RECENTLY_ABSENT)}
+"""
+"""The links that are down between two running nodes.
+
+Nodes are scraped at different instants. Without the two ranges, each stop or start of a node would look like a
+partition for a second: its peers report the lost link before its own scrape fails, or the new one after that succeeds.
+"""
+
+BROKEN_LINKS: Final = (
+    f"{LINK_CUT} == 1 unless on ({_NODE}) {ISOLATED} == 1 unless on (cluster, peer) {_as_peer(ISOLATED)} == 1"
+)
+"""The cut links between nodes that each still reach a majority."""
+
+SLOW_LINKS: Final = (
+    f"{LINK_DELAY} > {LINK_DELAY_S:g} "
+    f"unless sum by ({_LINK}) (rate(paxos_network_bytes_total[15s])) > {LINK_BUSY_BYTES_PER_S}"
+)
+"""The links that delay messages although they carry little. A catch-up fills the queue of any link, however good."""
+
+_ABSENCE_CONDITIONS: Final[Mapping[float, str]] = {
+    **_DOWN_CONDITIONS,
+    **{status: _not_ready(status) for status in sorted(NOT_READY) if status < Status.ISOLATED},
+    Status.OK: f'up{{job="{JOB}"}} or {SEEN_BY_PEERS}',
+}
+
+_PRESENCE_CONDITIONS: Final[Mapping[float, str]] = {
+    Status.ISOLATED: f"{ISOLATED} == 1",
+    **{status: _not_ready(status) for status in NOT_READY if status > Status.ISOLATED},
+    # The connections to paused peers stay open. A node then reports only that it cannot confirm having caught up.
+    Status.NO_QUORUM: f"{_not_ready(Status.NO_QUORUM)} or ({_LACKS_QUORUM} and on ({_NODE}) paxos_not_ready == 1)",
+    Status.OUT_OF_SPACE: f"paxos_disk_space_low == 1 or {_BELOW_RESERVE}",  # 0.5.0 exports only the second.
+    Status.LINK_DOWN: BROKEN_LINKS,
+    Status.LINK_SLOW: SLOW_LINKS,
+    Status.NOT_SCRAPED: _UNSCRAPED,
+    Status.OK: ABSENCE,
+}
+
+# Clusters
+
+_HAS_QUORUM: Final = f"{NODES_UP} > {MEMBERS} / 2"
+_VOTERS: Final = f"sum by (cluster) ({STATUS} > bool {Status.DISK_STALLED})"
+_FULL_DISKS: Final = f"count by (cluster) ({STATUS} == {Status.DISK_FULL} or {STATUS} == {Status.OUT_OF_SPACE})"
+
+_REFUSAL_CONDITIONS: Final[Mapping[float, str]] = {
+    # The replies also count, because nodes remember that a peer was full after it has stopped, and because those of
+    # 0.5.0 do not export how much space they reserve for snapshots.
+    Status.DISKS_FULL: f"""
+  {_FULL_DISKS} >= {MEMBERS} / 2
+  or increase(paxos_client_requests_total{{outcome="disk_full"}}[5s]) > 0
+""",
+    # A node that is behind may not have applied a larger quota yet, so only the leader counts.
+    Status.QUOTA_EXHAUSTED: f"paxos_state_size_bytes > paxos_state_quota_bytes and on ({_NODE}) paxos_is_leader == 1",
+    **{
+        status: f"{_VOTERS} <= {MEMBERS} / 2 and {_HAS_QUORUM} and on (cluster) {STATUS} == {status}"
+        for status in (Status.DISK_FULL, Status.DISK_STALLED)
+    },
+    Status.OK: MEMBERS,
+}
+
+_OTHER_CAUSES: Final[Mapping[float, str]] = {
+    Status.NO_LEADER: f"{LEADER} < 0",
+    Status.ALERT_FIRING: f"{_PROBLEM_ALERTS} and on (cluster) {MEMBERS}",
+    Status.OK: MEMBERS,
+}
+
+_HEALTH_CONDITIONS: Final[Mapping[float, str]] = {
+    DOWN: f"{LEADER} < 0 or {NODES_UP} <= {MEMBERS} / 2",
+    NO_WRITES: f'{WRITE_REFUSAL} < {Status.OK} or ALERTS{{alertname="PaxosCommitStalled", alertstate="firing"}}',
+    DEGRADED: f"{CAUSE} < {Status.OK}",
+    HEALTHY: CAUSE,
+}
+
+DIAGNOSIS_RULES: Final = (
+    RecordingRule(
+        name=MEMBERS,
+        labels=("cluster",),
+        expr=f"""
+(1 + max by (cluster) (count by (cluster, node) (paxos_peer_up)))
+or
+count by (cluster) (up{{job="{JOB}"}})""",
+        description="Cluster size as reported by the nodes, or the number of targets if none is reachable.",
+    ),
+    RecordingRule(
+        name=ABSENCE,
+        labels=("cluster", "node"),
+        expr=_first_match(_NODE, _ABSENCE_CONDITIONS),
+        description=f"Why the node is down or stays out of the cluster, or {Status.OK}. See prometheus/status.py.",
+    ),
+    RecordingRule(
+        name=LINK_CUT,
+        labels=("cluster", "node", "peer"),
+        expr=_first_match(_LINK, {1: _CUT, 0: "paxos_peer_up"}),
+        description="1 if the link is down although both of its nodes are running, otherwise 0.",
+    ),
+    # Where the bottleneck drops packets instead of queuing them, TCP's round trips stay short, and messages wait in
+    # the sender instead. By Little's law, they wait for the queue's mean size divided by the throughput. A node repeats
+    # the last measurement of a link that is down, which would look healthy.
+    RecordingRule(
+        name=LINK_DELAY,
+        labels=("cluster", "node", "peer"),
+        expr=f"""
+(
+  max by ({_LINK}) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0))
+  +
+  max by ({_LINK}) (avg_over_time(paxos_peer_queued_bytes[15s]))
+  / max by ({_LINK}) (rate(paxos_network_bytes_total{{direction="sent"}}[15s]) > 0)
+)
+and on ({_LINK}) (paxos_peer_up and max_over_time(paxos_peer_up[5s]) == 1)""",
+        description="Mean TCP round-trip time to a connected peer, plus the time that messages wait to be sent.",
+    ),
+    RecordingRule(
+        name=ISOLATED,
+        labels=("cluster", "node"),
+        expr=_first_match(_NODE, {1: f"{_LACKS_QUORUM} and on ({_NODE}) {LINK_CUT} == 1", 0: ABSENCE}),
+        description="1 if the node reaches no majority and has lost its link to a running peer, otherwise 0.",
+    ),
+    RecordingRule(
+        name=STATUS,
+        labels=("cluster", "node"),
+        expr=f"""
+{ABSENCE} < {Status.OK}
+or
+{_first_match(_NODE, dict(sorted(_PRESENCE_CONDITIONS.items())))}""",
+        description=f"The node's most fundamental problem, or {Status.OK} if it has none. See prometheus/status.py.",
+    ),
+)
+
 NODE_RULES: Final = (
     RecordingRule(
         name=NODE_UP,
         labels=("cluster", "node"),
-        expr=f"""
-min by (cluster, node) (
-  up{{job="{JOB}"}}
-  or
-  {SEEN_BY_PEERS}
-)""",
-        description="1 if the node can be scraped and a peer is connected to it, otherwise 0.",
+        expr=f"{STATUS} > bool {Status.ISOLATED}",
+        description="1 if the node runs, takes part in the cluster and is not isolated, otherwise 0.",
     ),
     RecordingRule(
         name=LAG,
@@ -90,15 +309,6 @@ clamp_min(
 
 CLUSTER_RULES: Final = (
     RecordingRule(
-        name=MEMBERS,
-        labels=("cluster",),
-        expr=f"""
-(1 + max by (cluster) (count by (cluster, node) (paxos_peer_up)))
-or
-count by (cluster) (up{{job="{JOB}"}})""",
-        description="Cluster size as reported by the nodes, or the number of targets if none is reachable.",
-    ),
-    RecordingRule(
         name=NODES_UP,
         labels=("cluster",),
         expr=f"sum by (cluster) ({NODE_UP})",
@@ -115,21 +325,36 @@ max by (cluster) (
   max by (cluster) {_LEADER_ROUNDS}
 )
 or
+max by (cluster) (paxos_known_leader_id >= 0 and on (cluster) {STATUS} == {Status.NOT_SCRAPED})
+or
 max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
-        description="ID of the node that claims leadership in the highest round, or -1 if there is none.",
+        description=(
+            "ID of the node that claims leadership in the highest round, or -1 if there is none. While a running node "
+            "is not scraped, the others' word counts."
+        ),
+    ),
+    RecordingRule(
+        name=WRITE_REFUSAL,
+        labels=("cluster",),
+        expr=_first_match("cluster", _REFUSAL_CONDITIONS),
+        description=f"Why the cluster cannot accept writes even with a quorum, or {Status.OK} if it can.",
+    ),
+    RecordingRule(
+        name=CAUSE,
+        labels=("cluster",),
+        expr=f"""
+{WRITE_REFUSAL} < {Status.OK} and {_HAS_QUORUM}
+or
+min by (cluster) ({STATUS}) < {Status.OK}
+or
+{_first_match("cluster", _OTHER_CAUSES)}""",
+        description=f"The cluster's most fundamental problem, or {Status.OK} if it has none. See prometheus/status.py.",
     ),
     RecordingRule(
         name=HEALTH,
         labels=("cluster",),
-        expr=f"""
-({LEADER} >= bool 0)
-* ({NODES_UP} > bool {MEMBERS} / 2)
-* (1 + ({NODES_UP} >= bool {MEMBERS}) * (
-  0 * count by (cluster) ({_PROBLEM_ALERTS})
-  or
-  {MEMBERS} > bool 0
-))""",
-        description="2: healthy; 1: degraded (a node is down or an alert is firing); 0: down (no leader or no quorum).",
+        expr=_first_match("cluster", _HEALTH_CONDITIONS),
+        description="2: healthy; 1: degraded; 0.5: writes are refused or stalled; 0: down (no leader or no quorum).",
     ),
     RecordingRule(
         name=HEALTH_SINCE,
@@ -152,8 +377,11 @@ max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
     RecordingRule(
         name=PROPOSALS,
         labels=("cluster",),
-        expr="sum by (cluster) (paxos_proposals_pending)",
-        description="Number of client commands awaiting a decision.",
+        expr=f"sum by (cluster) (paxos_proposals_pending and on ({_NODE}) {STATUS} > {Status.DISK_STALLED})",
+        description=(
+            "Number of client commands awaiting a decision on nodes that can vote. Those of other nodes stay pending "
+            "even if the cluster works."
+        ),
     ),
     RecordingRule(
         name=LEADER_CHANGES,
@@ -169,4 +397,4 @@ max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
     ),
 )
 
-RECORDING_RULES: Final = NODE_RULES + CLUSTER_RULES
+RECORDING_RULES: Final = DIAGNOSIS_RULES + NODE_RULES + CLUSTER_RULES

@@ -21,19 +21,62 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Cluster {{ $labels.cluster }} has lost its quorum: {{ $value }} node(s) are up"
-          description: "Fewer than a majority of the nodes are connected and reachable from Prometheus. Unless only the scrapes are failing, the cluster is unavailable. Acknowledged writes are not lost."
+          summary: "Cluster {{ $labels.cluster }} has lost its quorum"
+          description: "Too many nodes are down, isolated or unable to take part. The cluster is unavailable, unless no node is scraped and the fault is Prometheus's own. Acknowledged writes are not lost."
           runbook_url: "docs/runbooks.md#paxosquorumlost"
+      - alert: PaxosWritesRefused
+        expr: |-
+          cluster:paxos_write_refusal:code < 100
+        for: 10s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} refuses writes: {{ if eq $value 80.0 }}too many disks are full{{ end }}{{ if eq $value 81.0 }}state quota exhausted{{ end }}{{ if eq $value 40.0 }}disk full{{ end }}{{ if eq $value 41.0 }}disk hung{{ end }}"
+          description: "Writes that grow the state are rejected or time out. Acknowledged writes are not lost."
+          runbook_url: "docs/runbooks.md#paxoswritesrefused"
       - alert: PaxosNodeDown
         expr: |-
-          node:paxos_up:min == 0
+          node:paxos_status:code <= 19
         for: 30s
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is down or partitioned"
-          description: "The node cannot be scraped, or no peer is connected to it. The cluster stays available while it has a quorum, but tolerates fewer additional failures."
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is down: {{ if eq $value 10.0 }}host unreachable{{ end }}{{ if eq $value 11.0 }}stopped{{ end }}{{ if eq $value 12.0 }}unresponsive{{ end }}{{ if eq $value 19.0 }}unreachable{{ end }}"
+          description: "The node cannot be scraped, and no peer reports a link to it. The cluster stays available while it has a quorum, but tolerates fewer additional failures."
           runbook_url: "docs/runbooks.md#paxosnodedown"
+      - alert: PaxosNodeIsolated
+        expr: |-
+          node:paxos_status:code == 30
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is running, but cut off from the majority"
+          description: "The node has lost its links to peers that are running too, which indicates a network partition or a firewall. The cluster stays available if a majority of the nodes still reach each other."
+          runbook_url: "docs/runbooks.md#paxosnodeisolated"
+      - alert: PaxosNodeNotReady
+        expr: |-
+          node:paxos_status:code == 20
+          or node:paxos_status:code == 21
+          or node:paxos_status:code == 23
+          or node:paxos_status:code == 22
+          or node:paxos_status:code == 24
+          or node:paxos_status:code == 25
+          or node:paxos_status:code == 26
+          or node:paxos_status:code == 40
+          or node:paxos_status:code == 41
+          or node:paxos_status:code == 60
+          or node:paxos_status:code == 62
+          or node:paxos_status:code == 63
+          or node:paxos_status:code == 61
+          or node:paxos_status:code == 64
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is not ready: {{ if eq $value 20.0 }}stopping{{ end }}{{ if eq $value 21.0 }}recovering{{ end }}{{ if eq $value 23.0 }}reconfiguring{{ end }}{{ if eq $value 22.0 }}cluster conflict{{ end }}{{ if eq $value 24.0 }}fenced{{ end }}{{ if eq $value 25.0 }}handshake rejected{{ end }}{{ if eq $value 26.0 }}joining{{ end }}{{ if eq $value 40.0 }}disk full{{ end }}{{ if eq $value 41.0 }}disk hung{{ end }}{{ if eq $value 60.0 }}no quorum{{ end }}{{ if eq $value 62.0 }}catching up{{ end }}{{ if eq $value 63.0 }}no leader{{ end }}{{ if eq $value 61.0 }}commit stalled{{ end }}{{ if eq $value 64.0 }}no cluster time{{ end }}"
+          description: "The node is running, but serves no clients. The cluster may tolerate fewer additional failures."
+          runbook_url: "docs/runbooks.md#paxosnodenotready"
       - alert: PaxosLeaderFlapping
         expr: |-
           cluster:paxos_leader_changes:increase10m_max > cluster:paxos_members:count + 1
@@ -103,6 +146,26 @@ groups:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} runs on a saturated host"
           description: "Processes on the host wait for a CPU, for memory or for I/O. Requests and failovers are slower, and the node may be suspected although it has not failed. This alert requires node-exporter."
           runbook_url: "docs/runbooks.md#paxoshostsaturated"
+      - alert: PaxosPeerLinkDown
+        expr: |-
+          link:paxos_cut:bool == 1 unless on (cluster, node) node:paxos_isolated:bool == 1 unless on (cluster, peer) label_replace(node:paxos_isolated:bool, "peer", "$1", "node", "(.+)") == 1
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has no link to node {{ $labels.peer }}"
+          description: "Both nodes run and reach a majority, but not each other. Another failure may cost the quorum."
+          runbook_url: "docs/runbooks.md#paxospeerlinkdown"
+      - alert: PaxosPeerLinkSlow
+        expr: |-
+          link:paxos_round_trip_seconds:mean15s > 1 unless sum by (cluster, node, peer) (rate(paxos_network_bytes_total[15s])) > 312500
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has round trips of {{ $value | humanizeDuration }} to node {{ $labels.peer }}"
+          description: "Round trips take more than 1 s, including the send queue, although the link carries little traffic. Commits that need this link take at least as long."
+          runbook_url: "docs/runbooks.md#paxospeerlinkslow"
       - alert: PaxosPeerLinkSaturated
         expr: |-
           max by (cluster, node, peer) (avg_over_time(paxos_peer_queued_bytes[20s])) > 262144
@@ -216,11 +279,13 @@ groups:
           or
           max by (cluster, node) (up{job="paxosnode"} == 1) unless on (cluster, node) paxos_node_info
           or
+          node:paxos_status:code == 70
+          or
           absent(up{job="paxosnode"})
         for: 30s
         labels:
           severity: warning
         annotations:
           summary: "{{ if $labels.node }}Node {{ $labels.node }} of cluster {{ $labels.cluster }} is not monitored{{ else }}No node is monitored{{ end }}"
-          description: "A cluster member is not a Prometheus target, or a target exports no node metrics. Other alerts do not cover that node."
+          description: "A cluster member is not a Prometheus target, cannot be scraped although its peers reach it, or exports no node metrics. Other alerts do not cover that node."
           runbook_url: "docs/runbooks.md#paxosmetricsmissing"

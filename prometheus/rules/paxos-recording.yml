@@ -4,14 +4,99 @@ groups:
   - name: paxos-recording
     interval: 1s
     rules:
-      # 1 if the node can be scraped and a peer is connected to it, otherwise 0.
+      # Cluster size as reported by the nodes, or the number of targets if none is reachable.
+      - record: cluster:paxos_members:count
+        expr: |-
+          (1 + max by (cluster) (count by (cluster, node) (paxos_peer_up)))
+          or
+          count by (cluster) (up{job="paxosnode"})
+      # Why the node is down or stays out of the cluster, or 100. See prometheus/status.py.
+      - record: node:paxos_absence:code
+        expr: |-
+          10 * group by (cluster, node) ((up{job="paxosnode"} or label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) paxos_node_info unless on (cluster, node) label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") == 1 and on (cluster, node) up{job="machine"} == 0)
+          or
+          11 * group by (cluster, node) (up{job="paxosnode"} == 0 and on (cluster, node) label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") == 0 unless on (cluster, node) scrape_duration_seconds{job="paxosnode"} > 0.81)
+          or
+          12 * group by (cluster, node) (up{job="paxosnode"} == 0 and on (cluster, node) label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") == 0)
+          or
+          19 * group by (cluster, node) ((up{job="paxosnode"} or label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) paxos_node_info unless on (cluster, node) label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") == 1)
+          or
+          20 * group by (cluster, node) (paxos_not_ready{cause="stopping"} == 1)
+          or
+          21 * group by (cluster, node) (paxos_not_ready{cause="recovering"} == 1 or (paxos_state_quota_bytes == 0 unless on (cluster, node) paxos_not_ready))
+          or
+          22 * group by (cluster, node) (paxos_not_ready{cause="cluster_conflict"} == 1)
+          or
+          23 * group by (cluster, node) (paxos_not_ready{cause="reconfiguring"} == 1)
+          or
+          24 * group by (cluster, node) (paxos_not_ready{cause="fenced"} == 1)
+          or
+          25 * group by (cluster, node) (paxos_not_ready{cause="rejected"} == 1)
+          or
+          26 * group by (cluster, node) (paxos_not_ready{cause="joining"} == 1)
+          or
+          100 * group by (cluster, node) (up{job="paxosnode"} or label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)"))
+      # 1 if the link is down although both of its nodes are running, otherwise 0.
+      - record: link:paxos_cut:bool
+        expr: |-
+          1 * group by (cluster, node, peer) (
+            paxos_peer_up == 0
+            unless max_over_time(paxos_peer_up[3s]) == 1
+            unless on (cluster, node) min_over_time(node:paxos_absence:code[5s]) < 100
+            unless on (cluster, peer) label_replace(min_over_time(node:paxos_absence:code[5s]) < 100, "peer", "$1", "node", "(.+)")
+          )
+          or
+          0 * group by (cluster, node, peer) (paxos_peer_up)
+      # Mean TCP round-trip time to a connected peer, plus the time that messages wait to be sent.
+      - record: link:paxos_round_trip_seconds:mean15s
+        expr: |-
+          (
+            max by (cluster, node, peer) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0))
+            +
+            max by (cluster, node, peer) (avg_over_time(paxos_peer_queued_bytes[15s]))
+            / max by (cluster, node, peer) (rate(paxos_network_bytes_total{direction="sent"}[15s]) > 0)
+          )
+          and on (cluster, node, peer) (paxos_peer_up and max_over_time(paxos_peer_up[5s]) == 1)
+      # 1 if the node reaches no majority and has lost its link to a running peer, otherwise 0.
+      - record: node:paxos_isolated:bool
+        expr: |-
+          1 * group by (cluster, node) (1 + sum by (cluster, node) (paxos_peer_up) <= on (cluster) group_left () cluster:paxos_members:count / 2 and on (cluster, node) link:paxos_cut:bool == 1)
+          or
+          0 * group by (cluster, node) (node:paxos_absence:code)
+      # The node's most fundamental problem, or 100 if it has none. See prometheus/status.py.
+      - record: node:paxos_status:code
+        expr: |-
+          node:paxos_absence:code < 100
+          or
+          30 * group by (cluster, node) (node:paxos_isolated:bool == 1)
+          or
+          40 * group by (cluster, node) (paxos_not_ready{cause="disk_full"} == 1 or (min_over_time(paxos_write_queue_bytes[5s]) > 0 and changes(paxos_wal_fsync_duration_seconds_count[5s]) == 0 and paxos_write_queue_bytes offset 5s > 0 and paxos_write_queue_bytes > 0 and paxos_disk_free_bytes < 67108864 unless on (cluster, node) paxos_not_ready))
+          or
+          41 * group by (cluster, node) (paxos_not_ready{cause="disk_stalled"} == 1 or (min_over_time(paxos_write_queue_bytes[5s]) > 0 and changes(paxos_wal_fsync_duration_seconds_count[5s]) == 0 and paxos_write_queue_bytes offset 5s > 0 and paxos_write_queue_bytes > 0 unless on (cluster, node) paxos_not_ready))
+          or
+          50 * group by (cluster, node) (paxos_disk_space_low == 1 or paxos_disk_free_bytes < 67108864)
+          or
+          51 * group by (cluster, node) (link:paxos_cut:bool == 1 unless on (cluster, node) node:paxos_isolated:bool == 1 unless on (cluster, peer) label_replace(node:paxos_isolated:bool, "peer", "$1", "node", "(.+)") == 1)
+          or
+          52 * group by (cluster, node) (link:paxos_round_trip_seconds:mean15s > 1 unless sum by (cluster, node, peer) (rate(paxos_network_bytes_total[15s])) > 312500)
+          or
+          60 * group by (cluster, node) (paxos_not_ready{cause="no_quorum"} == 1 or (1 + sum by (cluster, node) (paxos_peer_up) <= on (cluster) group_left () cluster:paxos_members:count / 2 unless on (cluster, node) paxos_not_ready) or (1 + sum by (cluster, node) (paxos_peer_up) <= on (cluster) group_left () cluster:paxos_members:count / 2 and on (cluster, node) paxos_not_ready == 1))
+          or
+          61 * group by (cluster, node) (paxos_not_ready{cause="commit_stalled"} == 1)
+          or
+          62 * group by (cluster, node) (paxos_not_ready{cause="behind"} == 1)
+          or
+          63 * group by (cluster, node) (paxos_not_ready{cause="no_leader"} == 1 or (paxos_known_leader_id < 0 unless on (cluster, node) paxos_not_ready))
+          or
+          64 * group by (cluster, node) (paxos_not_ready{cause="no_cluster_time"} == 1)
+          or
+          70 * group by (cluster, node) ((up{job="paxosnode"} or label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) paxos_node_info)
+          or
+          100 * group by (cluster, node) (node:paxos_absence:code)
+      # 1 if the node runs, takes part in the cluster and is not isolated, otherwise 0.
       - record: node:paxos_up:min
         expr: |-
-          min by (cluster, node) (
-            up{job="paxosnode"}
-            or
-            label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")
-          )
+          node:paxos_status:code > bool 30
       # Slots decided by the most advanced node but not yet applied by this node.
       - record: node:paxos_applied_slot:lag
         expr: |-
@@ -27,17 +112,11 @@ groups:
       - record: node:paxos_reactor_lag_seconds:p99_1m
         expr: |-
           histogram_quantile(0.99, sum by (cluster, node, le) (rate(paxos_reactor_lag_seconds_bucket[1m])))
-      # Cluster size as reported by the nodes, or the number of targets if none is reachable.
-      - record: cluster:paxos_members:count
-        expr: |-
-          (1 + max by (cluster) (count by (cluster, node) (paxos_peer_up)))
-          or
-          count by (cluster) (up{job="paxosnode"})
       # Number of nodes that are up.
       - record: cluster:paxos_up:sum
         expr: |-
           sum by (cluster) (node:paxos_up:min)
-      # ID of the node that claims leadership in the highest round, or -1 if there is none.
+      # ID of the node that claims leadership in the highest round, or -1 if there is none. While a running node is not scraped, the others' word counts.
       - record: cluster:paxos_known_leader_id:leader
         expr: |-
           max by (cluster) (
@@ -47,17 +126,46 @@ groups:
             max by (cluster) (paxos_round and on (cluster, node) paxos_is_leader == 1)
           )
           or
+          max by (cluster) (paxos_known_leader_id >= 0 and on (cluster) node:paxos_status:code == 70)
+          or
           max by (cluster) (up{job="paxosnode"}) * 0 - 1
-      # 2: healthy; 1: degraded (a node is down or an alert is firing); 0: down (no leader or no quorum).
+      # Why the cluster cannot accept writes even with a quorum, or 100 if it can.
+      - record: cluster:paxos_write_refusal:code
+        expr: |-
+          80 * group by (cluster) (
+            count by (cluster) (node:paxos_status:code == 40 or node:paxos_status:code == 50) >= cluster:paxos_members:count / 2
+            or increase(paxos_client_requests_total{outcome="disk_full"}[5s]) > 0
+          )
+          or
+          81 * group by (cluster) (paxos_state_size_bytes > paxos_state_quota_bytes and on (cluster, node) paxos_is_leader == 1)
+          or
+          40 * group by (cluster) (sum by (cluster) (node:paxos_status:code > bool 41) <= cluster:paxos_members:count / 2 and cluster:paxos_up:sum > cluster:paxos_members:count / 2 and on (cluster) node:paxos_status:code == 40)
+          or
+          41 * group by (cluster) (sum by (cluster) (node:paxos_status:code > bool 41) <= cluster:paxos_members:count / 2 and cluster:paxos_up:sum > cluster:paxos_members:count / 2 and on (cluster) node:paxos_status:code == 41)
+          or
+          100 * group by (cluster) (cluster:paxos_members:count)
+      # The cluster's most fundamental problem, or 100 if it has none. See prometheus/status.py.
+      - record: cluster:paxos_cause:code
+        expr: |-
+          cluster:paxos_write_refusal:code < 100 and cluster:paxos_up:sum > cluster:paxos_members:count / 2
+          or
+          min by (cluster) (node:paxos_status:code) < 100
+          or
+          63 * group by (cluster) (cluster:paxos_known_leader_id:leader < 0)
+          or
+          82 * group by (cluster) (ALERTS{alertname=~"Paxos.+", alertstate="firing", severity!="info"} and on (cluster) cluster:paxos_members:count)
+          or
+          100 * group by (cluster) (cluster:paxos_members:count)
+      # 2: healthy; 1: degraded; 0.5: writes are refused or stalled; 0: down (no leader or no quorum).
       - record: cluster:paxos_health:state
         expr: |-
-          (cluster:paxos_known_leader_id:leader >= bool 0)
-          * (cluster:paxos_up:sum > bool cluster:paxos_members:count / 2)
-          * (1 + (cluster:paxos_up:sum >= bool cluster:paxos_members:count) * (
-            0 * count by (cluster) (ALERTS{alertname=~"Paxos.+", alertstate="firing", severity!="info"})
-            or
-            cluster:paxos_members:count > bool 0
-          ))
+          0 * group by (cluster) (cluster:paxos_known_leader_id:leader < 0 or cluster:paxos_up:sum <= cluster:paxos_members:count / 2)
+          or
+          0.5 * group by (cluster) (cluster:paxos_write_refusal:code < 100 or ALERTS{alertname="PaxosCommitStalled", alertstate="firing"})
+          or
+          1 * group by (cluster) (cluster:paxos_cause:code < 100)
+          or
+          2 * group by (cluster) (cluster:paxos_cause:code)
       # Time of the last change in cluster health.
       - record: cluster:paxos_health:changed_timestamp_seconds
         expr: |-
@@ -74,10 +182,10 @@ groups:
       - record: cluster:paxos_decided_slot:max
         expr: |-
           max by (cluster) (paxos_decided_slot)
-      # Number of client commands awaiting a decision.
+      # Number of client commands awaiting a decision on nodes that can vote. Those of other nodes stay pending even if the cluster works.
       - record: cluster:paxos_proposals_pending:sum
         expr: |-
-          sum by (cluster) (paxos_proposals_pending)
+          sum by (cluster) (paxos_proposals_pending and on (cluster, node) node:paxos_status:code > 41)
       # Highest number of leader changes seen by any node in the last ten minutes.
       - record: cluster:paxos_leader_changes:increase10m_max
         expr: |-

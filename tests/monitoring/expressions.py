@@ -91,7 +91,7 @@ def known_series() -> dict[str, dict[str, tuple[str, ...] | None]]:
         "paxos_backup_timestamp_seconds": target_labels,  # From ansible/roles/backup.
         "paxos_backup_verified_timestamp_seconds": target_labels,
         "ALERTS": {**target_labels, "alertname": None, "severity": None, "alertstate": ("pending", "firing")},
-        "ALERTS_FOR_STATE": {**target_labels, "alertname": None, "severity": None},
+        "ALERTS_FOR_STATE": {**target_labels, "alertname": None, "peer": None, "severity": None},
     }
     for family in [*list_families(), *BenchMetrics.families, *ProgressMetrics.families, *ResultMetrics.families]:
         labels = {

@@ -17,7 +17,7 @@ TOKEN = re.compile(
 )
 
 GROUPING_KEYWORDS = {"by", "without", "on", "ignoring", "group_left", "group_right"}
-OTHER_KEYWORDS = {"and", "or", "unless", "bool", "offset", "NaN"}
+OTHER_KEYWORDS = {"and", "or", "unless", "bool", "group", "offset", "NaN"}
 
 
 class Selector(NamedTuple):

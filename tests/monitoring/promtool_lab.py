@@ -6,7 +6,7 @@ Each test starts from the per-second samples of a healthy cluster and modifies t
 import json
 import os
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +38,7 @@ class SyntheticCluster:
         self.set("up", 1, node=node, job=JOB)
         self.set("node_time_seconds", lambda second: second, node=node, job=HOST_JOB)
         self.set("paxos_node_info", 1, node=node)
+        self.set("paxos_not_ready", 0, node=node, cause="stopping")
         self.set("paxos_is_leader", int(node == 1), node=node)
         self.set("paxos_known_leader_id", 1, node=node)
         self.set("paxos_round", 1001, node=node)
@@ -49,6 +50,8 @@ class SyntheticCluster:
         self.set("paxos_state_size_bytes", 7e8, node=node)
         self.set("paxos_state_quota_bytes", 1e9, node=node)
         self.set("paxos_disk_free_bytes", 80e9, node=node)
+        self.set("paxos_write_queue_bytes", 100, node=node)
+        self.set("paxos_wal_fsync_duration_seconds_count", lambda second: second, node=node)
         self.set("paxos_certificate_expiry_timestamp_seconds", 3e7, node=node)
         for peer in self.nodes:
             if peer != node:
@@ -86,6 +89,29 @@ class SyntheticCluster:
                 values[start:end] = [0.0 if key.startswith("up{") else None] * (end - start)
             elif not stays_connected and key.startswith("paxos_peer_up") and f'peer="{node}"' in key:
                 values[start:end] = [0.0 if value is not None else None for value in values[start:end]]
+
+    def cut_links(self, nodes: Iterable[int], others: Sequence[int], start: int, stop: int | None = None) -> None:
+        """Disconnect `nodes` from `others` during [start, stop), while all scrapes succeed."""
+        for node in nodes:
+            for other in set(others) - {node}:
+                self.set("paxos_peer_up", 0, start, stop, node=node, peer=other)
+                self.set("paxos_peer_up", 0, start, stop, node=other, peer=node)
+
+    def set_link(self, node: int, peer: int, round_trip_s: float, bytes_per_s: int, queued_bytes: int = 0) -> None:
+        """Give the link from `node` to `peer` a constant TCP round-trip time, throughput and send queue."""
+        link: dict[str, Any] = {"node": node, "peer": peer}
+        self.set("paxos_peer_rtt_seconds_count", lambda second: second, **link)
+        self.set("paxos_peer_rtt_seconds_sum", lambda second: second * round_trip_s, **link)
+        self.set("paxos_network_bytes_total", lambda second: second * bytes_per_s, direction="sent", **link)
+        self.set("paxos_peer_queued_bytes", queued_bytes, **link)
+
+    def set_not_ready(self, node: int, cause: str, start: int) -> None:
+        """Make a node report from `start` that it is not ready."""
+        self.set("paxos_not_ready", 1, start, node=node, cause=cause)
+
+    def remove_metric(self, metric: str) -> None:
+        """Remove a metric from all nodes, as if they ran a release without it."""
+        self.series = {key: values for key, values in self.series.items() if not key.startswith(f"{metric}{{")}
 
     def set_leader(self, leader: int, start: int) -> None:
         """Change the leader on all nodes from `start`. A leader of 0 means none."""

@@ -13,8 +13,10 @@ from prometheus.thresholds import BACKUP_AGE_S, HOST_JOB, JOB, LAG_SLOTS, VERIFI
 from tests.monitoring.promtool_lab import SyntheticCluster, check_alerts, firing
 
 NODE_2 = {"cluster": "lab", "node": "2"}
+NODE_3 = {"cluster": "lab", "node": "3"}
 
-NODE_2_DOWN = firing("PaxosNodeDown", "Node 2 of cluster lab is down or partitioned", **NODE_2)
+NODE_2_DOWN = firing("PaxosNodeDown", "Node 2 of cluster lab is down: stopped", **NODE_2)
+QUORUM_LOST = firing("PaxosQuorumLost", "Cluster lab has lost its quorum", cluster="lab")
 NODE_2_SATURATED = firing("PaxosHostSaturated", "Node 2 of cluster lab runs on a saturated host", **NODE_2)
 
 
@@ -37,23 +39,41 @@ def majority_down(cluster: SyntheticCluster) -> None:
 
 def all_partitioned(cluster: SyntheticCluster) -> None:
     """Disconnect all nodes from each other while their scrapes succeed."""
-    for node in cluster.nodes:
-        for peer in cluster.nodes:
-            if peer != node:
-                cluster.set("paxos_peer_up", 0, 60, node=node, peer=peer)
+    cluster.cut_links(cluster.nodes, cluster.nodes, 60)
 
 
 def node_down(cluster: SyntheticCluster) -> None:
     cluster.take_down(2, 60)
 
 
-def node_paused(cluster: SyntheticCluster) -> None:
+def node_unscraped(cluster: SyntheticCluster) -> None:
     cluster.take_down(2, 60, stays_connected=True)
 
 
 def node_partitioned(cluster: SyntheticCluster) -> None:
-    for node in (1, 3):
-        cluster.set("paxos_peer_up", 0, 60, node=node, peer=2)
+    cluster.cut_links([2], [1, 3], 60)
+
+
+def link(round_trip_s: float, bytes_per_s: int, queued_bytes: int = 0) -> Callable[[SyntheticCluster], None]:
+    return lambda cluster: cluster.set_link(2, 3, round_trip_s, bytes_per_s, queued_bytes)
+
+
+def slow_link_then_node_down(cluster: SyntheticCluster) -> None:
+    """Leave a link with a long round trip as its last measurement, which the node repeats."""
+    cluster.set_link(2, 3, 8, 500)
+    cluster.take_down(3, 20)
+
+
+def out_of_space(*nodes: int) -> Callable[[SyntheticCluster], None]:
+    def change(cluster: SyntheticCluster) -> None:
+        for node in nodes:
+            cluster.set("paxos_disk_space_low", 1, 60, node=node)
+
+    return change
+
+
+def brief_catch_up(cluster: SyntheticCluster) -> None:
+    cluster.set("paxos_not_ready", 1, 60, 85, node=2, cause="behind")
 
 
 def node_unmonitored_and_down(cluster: SyntheticCluster) -> None:
@@ -189,23 +209,75 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         70,
         [
             firing("PaxosNoLeader", "Cluster lab has no leader", cluster="lab"),
-            firing("PaxosQuorumLost", "Cluster lab has lost its quorum: 1 node(s) are up", cluster="lab"),
+            QUORUM_LOST,
         ],
     ),
     (
         "full partition",
         all_partitioned,
         70,
-        [firing("PaxosQuorumLost", "Cluster lab has lost its quorum: 0 node(s) are up", cluster="lab")],
+        [QUORUM_LOST],
     ),
     ("a node down for more than half a minute", node_down, 95, [NODE_2_DOWN]),
-    ("paused node with open connections", node_paused, 95, [NODE_2_DOWN]),
-    ("partitioned node", node_partitioned, 95, [NODE_2_DOWN]),
+    (
+        "a node that only Prometheus cannot reach",
+        node_unscraped,
+        95,
+        [firing("PaxosMetricsMissing", "Node 2 of cluster lab is not monitored", **NODE_2)],
+    ),
+    (
+        "partitioned node",
+        node_partitioned,
+        95,
+        [firing("PaxosNodeIsolated", "Node 2 of cluster lab is running, but cut off from the majority", **NODE_2)],
+    ),
+    (
+        "one link cut",
+        lambda cluster: cluster.cut_links([2], [3], 60),
+        95,
+        [
+            firing("PaxosPeerLinkDown", "Node 2 of cluster lab has no link to node 3", peer="3", **NODE_2),
+            firing("PaxosPeerLinkDown", "Node 3 of cluster lab has no link to node 2", peer="2", **NODE_3),
+        ],
+    ),
+    (
+        "128 kbit/s with round trips of 8 s",
+        link(8, 16_000),
+        40,
+        [firing("PaxosPeerLinkSlow", "Node 2 of cluster lab has round trips of 8s to node 3", peer="3", **NODE_2)],
+    ),
+    (
+        "128 kbit/s with the queue in the sender",
+        link(0.25, 16_000, 44_000),
+        40,
+        [firing("PaxosPeerLinkSlow", "Node 2 of cluster lab has round trips of 3s to node 3", peer="3", **NODE_2)],
+    ),
+    (
+        "hung disk",
+        lambda cluster: cluster.set_not_ready(2, "disk_stalled", 60),
+        95,
+        [firing("PaxosNodeNotReady", "Node 2 of cluster lab is not ready: disk hung", **NODE_2)],
+    ),
+    (
+        "two full disks",
+        out_of_space(2, 3),
+        75,
+        [firing("PaxosWritesRefused", "Cluster lab refuses writes: too many disks are full", cluster="lab")],
+    ),
+    (
+        "exhausted quota",
+        lambda cluster: cluster.set("paxos_state_size_bytes", 1.1e9, 60, node=1),
+        75,
+        [firing("PaxosWritesRefused", "Cluster lab refuses writes: state quota exhausted", cluster="lab")],
+    ),
     (
         "dead node removed from targets",
         node_unmonitored_and_down,
         95,
-        [NODE_2_DOWN, firing("PaxosMetricsMissing", "Node 2 of cluster lab is not monitored", **NODE_2)],
+        [
+            firing("PaxosNodeDown", "Node 2 of cluster lab is down: unreachable", **NODE_2),
+            firing("PaxosMetricsMissing", "Node 2 of cluster lab is not monitored", **NODE_2),
+        ],
     ),
     (
         "five leader changes in ten minutes",
@@ -341,6 +413,18 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
         lambda cluster: cluster.take_down(2, 60, 85),
         range(60, 120, 5),
     ),
+    (
+        "a partition of less than half a minute",
+        ("PaxosNodeIsolated", "PaxosPeerLinkDown"),
+        lambda cluster: cluster.cut_links([2], [1, 3], 60, 85),
+        range(60, 120, 5),
+    ),
+    ("a node is briefly not ready", ("PaxosNodeNotReady",), brief_catch_up, range(60, 120, 5)),
+    ("one full disk", ("PaxosWritesRefused",), out_of_space(2), (95,)),
+    ("an idle link with round trips of 600 ms", ("PaxosPeerLinkSlow",), link(0.6, 500), (100,)),
+    ("a loaded link with round trips of 600 ms", ("PaxosPeerLinkSlow",), link(0.7, 200_000, 20_000), (100,)),
+    ("a catch-up of 30 MB at 5 Mbit/s and 600 ms", ("PaxosPeerLinkSlow",), link(0.9, 600_000, 2**20), (50,)),
+    ("the last round trip to a stopped node", ("PaxosPeerLinkSlow",), slow_link_then_node_down, (45,)),
     ("four leader changes in ten minutes", ("PaxosLeaderFlapping",), four_changes, range(20, 180, 20)),
     ("idle cluster", ("PaxosCommitStalled",), idle, range(60, 120, 10)),
     ("0.5% slow requests", ("PaxosClientLatencyHigh",), slow_everywhere(0.005), (100, 170)),

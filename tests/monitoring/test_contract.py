@@ -16,8 +16,9 @@ import pytest
 from grafana.queries import NO_EXPORTER, NO_TEST
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
-from prometheus.recording import DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP, NODES_UP
+from prometheus.recording import CAUSE, DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP, NODES_UP
 from prometheus.servers import render_node_targets
+from prometheus.status import Status
 from prometheus.thresholds import JOB
 from tests.monitoring.expressions import (
     DASHBOARD_FILES,
@@ -84,6 +85,7 @@ def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashRun]:
                 cluster.kill(killed)
                 leader = cluster.leader(other_than=killed)
                 prometheus.wait(f"{HEALTH} == {DEGRADED} and {LEADER} == {leader}", TIMEOUT_S)
+                prometheus.wait(f"{CAUSE} == {Status.STOPPED}", TIMEOUT_S)
                 prometheus.wait('ALERTS{alertname="PaxosNodeDown", alertstate="pending"}', TIMEOUT_S)
                 cluster.start(killed)
                 cluster.wait_ready()
@@ -125,8 +127,10 @@ def test_only_expected_queries_may_be_empty() -> None:
     not_applicable = ("no cluster runs this engine", "the cluster runs another application")
     optional = (*not_applicable, NO_TEST, NO_EXPORTER)  # The virtual lab's tests require data from the last two.
     assert [entry.location for entry in EXPRESSIONS if entry.empty_when and entry.empty_when not in optional] == [
+        "node: p99 fsync latency B",
         "node: Snapshot duration A",
         "overview: Firing alerts A",
+        "overview: p99 fsync latency B",
     ]
     optional_metrics = r"paxos_(epaxos|view|replication)_|chat_|auction_|etcd_|grpc_"
     assert all(re.search(optional_metrics, entry.expr) for entry in EXPRESSIONS if entry.empty_when in not_applicable)

@@ -7,6 +7,7 @@ from string import Template
 import pytest
 
 from grafana.panel_types import GOOD
+from prometheus.status import Status
 from prometheus.thresholds import JOB
 from tests.monitoring.expressions import DASHBOARD_FILES, Json, known_series, list_panels, load_dashboard
 from tests.monitoring.promtool_lab import SyntheticCluster, check_queries
@@ -79,7 +80,8 @@ def test_unreachable_cluster_shows_only_that_it_is_down(tmp_path: Path, since_s:
     for node in cluster.nodes:
         cluster.take_down(node, since_s)
         cluster.set("scrape_duration_seconds", 0.001, node=node, job=JOB)
-    down = dict.fromkeys(("Health", "Health over time", "Nodes", "Scrapes"), 0.0)
+    down = dict.fromkeys(("Health", "Health over time", "Scrapes"), 0.0)
+    down |= dict.fromkeys(("Cause", "Nodes", "Status of each node", "Status over time"), Status.UNREACHABLE)
     alerts = dict.fromkeys(("Alerts", "Firing alerts"), 2)
     check_panels(tmp_path, cluster, {**down, **alerts, "Nodes down": 3, "Health changed": since_s * 1000})
 

@@ -22,7 +22,8 @@ EXPECTED_ALERTS = """
 PaxosNoLeader PaxosQuorumLost PaxosNodeDown PaxosLeaderFlapping PaxosCommitStalled PaxosClientLatencyHigh
 PaxosFsyncSlow PaxosReactorBlocked PaxosReplicaLagging PaxosStateDiverged PaxosDiskNearlyFull PaxosClockSkew
 PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUnverified PaxosStateNearlyFull
-PaxosEtcdCallsFailing PaxosHostSaturated PaxosPeerLinkSaturated
+PaxosEtcdCallsFailing PaxosHostSaturated PaxosPeerLinkSaturated PaxosPeerLinkSlow PaxosPeerLinkDown
+PaxosNodeIsolated PaxosNodeNotReady PaxosWritesRefused
 """
 
 
@@ -97,8 +98,8 @@ def test_every_alert_has_a_runbook() -> None:
 @pytest.mark.parametrize("rule", RECORDING_RULES, ids=lambda rule: rule.name)
 def test_recording_rule_follows_conventions(rule: RecordingRule) -> None:
     level, metric, operation = rule.name.split(":")
-    assert level in ("node", "cluster")
-    assert rule.labels == (("cluster", "node") if level == "node" else ("cluster",))
+    labels = {"cluster": ("cluster",), "node": ("cluster", "node"), "link": ("cluster", "node", "peer")}
+    assert rule.labels == labels[level]
     assert re.fullmatch(r"paxos(_[a-z]+)+", metric)
     assert re.fullmatch(r"[a-z0-9]+(_[a-z0-9]+)*", operation)
     assert rule.description.endswith(".")
