@@ -137,8 +137,9 @@ def check_limits(
     # A client suffers from a wait whether or not it contains the election. If only the outage had a limit, a new leader
     # could pass by answering one request and then stalling.
     longer_wait_ms = max((wait.duration_ms for wait in scenario.longer_waits), default=0.0)
+    median_note = " (including longer waits)" if longer_wait_ms else ""
     observed = (
-        ("median outage", scenario.median_ms, median_ms, " ms", ""),
+        ("median outage", scenario.median_wait_ms, median_ms, " ms", median_note),
         ("longest outage", scenario.worst_ms, worst_ms, " ms", derivation and f" ({derivation})"),
         ("longer wait", longer_wait_ms, worst_ms if longer_wait_ms else None, " ms", ""),
         ("outage at healing", max(heal_gaps_ms, default=0), healing_ms, " ms", ""),

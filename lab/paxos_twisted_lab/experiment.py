@@ -440,8 +440,8 @@ class Experiment:
     ) -> None:
         """Check outage durations and leader changes against limits. Do nothing for a leaderless engine.
 
-        `derivation` explains the value of `worst_ms` in the report. That limit also applies to waits that took
-        longer than a failover, and at healing unless `healing_ms` is given.
+        `derivation` explains the value of `worst_ms` in the report. That limit also applies at healing, unless
+        `healing_ms` is given. Both `median_ms` and `worst_ms` also apply to waits that took longer than a failover.
         """
         if not self.is_leaderless:
             self.scenario.limit_ms = worst_ms

@@ -162,15 +162,16 @@ def _find_election_waits(
         # Of several replies that arrive at the same instant, only the first ends a wait.
         return from_ns < outage.end_ns <= until_ns and outage.duration_ns > 0
 
-    timelines = observations.timelines
     waits: list[_FailoverWait] = []
     for election in elections:
-        found = [timeline.find_outage_at(election.time_ns, observations.uncertainty_ns) for timeline in timelines]
-        if not any(outage and is_in_period(outage) for outage in found):
-            # A quick election can fall between two requests of every client. They then pay for it with their next
-            # request, which has to find the new leader.
-            found = [timeline.find_next_outage(election.time_ns) for timeline in timelines]
-        waits += [_FailoverWait(outage, election.time_ns) for outage in found if outage and is_in_period(outage)]
+        for timeline in observations.timelines:
+            outage = timeline.find_outage_at(election.time_ns, observations.uncertainty_ns)
+            if outage is None or not is_in_period(outage):
+                # A quick election can fall between two requests of a client. It then pays with its next request, which
+                # has to find the new leader, however soon the other clients were served.
+                outage = timeline.find_next_outage(election.time_ns)
+            if outage is not None and is_in_period(outage):
+                waits.append(_FailoverWait(outage, election.time_ns))
     by_client: dict[str, _FailoverWait] = {}
     for wait in sorted(waits, key=lambda wait: -wait.outage.duration_ns):
         by_client.setdefault(wait.outage.client, wait)

@@ -251,9 +251,10 @@ class ScenarioResult:
         return f"{self.name.replace(' ', '-')}-recording.html" if self.recording else ""
 
     @property
-    def median_ms(self) -> float:
-        """The median outage across all faults."""
-        return statistics.median_low(impact.gap_ms for impact in self.faults) if self.faults else 0.0
+    def median_wait_ms(self) -> float:
+        """The median across all faults of the outage, or of the longer wait if the fault has one."""
+        waits_ms = [impact.longer_wait.duration_ms if impact.longer_wait else impact.gap_ms for impact in self.faults]
+        return statistics.median_low(waits_ms) if waits_ms else 0.0
 
     @property
     def worst_ms(self) -> float:

@@ -67,7 +67,9 @@ def run_analysis(
         pytest.param([[(18, 78), (166, 186)]], 0, 60, None, id="the failover is the longest wait"),
         pytest.param([[(18, 78), (166, 311)]], 0, 60, LongerWait("1", 146, 145), id="slow request afterward"),
         pytest.param([[(-100, 25), (25, 78)]], 0, 53, LongerWait("1", -120, 125), id="slow request before"),
-        pytest.param([[(18, 78)], [(10, 12), (60, 205)]], 0, 60, LongerWait("2", 40, 145), id="one client is idle"),
+        pytest.param([[(18, 78)], [(10, 12), (60, 205)]], 0, 145, None, id="one client is idle"),
+        pytest.param([[(48, 52)], [(51, 390)]], 0, 339, None, id="one client still calls the old leader"),
+        pytest.param([[(18, 78)], [(60, 70), (70, 215)]], 0, 60, LongerWait("2", 50, 145), id="slow second request"),
         pytest.param([[(18, 78)], [(19, 90)]], 0, 71, None, id="two clients wait"),
         pytest.param([[(48, 52)]], 0, 4, None, id="quick election"),
         pytest.param([[(10, 12), (60, 90), (100, 200)]], 0, 30, LongerWait("1", 80, 100), id="nobody waits"),
@@ -128,6 +130,13 @@ def test_missing_breakdown_is_explained(events: list[Event], leader_changes: int
 def test_longer_wait_has_the_limit_of_the_outage(limit_ms: int, verdict: str) -> None:
     scenario = run_analysis([[(18, 78), (166, 311)]], elect(50), [kill()])
     scenario.checks = check_limits(scenario, None, limit_ms, None)
+    assert scenario.timing_text == verdict
+
+
+@pytest.mark.parametrize(("stall_ms", "verdict"), [(90, "ok"), (278, "over limit")])
+def test_median_limit_covers_a_stall_after_the_first_reply(stall_ms: int, verdict: str) -> None:
+    scenario = run_analysis([[(18, 52), (52, 52 + stall_ms)]], elect(50), [kill()])
+    scenario.checks = check_limits(scenario, 100, 300, None)
     assert scenario.timing_text == verdict
 
 
