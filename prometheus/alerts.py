@@ -12,6 +12,7 @@ from prometheus.recording import (
     LATENCY_P99,
     LEADER,
     LEADER_CHANGES,
+    LONG_UNREADY,
     MEMBERS,
     NODES_UP,
     PROPOSALS,
@@ -19,6 +20,7 @@ from prometheus.recording import (
     SEEN_BY_PEERS,
     SLOW_LINKS,
     STATUS,
+    UNMONITORED,
     WRITE_REFUSAL,
 )
 from prometheus.rules import AlertRule
@@ -64,11 +66,13 @@ _SATURATION: Final = "\n  or\n  ".join(
 _ETCD_CALLS: Final = f'job="{JOB}", {ETCD_SHORT_CALLS}'
 _ETCD_FAILURES: Final = 'grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal"'
 _DOWN: Final = [status for status in Status if status <= Status.UNREACHABLE]
-_REFUSALS: Final = (Status.DISKS_FULL, Status.QUOTA_EXHAUSTED, Status.DISK_FULL, Status.DISK_STALLED)
+_REFUSALS: Final = (Status.DISKS_FULL, Status.QUOTA_EXHAUSTED, Status.DISK_FULL, Status.DISK_STALLED, Status.NONE_READY)
 
 
-def _has_status(statuses: Iterable[Status]) -> str:
-    return "\nor ".join(f"{STATUS} == {status}" for status in statuses)
+def _long_unready(statuses: Iterable[Status]) -> str:
+    """Return an expression for the nodes that have long been unready, and now have one of `statuses`."""
+    has_status = "\n  or ".join(f"{STATUS} == {status}" for status in statuses)
+    return f"(\n  {has_status}\n)\nand {LONG_UNREADY}"
 
 
 def _name_value(statuses: Iterable[Status], texts: Mapping[Status, str]) -> str:
@@ -110,8 +114,8 @@ ALERTS: Final = (
     AlertRule(
         name="PaxosNodeDown",
         severity="warning",
-        expr=f"{STATUS} <= {Status.UNREACHABLE}",
-        for_duration="30s",
+        expr=_long_unready(_DOWN),
+        for_duration="0s",
         summary=f"{NODE} is down: {_name_value(_DOWN, NODE_TEXTS)}",
         description=(
             "The node cannot be scraped, and no peer reports a link to it. The cluster stays available while it "
@@ -121,8 +125,8 @@ ALERTS: Final = (
     AlertRule(
         name="PaxosNodeIsolated",
         severity="warning",
-        expr=f"{STATUS} == {Status.ISOLATED}",
-        for_duration="30s",
+        expr=_long_unready([Status.ISOLATED]),
+        for_duration="0s",
         summary=f"{NODE} is running, but cut off from the majority",
         description=(
             "The node has lost its links to peers that are running too, which indicates a network partition or a "
@@ -132,8 +136,8 @@ ALERTS: Final = (
     AlertRule(
         name="PaxosNodeNotReady",
         severity="warning",
-        expr=_has_status(NOT_READY),
-        for_duration="30s",
+        expr=_long_unready(NOT_READY),
+        for_duration="0s",
         summary=f"{NODE} is not ready: {_name_value(NOT_READY, NODE_TEXTS)}",
         description="The node is running, but serves no clients. The cluster may tolerate fewer additional failures.",
     ),
@@ -216,8 +220,8 @@ and on (cluster, node) up{{job="{JOB}"}}""",
         for_duration="30s",
         summary=f"{NODE} has round trips of {SECONDS} to node {{{{ $labels.peer }}}}",
         description=(
-            f"Round trips take more than {LINK_DELAY_S:g} s, including the send queue, although the link carries "
-            "little traffic. Commits that need this link take at least as long."
+            f"Round trips take more than {LINK_DELAY_S:g} s. The send queue counts unless the link is busy. "
+            "Commits that need this link take at least as long."
         ),
     ),
     AlertRule(
@@ -256,7 +260,10 @@ and on (cluster, node) up{{job="{JOB}"}}""",
     AlertRule(
         name="PaxosDiskNearlyFull",
         severity="warning",
-        expr=f"max by (cluster, node) (paxos_disk_free_bytes) < {DISK_FREE_BYTES}",
+        expr=f"""
+max by (cluster, node) (
+  paxos_disk_free_bytes < {DISK_FREE_BYTES} or paxos_disk_free_bytes and paxos_disk_space_low == 1
+)""",
         for_duration="30s",
         summary=f"{NODE} has {{{{ $value | humanize1024 }}}}B left for its log",
         description="A node stops voting when its disk is full. If a majority of the disks fill up, "
@@ -330,6 +337,17 @@ abs(
             "The host's clock differs from the cluster median. Timers and deadlines are correct only while the "
             "clocks of a majority are, and timestamps in logs, reports and annotations are not comparable. "
             "This alert requires node-exporter."
+        ),
+    ),
+    AlertRule(
+        name="PaxosClusterUnmonitored",
+        severity="critical",
+        expr=UNMONITORED,
+        for_duration="30s",
+        summary=f"{CLUSTER} is not monitored",
+        description=(
+            "The leader or a majority of the nodes cannot be scraped, although peers reach them. The cluster may be "
+            "serving, but an outage could go unnoticed."
         ),
     ),
     AlertRule(

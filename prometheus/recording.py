@@ -7,7 +7,7 @@ The rules diagnose a cluster in steps, each of which uses the results of the ear
 
 1. `ABSENCE`: which nodes are down, or stay out of the cluster for a reason of their own.
 2. `LINK_CUT` and `ISOLATED`: a link that is down although neither end is absent shows a fault of the network.
-3. `STATUS`: the most fundamental problem of each node.
+3. `IMPAIRMENT` and `STATUS`: what hampers each node, and its most fundamental problem.
 4. `WRITE_REFUSAL`, `CAUSE` and `HEALTH`: the consequences for the cluster.
 """
 
@@ -25,16 +25,20 @@ from prometheus.thresholds import (
     LINK_BUSY_BYTES_PER_S,
     LINK_DELAY_S,
     SCRAPE_TIMEOUT_S,
+    UNREADY_S,
 )
 
 SEEN_BY_PEERS: Final = 'label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")'
 """1 if any peer is connected to the node, otherwise 0. It includes nodes missing from service discovery."""
 
+LINK_UP: Final = "link:paxos_peer_up:min"
 LINK_CUT: Final = "link:paxos_cut:bool"
 LINK_DELAY: Final = "link:paxos_round_trip_seconds:mean15s"
 ABSENCE: Final = "node:paxos_absence:code"
 ISOLATED: Final = "node:paxos_isolated:bool"
+IMPAIRMENT: Final = "node:paxos_impairment:code"
 STATUS: Final = "node:paxos_status:code"
+READY: Final = "node:paxos_ready:bool"
 NODE_UP: Final = "node:paxos_up:min"
 LAG: Final = "node:paxos_applied_slot:lag"
 FSYNC_P99: Final = "node:paxos_wal_fsync_duration_seconds:p99_1m"
@@ -94,14 +98,25 @@ def _as_peer(nodes: str) -> str:
     return f'label_replace({nodes}, "peer", "$1", "node", "(.+)")'
 
 
+def _reversed(links: str) -> str:
+    """Return `links` with `node` and `peer` exchanged, to match what the other end reports."""
+    saved = f'label_replace({links}, "far_end", "$1", "peer", "(.+)")'
+    return f'label_replace({_as_peer(saved)}, "node", "$1", "far_end", "(.+)")'
+
+
 # Absent nodes
 
 _UNSCRAPED: Final = f'(up{{job="{JOB}"}} or {SEEN_BY_PEERS}) unless on ({_NODE}) paxos_node_info'
 _SILENT: Final = f"{_UNSCRAPED} unless on ({_NODE}) {SEEN_BY_PEERS} == 1"
 """The nodes that are down. A failed scrape alone does not show that, because the fault may be Prometheus's own."""
 
-_CONFIRMED_DOWN: Final = f'up{{job="{JOB}"}} == 0 and on ({_NODE}) {SEEN_BY_PEERS} == 0'
-"""The nodes whose failed scrape a peer confirms. If no node is scraped, they may all be running."""
+_CONFIRMED_DOWN: Final = f"""
+  up{{job="{JOB}"}} == 0 and on ({_NODE}) ({SEEN_BY_PEERS} or on ({_NODE}) 1 - up{{job="{HOST_JOB}"}}) == 0
+"""
+"""The nodes whose failed scrape has a witness: the peers have lost the node or, if none is scraped, its host answers.
+
+Without a witness, Prometheus may be cut off from nodes that are all running.
+"""
 
 _TIMED_OUT: Final = f'scrape_duration_seconds{{job="{JOB}"}} > {0.9 * SCRAPE_TIMEOUT_S:g}'
 """A host refuses connections to a stopped process at once, but accepts those to a paused one."""
@@ -115,7 +130,7 @@ _DOWN_CONDITIONS: Final[Mapping[float, str]] = {
 
 # Nodes that are not ready
 
-_LACKS_QUORUM: Final = f"1 + sum by ({_NODE}) (paxos_peer_up) <= on (cluster) group_left () {MEMBERS} / 2"
+_LACKS_QUORUM: Final = f"1 + sum by ({_NODE}) ({LINK_UP}) <= on (cluster) group_left () {MEMBERS} / 2"
 _BELOW_RESERVE: Final = f"paxos_disk_free_bytes < {DISK_RESERVE_BYTES}"
 _STALL_WINDOW: Final = f"{STALL_TIMEOUT_MS // 1000}s"
 _WRITES_STUCK: Final = (
@@ -146,8 +161,8 @@ def _not_ready(status: Status) -> str:
 
 _RECENTLY_ABSENT: Final = f"min_over_time({ABSENCE}[5s]) < {Status.OK}"
 _CUT: Final = f"""
-  paxos_peer_up == 0
-  unless max_over_time(paxos_peer_up[3s]) == 1
+  {LINK_UP} == 0
+  unless max_over_time({LINK_UP}[3s]) == 1
   unless on ({_NODE}) {_RECENTLY_ABSENT}
   unless on (cluster, peer) {_as_peer(_RECENTLY_ABSENT)}
 """
@@ -162,11 +177,18 @@ BROKEN_LINKS: Final = (
 )
 """The cut links between nodes that each still reach a majority."""
 
-SLOW_LINKS: Final = (
-    f"{LINK_DELAY} > {LINK_DELAY_S:g} "
-    f"unless sum by ({_LINK}) (rate(paxos_network_bytes_total[15s])) > {LINK_BUSY_BYTES_PER_S}"
+_TCP_ROUND_TRIP: Final = (
+    f"max by ({_LINK}) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0))"
 )
-"""The links that delay messages although they carry little. A catch-up fills the queue of any link, however good."""
+
+SLOW_LINKS: Final = f"""
+  {LINK_DELAY} > {LINK_DELAY_S:g}
+  unless (
+    sum by ({_LINK}) (rate(paxos_network_bytes_total[15s])) > {LINK_BUSY_BYTES_PER_S}
+    and {_TCP_ROUND_TRIP} <= {LINK_DELAY_S:g}
+  )
+"""
+"""The links that delay messages. The send queue of a busy link does not count, because a catch-up fills any queue."""
 
 _ABSENCE_CONDITIONS: Final[Mapping[float, str]] = {
     **_DOWN_CONDITIONS,
@@ -174,37 +196,64 @@ _ABSENCE_CONDITIONS: Final[Mapping[float, str]] = {
     Status.OK: f'up{{job="{JOB}"}} or {SEEN_BY_PEERS}',
 }
 
-_PRESENCE_CONDITIONS: Final[Mapping[float, str]] = {
+_IMPAIRMENT_CONDITIONS: Final[Mapping[float, str]] = {
+    Status.OUT_OF_SPACE: f"paxos_disk_space_low == 1 or {_BELOW_RESERVE}",  # 0.5.0 exports only the second.
+    Status.LINK_DOWN: BROKEN_LINKS,
+    Status.LINK_SLOW: SLOW_LINKS,
+    Status.OK: ABSENCE,
+}
+
+_UNREADY_CONDITIONS: Final[Mapping[float, str]] = {
     Status.ISOLATED: f"{ISOLATED} == 1",
     **{status: _not_ready(status) for status in NOT_READY if status > Status.ISOLATED},
     # The connections to paused peers stay open. A node then reports only that it cannot confirm having caught up.
     Status.NO_QUORUM: f"{_not_ready(Status.NO_QUORUM)} or ({_LACKS_QUORUM} and on ({_NODE}) paxos_not_ready == 1)",
-    Status.OUT_OF_SPACE: f"paxos_disk_space_low == 1 or {_BELOW_RESERVE}",  # 0.5.0 exports only the second.
-    Status.LINK_DOWN: BROKEN_LINKS,
-    Status.LINK_SLOW: SLOW_LINKS,
     Status.NOT_SCRAPED: _UNSCRAPED,
-    Status.OK: ABSENCE,
 }
+
+LONG_UNREADY: Final = f"max_over_time({READY}[{UNREADY_S}s]) == 0 and {READY} offset {UNREADY_S}s == 0"
+"""The nodes that have not been ready for `UNREADY_S`, for whatever reasons.
+
+A node in a crash loop is down and recovering in turn. An alert that timed only its own statuses, with `for`, would
+restart at each change and never fire. The offset excludes nodes that Prometheus has not known for that long.
+"""
 
 # Clusters
 
 _HAS_QUORUM: Final = f"{NODES_UP} > {MEMBERS} / 2"
 _VOTERS: Final = f"sum by (cluster) ({STATUS} > bool {Status.DISK_STALLED})"
-_FULL_DISKS: Final = f"count by (cluster) ({STATUS} == {Status.DISK_FULL} or {STATUS} == {Status.OUT_OF_SPACE})"
+_FULL_DISKS: Final = f"count by (cluster) ({STATUS} == {Status.DISK_FULL} or {IMPAIRMENT} == {Status.OUT_OF_SPACE})"
+_UNLESS_LEADER_SCRAPED: Final = "unless on (cluster) paxos_is_leader == 1"
+
+UNMONITORED: Final = f"""
+count by (cluster) ({STATUS} == {Status.NOT_SCRAPED})
+and
+({MEMBERS} {_UNLESS_LEADER_SCRAPED} or count by (cluster) (paxos_node_info) <= {MEMBERS} / 2)"""
+"""The clusters with running nodes that are not scraped, so that Prometheus sees no leader or no majority."""
 
 _REFUSAL_CONDITIONS: Final[Mapping[float, str]] = {
     # The replies also count, because nodes remember that a peer was full after it has stopped, and because those of
-    # 0.5.0 do not export how much space they reserve for snapshots.
+    # 0.5.0 do not export how much space they reserve for snapshots. The range exceeds the alert's `for` duration, which
+    # clients that seldom write would otherwise never fill.
     Status.DISKS_FULL: f"""
   {_FULL_DISKS} >= {MEMBERS} / 2
-  or increase(paxos_client_requests_total{{outcome="disk_full"}}[5s]) > 0
+  or increase(paxos_client_requests_total{{outcome="disk_full"}}[30s]) > 0
 """,
-    # A node that is behind may not have applied a larger quota yet, so only the leader counts.
-    Status.QUOTA_EXHAUSTED: f"paxos_state_size_bytes > paxos_state_quota_bytes and on ({_NODE}) paxos_is_leader == 1",
+    # A node that is behind may not have applied a larger quota yet, so only the leader counts. If that is not
+    # scraped, the nodes that are ready stand in for it.
+    Status.QUOTA_EXHAUSTED: f"""
+  paxos_state_size_bytes > paxos_state_quota_bytes
+  and on ({_NODE}) (paxos_is_leader == 1 or {READY} == 1 {_UNLESS_LEADER_SCRAPED})
+""",
     **{
         status: f"{_VOTERS} <= {MEMBERS} / 2 and {_HAS_QUORUM} and on (cluster) {STATUS} == {status}"
         for status in (Status.DISK_FULL, Status.DISK_STALLED)
     },
+    # A node that is not scraped may be ready. A missing leader or quorum has its own alert.
+    Status.NONE_READY: f"""
+  max by (cluster) ({READY}) == 0 and {_HAS_QUORUM} and {LEADER} >= 0
+  unless on (cluster) {STATUS} == {Status.NOT_SCRAPED}
+""",
     Status.OK: MEMBERS,
 }
 
@@ -232,6 +281,14 @@ count by (cluster) (up{{job="{JOB}"}})""",
         description="Cluster size as reported by the nodes, or the number of targets if none is reachable.",
     ),
     RecordingRule(
+        name=LINK_UP,
+        labels=("cluster", "node", "peer"),
+        expr=f"""
+min by ({_LINK}) (paxos_peer_up or {_reversed("paxos_peer_up")})
+and on ({_LINK}) paxos_peer_up""",
+        description="1 if each end that is scraped reports the link as up. After a one-way cut, one end still may.",
+    ),
+    RecordingRule(
         name=ABSENCE,
         labels=("cluster", "node"),
         expr=_first_match(_NODE, _ABSENCE_CONDITIONS),
@@ -240,7 +297,7 @@ count by (cluster) (up{{job="{JOB}"}})""",
     RecordingRule(
         name=LINK_CUT,
         labels=("cluster", "node", "peer"),
-        expr=_first_match(_LINK, {1: _CUT, 0: "paxos_peer_up"}),
+        expr=_first_match(_LINK, {1: _CUT, 0: LINK_UP}),
         description="1 if the link is down although both of its nodes are running, otherwise 0.",
     ),
     # Where the bottleneck drops packets instead of queuing them, TCP's round trips stay short, and messages wait in
@@ -251,7 +308,7 @@ count by (cluster) (up{{job="{JOB}"}})""",
         labels=("cluster", "node", "peer"),
         expr=f"""
 (
-  max by ({_LINK}) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0))
+  {_TCP_ROUND_TRIP}
   +
   max by ({_LINK}) (avg_over_time(paxos_peer_queued_bytes[15s]))
   / max by ({_LINK}) (rate(paxos_network_bytes_total{{direction="sent"}}[15s]) > 0)
@@ -266,17 +323,31 @@ and on ({_LINK}) (paxos_peer_up and max_over_time(paxos_peer_up[5s]) == 1)""",
         description="1 if the node reaches no majority and has lost its link to a running peer, otherwise 0.",
     ),
     RecordingRule(
+        name=IMPAIRMENT,
+        labels=("cluster", "node"),
+        expr=_first_match(_NODE, _IMPAIRMENT_CONDITIONS),
+        description=f"What hampers the node, whether or not it is ready, or {Status.OK}. See prometheus/status.py.",
+    ),
+    RecordingRule(
         name=STATUS,
         labels=("cluster", "node"),
         expr=f"""
 {ABSENCE} < {Status.OK}
 or
-{_first_match(_NODE, dict(sorted(_PRESENCE_CONDITIONS.items())))}""",
+{_first_match(_NODE, dict(sorted(_UNREADY_CONDITIONS.items())))}
+or
+{IMPAIRMENT}""",
         description=f"The node's most fundamental problem, or {Status.OK} if it has none. See prometheus/status.py.",
     ),
 )
 
 NODE_RULES: Final = (
+    RecordingRule(
+        name=READY,
+        labels=("cluster", "node"),
+        expr=f"{STATUS} == bool {IMPAIRMENT}",
+        description="1 if the node is known to be ready, so that its status is at worst an impairment, otherwise 0.",
+    ),
     RecordingRule(
         name=NODE_UP,
         labels=("cluster", "node"),
@@ -339,13 +410,14 @@ max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
         expr=_first_match("cluster", _REFUSAL_CONDITIONS),
         description=f"Why the cluster cannot accept writes even with a quorum, or {Status.OK} if it can.",
     ),
+    # That no node is ready is only a symptom. The nodes' own problems say why.
     RecordingRule(
         name=CAUSE,
         labels=("cluster",),
         expr=f"""
-{WRITE_REFUSAL} < {Status.OK} and {_HAS_QUORUM}
+{WRITE_REFUSAL} < {Status.NONE_READY} and {_HAS_QUORUM}
 or
-min by (cluster) ({STATUS}) < {Status.OK}
+min by (cluster) ({IMPAIRMENT} < {STATUS} or {STATUS}) < {Status.OK}
 or
 {_first_match("cluster", _OTHER_CAUSES)}""",
         description=f"The cluster's most fundamental problem, or {Status.OK} if it has none. See prometheus/status.py.",

@@ -10,8 +10,10 @@ class Status(IntEnum):
     """The condition of a node, or the cause of a cluster's health.
 
     One fault has many symptoms: an isolated node also has no quorum, and then no leader. The codes are therefore in
-    order from causes to symptoms, and the lowest one that applies is reported. Prometheus stores the numbers, so
-    changing one would relabel the history.
+    order from causes to symptoms, and the lowest one that applies is reported. The exception is a node that is
+    impaired and not ready: it shows why it is not ready, and the impairment appears as the cluster's cause.
+
+    Prometheus stores the numbers, so changing one would relabel the history.
     """
 
     # The node is down: neither Prometheus nor a peer hears from it.
@@ -36,10 +38,12 @@ class Status(IntEnum):
     DISK_FULL = 40
     DISK_STALLED = 41
 
-    # The node can vote.
+    # The node is impaired, but can vote and may be ready.
     OUT_OF_SPACE = 50
     LINK_DOWN = 51
     LINK_SLOW = 52
+
+    # The node can vote, but is not known to be ready.
     NO_QUORUM = 60
     COMMIT_STALLED = 61
     BEHIND = 62
@@ -51,6 +55,7 @@ class Status(IntEnum):
     DISKS_FULL = 80
     QUOTA_EXHAUSTED = 81
     ALERT_FIRING = 82
+    NONE_READY = 83
 
     OK = 100
 
@@ -104,6 +109,7 @@ CAUSE_TEXTS: Final = {
     Status.DISKS_FULL: "too many disks are full",
     Status.QUOTA_EXHAUSTED: "state quota exhausted",
     Status.ALERT_FIRING: "see the firing alerts",
+    Status.NONE_READY: "no node is ready",
     Status.OK: "none",
 }
 """The name of each status as the cause of a cluster's health."""

@@ -44,10 +44,16 @@ LINK_QUEUE_BYTES: Final = 256 * 1024
 """The mean send queue at which a peer link counts as saturated. It delays votes by 0.4 s at 5 Mbit/s."""
 
 LINK_DELAY_S: Final = 1.0
-"""The mean round trip, including the send queue, above which a peer link is slow. Up to 0.6 s is supported."""
+"""The mean round trip, including the send queue, above which a peer link is slow.
+
+Paths of up to 0.6 s are supported. The rest is room for the queues that ordinary load builds along such a path.
+"""
 
 LINK_BUSY_BYTES_PER_S: Final = 5_000_000 // 8 // 2
-"""The traffic above which a delayed link is busy rather than slow: half of the lowest supported bandwidth, 5 Mbit/s."""
+"""The traffic that excuses a link's send queue: half of the lowest supported bandwidth, 5 Mbit/s."""
+
+UNREADY_S: Final = 30
+"""The time for which a node may be down, isolated or otherwise not ready, as during a restart, without an alert."""
 
 LAG_SLOTS: Final = 50_000
 """The replica lag threshold, half of the default snapshot interval.

@@ -31,13 +31,19 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Cluster {{ $labels.cluster }} refuses writes: {{ if eq $value 80.0 }}too many disks are full{{ end }}{{ if eq $value 81.0 }}state quota exhausted{{ end }}{{ if eq $value 40.0 }}disk full{{ end }}{{ if eq $value 41.0 }}disk hung{{ end }}"
+          summary: "Cluster {{ $labels.cluster }} refuses writes: {{ if eq $value 80.0 }}too many disks are full{{ end }}{{ if eq $value 81.0 }}state quota exhausted{{ end }}{{ if eq $value 40.0 }}disk full{{ end }}{{ if eq $value 41.0 }}disk hung{{ end }}{{ if eq $value 83.0 }}no node is ready{{ end }}"
           description: "Writes that grow the state are rejected or time out. Acknowledged writes are not lost."
           runbook_url: "docs/runbooks.md#paxoswritesrefused"
       - alert: PaxosNodeDown
         expr: |-
-          node:paxos_status:code <= 19
-        for: 30s
+          (
+            node:paxos_status:code == 10
+            or node:paxos_status:code == 11
+            or node:paxos_status:code == 12
+            or node:paxos_status:code == 19
+          )
+          and max_over_time(node:paxos_ready:bool[30s]) == 0 and node:paxos_ready:bool offset 30s == 0
+        for: 0s
         labels:
           severity: warning
         annotations:
@@ -46,8 +52,11 @@ groups:
           runbook_url: "docs/runbooks.md#paxosnodedown"
       - alert: PaxosNodeIsolated
         expr: |-
-          node:paxos_status:code == 30
-        for: 30s
+          (
+            node:paxos_status:code == 30
+          )
+          and max_over_time(node:paxos_ready:bool[30s]) == 0 and node:paxos_ready:bool offset 30s == 0
+        for: 0s
         labels:
           severity: warning
         annotations:
@@ -56,21 +65,24 @@ groups:
           runbook_url: "docs/runbooks.md#paxosnodeisolated"
       - alert: PaxosNodeNotReady
         expr: |-
-          node:paxos_status:code == 20
-          or node:paxos_status:code == 21
-          or node:paxos_status:code == 23
-          or node:paxos_status:code == 22
-          or node:paxos_status:code == 24
-          or node:paxos_status:code == 25
-          or node:paxos_status:code == 26
-          or node:paxos_status:code == 40
-          or node:paxos_status:code == 41
-          or node:paxos_status:code == 60
-          or node:paxos_status:code == 62
-          or node:paxos_status:code == 63
-          or node:paxos_status:code == 61
-          or node:paxos_status:code == 64
-        for: 30s
+          (
+            node:paxos_status:code == 20
+            or node:paxos_status:code == 21
+            or node:paxos_status:code == 23
+            or node:paxos_status:code == 22
+            or node:paxos_status:code == 24
+            or node:paxos_status:code == 25
+            or node:paxos_status:code == 26
+            or node:paxos_status:code == 40
+            or node:paxos_status:code == 41
+            or node:paxos_status:code == 60
+            or node:paxos_status:code == 62
+            or node:paxos_status:code == 63
+            or node:paxos_status:code == 61
+            or node:paxos_status:code == 64
+          )
+          and max_over_time(node:paxos_ready:bool[30s]) == 0 and node:paxos_ready:bool offset 30s == 0
+        for: 0s
         labels:
           severity: warning
         annotations:
@@ -158,13 +170,17 @@ groups:
           runbook_url: "docs/runbooks.md#paxospeerlinkdown"
       - alert: PaxosPeerLinkSlow
         expr: |-
-          link:paxos_round_trip_seconds:mean15s > 1 unless sum by (cluster, node, peer) (rate(paxos_network_bytes_total[15s])) > 312500
+          link:paxos_round_trip_seconds:mean15s > 1
+            unless (
+              sum by (cluster, node, peer) (rate(paxos_network_bytes_total[15s])) > 312500
+              and max by (cluster, node, peer) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0)) <= 1
+            )
         for: 30s
         labels:
           severity: warning
         annotations:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has round trips of {{ $value | humanizeDuration }} to node {{ $labels.peer }}"
-          description: "Round trips take more than 1 s, including the send queue, although the link carries little traffic. Commits that need this link take at least as long."
+          description: "Round trips take more than 1 s. The send queue counts unless the link is busy. Commits that need this link take at least as long."
           runbook_url: "docs/runbooks.md#paxospeerlinkslow"
       - alert: PaxosPeerLinkSaturated
         expr: |-
@@ -198,7 +214,9 @@ groups:
           runbook_url: "docs/runbooks.md#paxosstatediverged"
       - alert: PaxosDiskNearlyFull
         expr: |-
-          max by (cluster, node) (paxos_disk_free_bytes) < 1073741824
+          max by (cluster, node) (
+            paxos_disk_free_bytes < 1073741824 or paxos_disk_free_bytes and paxos_disk_space_low == 1
+          )
         for: 30s
         labels:
           severity: warning
@@ -273,6 +291,18 @@ groups:
           summary: "The clock of node {{ $labels.node }} of cluster {{ $labels.cluster }} is off by {{ $value | humanizeDuration }}"
           description: "The host's clock differs from the cluster median. Timers and deadlines are correct only while the clocks of a majority are, and timestamps in logs, reports and annotations are not comparable. This alert requires node-exporter."
           runbook_url: "docs/runbooks.md#paxosclockskew"
+      - alert: PaxosClusterUnmonitored
+        expr: |-
+          count by (cluster) (node:paxos_status:code == 70)
+          and
+          (cluster:paxos_members:count unless on (cluster) paxos_is_leader == 1 or count by (cluster) (paxos_node_info) <= cluster:paxos_members:count / 2)
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} is not monitored"
+          description: "The leader or a majority of the nodes cannot be scraped, although peers reach them. The cluster may be serving, but an outage could go unnoticed."
+          runbook_url: "docs/runbooks.md#paxosclusterunmonitored"
       - alert: PaxosMetricsMissing
         expr: |-
           max by (cluster, node) (label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) up{job="paxosnode"}

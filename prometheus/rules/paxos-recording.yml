@@ -10,14 +10,23 @@ groups:
           (1 + max by (cluster) (count by (cluster, node) (paxos_peer_up)))
           or
           count by (cluster) (up{job="paxosnode"})
+      # 1 if each end that is scraped reports the link as up. After a one-way cut, one end still may.
+      - record: link:paxos_peer_up:min
+        expr: |-
+          min by (cluster, node, peer) (paxos_peer_up or label_replace(label_replace(label_replace(paxos_peer_up, "far_end", "$1", "peer", "(.+)"), "peer", "$1", "node", "(.+)"), "node", "$1", "far_end", "(.+)"))
+          and on (cluster, node, peer) paxos_peer_up
       # Why the node is down or stays out of the cluster, or 100. See prometheus/status.py.
       - record: node:paxos_absence:code
         expr: |-
           10 * group by (cluster, node) ((up{job="paxosnode"} or label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) paxos_node_info unless on (cluster, node) label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") == 1 and on (cluster, node) up{job="machine"} == 0)
           or
-          11 * group by (cluster, node) (up{job="paxosnode"} == 0 and on (cluster, node) label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") == 0 unless on (cluster, node) scrape_duration_seconds{job="paxosnode"} > 0.81)
+          11 * group by (cluster, node) (
+            up{job="paxosnode"} == 0 and on (cluster, node) (label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") or on (cluster, node) 1 - up{job="machine"}) == 0
+           unless on (cluster, node) scrape_duration_seconds{job="paxosnode"} > 0.81)
           or
-          12 * group by (cluster, node) (up{job="paxosnode"} == 0 and on (cluster, node) label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") == 0)
+          12 * group by (cluster, node) (
+            up{job="paxosnode"} == 0 and on (cluster, node) (label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") or on (cluster, node) 1 - up{job="machine"}) == 0
+          )
           or
           19 * group by (cluster, node) ((up{job="paxosnode"} or label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) paxos_node_info unless on (cluster, node) label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)") == 1)
           or
@@ -40,13 +49,13 @@ groups:
       - record: link:paxos_cut:bool
         expr: |-
           1 * group by (cluster, node, peer) (
-            paxos_peer_up == 0
-            unless max_over_time(paxos_peer_up[3s]) == 1
+            link:paxos_peer_up:min == 0
+            unless max_over_time(link:paxos_peer_up:min[3s]) == 1
             unless on (cluster, node) min_over_time(node:paxos_absence:code[5s]) < 100
             unless on (cluster, peer) label_replace(min_over_time(node:paxos_absence:code[5s]) < 100, "peer", "$1", "node", "(.+)")
           )
           or
-          0 * group by (cluster, node, peer) (paxos_peer_up)
+          0 * group by (cluster, node, peer) (link:paxos_peer_up:min)
       # Mean TCP round-trip time to a connected peer, plus the time that messages wait to be sent.
       - record: link:paxos_round_trip_seconds:mean15s
         expr: |-
@@ -60,9 +69,25 @@ groups:
       # 1 if the node reaches no majority and has lost its link to a running peer, otherwise 0.
       - record: node:paxos_isolated:bool
         expr: |-
-          1 * group by (cluster, node) (1 + sum by (cluster, node) (paxos_peer_up) <= on (cluster) group_left () cluster:paxos_members:count / 2 and on (cluster, node) link:paxos_cut:bool == 1)
+          1 * group by (cluster, node) (1 + sum by (cluster, node) (link:paxos_peer_up:min) <= on (cluster) group_left () cluster:paxos_members:count / 2 and on (cluster, node) link:paxos_cut:bool == 1)
           or
           0 * group by (cluster, node) (node:paxos_absence:code)
+      # What hampers the node, whether or not it is ready, or 100. See prometheus/status.py.
+      - record: node:paxos_impairment:code
+        expr: |-
+          50 * group by (cluster, node) (paxos_disk_space_low == 1 or paxos_disk_free_bytes < 67108864)
+          or
+          51 * group by (cluster, node) (link:paxos_cut:bool == 1 unless on (cluster, node) node:paxos_isolated:bool == 1 unless on (cluster, peer) label_replace(node:paxos_isolated:bool, "peer", "$1", "node", "(.+)") == 1)
+          or
+          52 * group by (cluster, node) (
+            link:paxos_round_trip_seconds:mean15s > 1
+            unless (
+              sum by (cluster, node, peer) (rate(paxos_network_bytes_total[15s])) > 312500
+              and max by (cluster, node, peer) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0)) <= 1
+            )
+          )
+          or
+          100 * group by (cluster, node) (node:paxos_absence:code)
       # The node's most fundamental problem, or 100 if it has none. See prometheus/status.py.
       - record: node:paxos_status:code
         expr: |-
@@ -74,13 +99,7 @@ groups:
           or
           41 * group by (cluster, node) (paxos_not_ready{cause="disk_stalled"} == 1 or (min_over_time(paxos_write_queue_bytes[5s]) > 0 and changes(paxos_wal_fsync_duration_seconds_count[5s]) == 0 and paxos_write_queue_bytes offset 5s > 0 and paxos_write_queue_bytes > 0 unless on (cluster, node) paxos_not_ready))
           or
-          50 * group by (cluster, node) (paxos_disk_space_low == 1 or paxos_disk_free_bytes < 67108864)
-          or
-          51 * group by (cluster, node) (link:paxos_cut:bool == 1 unless on (cluster, node) node:paxos_isolated:bool == 1 unless on (cluster, peer) label_replace(node:paxos_isolated:bool, "peer", "$1", "node", "(.+)") == 1)
-          or
-          52 * group by (cluster, node) (link:paxos_round_trip_seconds:mean15s > 1 unless sum by (cluster, node, peer) (rate(paxos_network_bytes_total[15s])) > 312500)
-          or
-          60 * group by (cluster, node) (paxos_not_ready{cause="no_quorum"} == 1 or (1 + sum by (cluster, node) (paxos_peer_up) <= on (cluster) group_left () cluster:paxos_members:count / 2 unless on (cluster, node) paxos_not_ready) or (1 + sum by (cluster, node) (paxos_peer_up) <= on (cluster) group_left () cluster:paxos_members:count / 2 and on (cluster, node) paxos_not_ready == 1))
+          60 * group by (cluster, node) (paxos_not_ready{cause="no_quorum"} == 1 or (1 + sum by (cluster, node) (link:paxos_peer_up:min) <= on (cluster) group_left () cluster:paxos_members:count / 2 unless on (cluster, node) paxos_not_ready) or (1 + sum by (cluster, node) (link:paxos_peer_up:min) <= on (cluster) group_left () cluster:paxos_members:count / 2 and on (cluster, node) paxos_not_ready == 1))
           or
           61 * group by (cluster, node) (paxos_not_ready{cause="commit_stalled"} == 1)
           or
@@ -92,7 +111,11 @@ groups:
           or
           70 * group by (cluster, node) ((up{job="paxosnode"} or label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)")) unless on (cluster, node) paxos_node_info)
           or
-          100 * group by (cluster, node) (node:paxos_absence:code)
+          node:paxos_impairment:code
+      # 1 if the node is known to be ready, so that its status is at worst an impairment, otherwise 0.
+      - record: node:paxos_ready:bool
+        expr: |-
+          node:paxos_status:code == bool node:paxos_impairment:code
       # 1 if the node runs, takes part in the cluster and is not isolated, otherwise 0.
       - record: node:paxos_up:min
         expr: |-
@@ -133,23 +156,31 @@ groups:
       - record: cluster:paxos_write_refusal:code
         expr: |-
           80 * group by (cluster) (
-            count by (cluster) (node:paxos_status:code == 40 or node:paxos_status:code == 50) >= cluster:paxos_members:count / 2
-            or increase(paxos_client_requests_total{outcome="disk_full"}[5s]) > 0
+            count by (cluster) (node:paxos_status:code == 40 or node:paxos_impairment:code == 50) >= cluster:paxos_members:count / 2
+            or increase(paxos_client_requests_total{outcome="disk_full"}[30s]) > 0
           )
           or
-          81 * group by (cluster) (paxos_state_size_bytes > paxos_state_quota_bytes and on (cluster, node) paxos_is_leader == 1)
+          81 * group by (cluster) (
+            paxos_state_size_bytes > paxos_state_quota_bytes
+            and on (cluster, node) (paxos_is_leader == 1 or node:paxos_ready:bool == 1 unless on (cluster) paxos_is_leader == 1)
+          )
           or
           40 * group by (cluster) (sum by (cluster) (node:paxos_status:code > bool 41) <= cluster:paxos_members:count / 2 and cluster:paxos_up:sum > cluster:paxos_members:count / 2 and on (cluster) node:paxos_status:code == 40)
           or
           41 * group by (cluster) (sum by (cluster) (node:paxos_status:code > bool 41) <= cluster:paxos_members:count / 2 and cluster:paxos_up:sum > cluster:paxos_members:count / 2 and on (cluster) node:paxos_status:code == 41)
           or
+          83 * group by (cluster) (
+            max by (cluster) (node:paxos_ready:bool) == 0 and cluster:paxos_up:sum > cluster:paxos_members:count / 2 and cluster:paxos_known_leader_id:leader >= 0
+            unless on (cluster) node:paxos_status:code == 70
+          )
+          or
           100 * group by (cluster) (cluster:paxos_members:count)
       # The cluster's most fundamental problem, or 100 if it has none. See prometheus/status.py.
       - record: cluster:paxos_cause:code
         expr: |-
-          cluster:paxos_write_refusal:code < 100 and cluster:paxos_up:sum > cluster:paxos_members:count / 2
+          cluster:paxos_write_refusal:code < 83 and cluster:paxos_up:sum > cluster:paxos_members:count / 2
           or
-          min by (cluster) (node:paxos_status:code) < 100
+          min by (cluster) (node:paxos_impairment:code < node:paxos_status:code or node:paxos_status:code) < 100
           or
           63 * group by (cluster) (cluster:paxos_known_leader_id:leader < 0)
           or

@@ -17,6 +17,7 @@ NODE_3 = {"cluster": "lab", "node": "3"}
 
 NODE_2_DOWN = firing("PaxosNodeDown", "Node 2 of cluster lab is down: stopped", **NODE_2)
 QUORUM_LOST = firing("PaxosQuorumLost", "Cluster lab has lost its quorum", cluster="lab")
+UNMONITORED = firing("PaxosClusterUnmonitored", "Cluster lab is not monitored", cluster="lab")
 NODE_2_SATURATED = firing("PaxosHostSaturated", "Node 2 of cluster lab runs on a saturated host", **NODE_2)
 
 
@@ -52,6 +53,48 @@ def node_unscraped(cluster: SyntheticCluster) -> None:
 
 def node_partitioned(cluster: SyntheticCluster) -> None:
     cluster.cut_links([2], [1, 3], 60)
+
+
+def crash_loop(cluster: SyntheticCluster) -> None:
+    """Keep node 2 down for three seconds and recovering for nine, in turn."""
+    cluster.cut_links([2], [1, 3], 10)
+    cluster.set_not_ready(2, "recovering", 10)
+    for start in range(10, cluster.seconds, 12):
+        cluster.take_down(2, start, min(start + 3, cluster.seconds))
+
+
+def isolated_with_failing_scrapes(cluster: SyntheticCluster) -> None:
+    cluster.cut_links([2], [1, 3], 10)
+    cluster.set_not_ready(2, "no_quorum", 10)
+    cluster.take_down(2, 25, 26)
+
+
+def unscraped(*nodes: int) -> Callable[[SyntheticCluster], None]:
+    def change(cluster: SyntheticCluster) -> None:
+        for node in nodes:
+            cluster.take_down(node, 10, stays_connected=True)
+
+    return change
+
+
+def metrics_missing(node: int) -> dict[str, Any]:
+    summary = f"Node {node} of cluster lab is not monitored"
+    return firing("PaxosMetricsMissing", summary, cluster="lab", node=str(node))
+
+
+def rare_refusals(cluster: SyntheticCluster) -> None:
+    cluster.set("paxos_client_requests_total", lambda second: second // 10, node=1, outcome="disk_full")
+
+
+def none_ready(cluster: SyntheticCluster) -> None:
+    for node in cluster.nodes:
+        cluster.set_not_ready(node, "no_cluster_time", 10)
+
+
+def behind_and_low_on_space(cluster: SyntheticCluster) -> None:
+    cluster.set_not_ready(2, "behind", 10)
+    cluster.set("paxos_disk_space_low", 1, 10, node=2)
+    cluster.set("paxos_disk_free_bytes", 1.5 * 2**30, node=2)
 
 
 def link(round_trip_s: float, bytes_per_s: int, queued_bytes: int = 0) -> Callable[[SyntheticCluster], None]:
@@ -230,6 +273,48 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         node_partitioned,
         95,
         [firing("PaxosNodeIsolated", "Node 2 of cluster lab is running, but cut off from the majority", **NODE_2)],
+    ),
+    ("crash loop, while the node is down", crash_loop, 48, [NODE_2_DOWN]),
+    (
+        "crash loop, while the node recovers",
+        crash_loop,
+        45,
+        [firing("PaxosNodeNotReady", "Node 2 of cluster lab is not ready: recovering", **NODE_2)],
+    ),
+    (
+        "isolated node with a failed scrape",
+        isolated_with_failing_scrapes,
+        45,
+        [firing("PaxosNodeIsolated", "Node 2 of cluster lab is running, but cut off from the majority", **NODE_2)],
+    ),
+    ("the leader is not scraped", unscraped(1), 45, [UNMONITORED, metrics_missing(1)]),
+    ("a majority is not scraped", unscraped(2, 3), 45, [UNMONITORED, metrics_missing(2), metrics_missing(3)]),
+    (
+        "one refused write in ten seconds",
+        rare_refusals,
+        38,
+        [firing("PaxosWritesRefused", "Cluster lab refuses writes: too many disks are full", cluster="lab")],
+    ),
+    (
+        "no node is ready",
+        none_ready,
+        25,
+        [firing("PaxosWritesRefused", "Cluster lab refuses writes: no node is ready", cluster="lab")],
+    ),
+    (
+        "behind, and too little space for a snapshot",
+        behind_and_low_on_space,
+        45,
+        [
+            firing("PaxosNodeNotReady", "Node 2 of cluster lab is not ready: catching up", **NODE_2),
+            firing("PaxosDiskNearlyFull", "Node 2 of cluster lab has 1.5GiB left for its log", **NODE_2),
+        ],
+    ),
+    (
+        "busy link with round trips of 5 s",
+        link(5, 400_000),
+        40,
+        [firing("PaxosPeerLinkSlow", "Node 2 of cluster lab has round trips of 5s to node 3", peer="3", **NODE_2)],
     ),
     (
         "one link cut",
@@ -420,7 +505,9 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
         range(60, 120, 5),
     ),
     ("a node is briefly not ready", ("PaxosNodeNotReady",), brief_catch_up, range(60, 120, 5)),
-    ("one full disk", ("PaxosWritesRefused",), out_of_space(2), (95,)),
+    ("one full disk", ("PaxosWritesRefused",), out_of_space(2), (85,)),
+    ("a follower is not scraped", ("PaxosClusterUnmonitored",), unscraped(2), (35,)),
+    ("a node is down when Prometheus starts", ("PaxosNodeDown",), lambda cluster: cluster.take_down(2, 0), (5, 25)),
     ("an idle link with round trips of 600 ms", ("PaxosPeerLinkSlow",), link(0.6, 500), (100,)),
     ("a loaded link with round trips of 600 ms", ("PaxosPeerLinkSlow",), link(0.7, 200_000, 20_000), (100,)),
     ("a catch-up of 30 MB at 5 Mbit/s and 600 ms", ("PaxosPeerLinkSlow",), link(0.9, 600_000, 2**20), (50,)),

@@ -16,7 +16,7 @@ import pytest
 from grafana.queries import NO_EXPORTER, NO_TEST
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
-from prometheus.recording import CAUSE, DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP, NODES_UP
+from prometheus.recording import CAUSE, DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP, NODES_UP, READY
 from prometheus.servers import render_node_targets
 from prometheus.status import Status
 from prometheus.thresholds import JOB
@@ -86,7 +86,7 @@ def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashRun]:
                 leader = cluster.leader(other_than=killed)
                 prometheus.wait(f"{HEALTH} == {DEGRADED} and {LEADER} == {leader}", TIMEOUT_S)
                 prometheus.wait(f"{CAUSE} == {Status.STOPPED}", TIMEOUT_S)
-                prometheus.wait('ALERTS{alertname="PaxosNodeDown", alertstate="pending"}', TIMEOUT_S)
+                prometheus.wait(f'{READY}{{node="{killed}"}} == 0', TIMEOUT_S)
                 cluster.start(killed)
                 cluster.wait_ready()
                 prometheus.wait(f"{NODES_UP} == 3", TIMEOUT_S)  # An alert of a busy host would keep it degraded.

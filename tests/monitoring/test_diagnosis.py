@@ -67,6 +67,18 @@ def all_unscraped(cluster: SyntheticCluster) -> None:
         cluster.take_down(node, START_S, stays_connected=True)
 
 
+def all_stopped(cluster: SyntheticCluster) -> None:
+    for node in cluster.nodes:
+        cluster.take_down(node, START_S)
+        cluster.set("up", 1, node=node, job=HOST_JOB)
+
+
+def cut_one_way(cluster: SyntheticCluster) -> None:
+    """Drop what node 3 sends. It still hears from its peers."""
+    for node in 1, 2:
+        cluster.set("paxos_peer_up", 0, START_S, node=node, peer=3)
+
+
 def one_isolated(cluster: SyntheticCluster) -> None:
     cluster.cut_links([3], [1, 2], START_S)
     cluster.set_not_ready(3, "no_quorum", START_S)
@@ -144,6 +156,11 @@ def exceed_quota(cluster: SyntheticCluster, nodes: tuple[int, ...]) -> None:
         cluster.set("paxos_state_size_bytes", 1.1e9, START_S, node=node)
 
 
+def quota_exhausted_and_leader_unscraped(cluster: SyntheticCluster) -> None:
+    exceed_quota(cluster, (2, 3))
+    leader_unscraped(cluster)
+
+
 def commits_stalled(cluster: SyntheticCluster) -> None:
     for node in cluster.nodes:
         cluster.set("paxos_decided_slot", 0, node=node)
@@ -159,6 +176,8 @@ INCIDENTS: dict[str, tuple[Incident, float, Status, list[Status]]] = {
     "leader not scraped": (leader_unscraped, DEGRADED, Status.NOT_SCRAPED, [Status.NOT_SCRAPED, OK, OK]),
     "majority not scraped": (majority_unscraped, DEGRADED, Status.NOT_SCRAPED, [*[Status.NOT_SCRAPED] * 2, OK]),
     "nothing scraped": (all_unscraped, DOWN, Status.UNREACHABLE, [Status.UNREACHABLE] * 3),
+    "all stopped": (all_stopped, DOWN, Status.STOPPED, [Status.STOPPED] * 3),
+    "one-way cut": (cut_one_way, DEGRADED, Status.ISOLATED, [OK, OK, Status.ISOLATED]),
     "one node isolated": (one_isolated, DEGRADED, Status.ISOLATED, [OK, OK, Status.ISOLATED]),
     "all nodes isolated": (all_isolated, DOWN, Status.ISOLATED, [Status.ISOLATED] * 3),
     "isolated EPaxos replica": (isolated_with_pending_commands, DEGRADED, Status.ISOLATED, [OK, OK, Status.ISOLATED]),
@@ -195,6 +214,12 @@ INCIDENTS: dict[str, tuple[Incident, float, Status, list[Status]]] = {
     ),
     "only replies show full disks": (disk_full_replies, NO_WRITES, Status.DISKS_FULL, [OK, OK, OK]),
     "quota exhausted": (partial(exceed_quota, nodes=(1, 2, 3)), NO_WRITES, Status.QUOTA_EXHAUSTED, [OK, OK, OK]),
+    "quota exhausted, leader not scraped": (
+        quota_exhausted_and_leader_unscraped,
+        NO_WRITES,
+        Status.QUOTA_EXHAUSTED,
+        [Status.NOT_SCRAPED, OK, OK],
+    ),
     "a follower has an old quota": (partial(exceed_quota, nodes=(3,)), HEALTHY, OK, [OK, OK, OK]),
     "commits stalled": (commits_stalled, NO_WRITES, Status.ALERT_FIRING, [OK, OK, OK]),
 }
@@ -231,6 +256,39 @@ def test_minority_that_is_connected_in_itself_is_isolated(tmp_path: Path) -> Non
 @pytest.mark.requires("promtool")
 def test_single_node_is_not_isolated(tmp_path: Path) -> None:
     check_diagnosis(tmp_path, SyntheticCluster(NOW_S + 1, nodes=1), HEALTHY, OK, [OK])
+
+
+@pytest.mark.requires("promtool")
+def test_single_node_is_stopped_if_its_host_answers(tmp_path: Path) -> None:
+    cluster = SyntheticCluster(NOW_S + 1, nodes=1)
+    all_stopped(cluster)
+    check_diagnosis(tmp_path, cluster, DOWN, Status.STOPPED, [Status.STOPPED])
+
+
+@pytest.mark.requires("promtool")
+def test_cluster_without_a_ready_node_serves_no_writes(tmp_path: Path) -> None:
+    cluster = SyntheticCluster(NOW_S + 1)
+    for node in cluster.nodes:
+        cluster.set_not_ready(node, "no_cluster_time", START_S)
+    check_diagnosis(tmp_path, cluster, NO_WRITES, Status.NO_CLUSTER_TIME, [Status.NO_CLUSTER_TIME] * 3)
+
+
+@pytest.mark.requires("promtool")
+@pytest.mark.parametrize(
+    ("incident", "cause", "third_status"),
+    [
+        (partial(exhaust_space, nodes=(2,)), Status.OUT_OF_SPACE, OK),
+        (one_link_cut, Status.LINK_DOWN, Status.LINK_DOWN),
+        (slow_link, Status.LINK_SLOW, OK),
+    ],
+)
+def test_impairment_is_the_cause_but_does_not_hide_why_a_node_is_not_ready(
+    tmp_path: Path, incident: Incident, cause: Status, third_status: Status
+) -> None:
+    cluster = SyntheticCluster(NOW_S + 1)
+    incident(cluster)
+    cluster.set_not_ready(2, "behind", START_S)
+    check_diagnosis(tmp_path, cluster, DEGRADED, cause, [OK, Status.BEHIND, third_status])
 
 
 @pytest.mark.requires("promtool")
