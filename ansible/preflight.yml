@@ -35,8 +35,9 @@
         name: cluster
         tasks_from: preflight_cluster
 
+# With this pattern, the tasks that run once use the variables of the first node. paxos_available alone has no fixed order.
 - name: Check what will be installed
-  hosts: paxos_available
+  hosts: paxosnodes:clients:monitoring:&paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true

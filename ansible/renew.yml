@@ -32,7 +32,7 @@
         tasks_from: preflight_cluster
 
 - name: Issue new certificates
-  hosts: paxos_available
+  hosts: paxosnodes:clients:monitoring:&paxos_available
   gather_facts: false
   any_errors_fatal: true
   tags: [always]

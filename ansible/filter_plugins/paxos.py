@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
-GROUPS = ("paxosnodes", "clients", "monitoring")
+GROUPS = ("paxosnodes", "monitoring", "clients")
 """The cluster's inventory groups. The inventory may have other hosts, which the playbooks must never contact."""
 
 OWN_PREFIXES = ("paxosnode_", "bankclient_", "crash_test_")
@@ -102,9 +102,11 @@ def repository_path(path: str) -> str:
 
 
 def own_hosts(groups: Mapping[str, list[str]]) -> list[str]:
-    """Return the hosts in any of the cluster's groups, in the inventory's order."""
-    members = {host for group in GROUPS for host in groups.get(group, [])}
-    return [host for host in groups["all"] if host in members]
+    """Return the hosts in any of the cluster's groups, with the nodes first.
+
+    The order of the group `all` is not stable. `group_by` adds hosts as their tasks finish, which can reorder it.
+    """
+    return list(dict.fromkeys(host for group in GROUPS for host in groups.get(group, [])))
 
 
 def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:

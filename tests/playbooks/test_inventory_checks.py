@@ -124,6 +124,11 @@ def test_etcd_settings_are_checked_only_for_that_application(variables: dict[str
     assert message in problem
 
 
+def test_order_of_the_hosts_does_not_depend_on_the_group_all() -> None:
+    for order in list(HOSTS), list(reversed(HOSTS)):
+        assert paxos.own_hosts(GROUPS | {"all": ["db1", *order]}) == ["node1", "node2", "node3", "monitor"]
+
+
 def test_valid_inventory_passes() -> None:
     assert paxos.inventory_problems(HOSTS, GROUPS) == []
 
