@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict
 
 import yaml
-from ansible.module_utils.parsing.convert_bool import boolean
 
 if TYPE_CHECKING:
     from library.paxos_facts import Facts
@@ -78,6 +77,9 @@ UNKNOWN_SUDO_PROMPT = (
     "set ansible_become_exe: sudo.ws"
 )
 
+TRUE_WORDS = ("true", "yes", "1")
+FALSE_WORDS = ("false", "no", "0")
+
 PORTS_AND_IDS = ("paxosnode_id", "cluster_port", "cluster_http_port", "cluster_etcd_port")
 
 FAST_YAML_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -124,7 +126,7 @@ def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
         address_variable = "paxosnode_address" if variables.get("paxosnode_address") else "ansible_host"
         host = {"address": variables.get(address_variable, name), "address_variable": address_variable}
         host["id"] = variables.get("paxosnode_id", 0)
-        host["has_node_exporter"] = boolean(variables.get("node_exporter_enabled", True), strict=False)
+        host["has_node_exporter"] = str(variables.get("node_exporter_enabled", True)).lower() in TRUE_WORDS
         host |= {"base_port": base, "has_new_ports": is_new}
         use_packages = (known[name] or inspected[0])["use_packages"] if inspected else {}
         for offset, (kind, (variable, standard)) in enumerate(PORTS.items(), 1):
@@ -706,11 +708,7 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
         return ""
     if option["type"] == "int" and not (isinstance(value, int) or str(value).isdecimal()):
         return f"{name} is {value!r}; it must be an integer"
-    if (
-        option["type"] == "bool"
-        and value is not None
-        and str(value).lower() not in ("true", "false", "yes", "no", "1", "0")
-    ):
+    if option["type"] == "bool" and value is not None and str(value).lower() not in (*TRUE_WORDS, *FALSE_WORDS):
         return f"{name} is {value!r}; it must be true or false"
     if name in ("cluster_extra_wheels", "cluster_tls_extra_names", "cluster_foreign_variables") and isinstance(
         value, str
