@@ -16,6 +16,7 @@ ROOT = Path(__file__).parents[2]
 SOURCE_DIRS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafana", "prometheus", "docs")
 
 ALLOWED_USES = {
+    ("ansible/filter_plugins/rollback.py", "time.gmtime"): "displays the dates of certificates and commits",
     ("lab/paxos_twisted_lab/simulator/determinism.py", "time.ctime"): "detects calls by applications",
     ("lab/paxos_twisted_lab/simulator/determinism.py", "time.gmtime"): "detects calls by applications",
     ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
