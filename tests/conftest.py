@@ -54,8 +54,8 @@ EXIT_GRACE_S = 30.0
 
 os.environ[RUN_ID_VARIABLE] = uuid.uuid4().hex
 
-# Give each xdist worker its own range of default ports.
-os.environ["PAXOS_BASE_PORT"] = str(7900 + 200 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
+# Give each xdist worker its own range of default ports. A cluster's etcd ports start 400 above its base port.
+os.environ["PAXOS_BASE_PORT"] = str(7900 + 600 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
