@@ -135,7 +135,7 @@ def _find_longest_waits(impact: FaultImpact, observations: Observations) -> list
 
 
 def _find_failover_waits(impact: FaultImpact, observations: Observations) -> list[_FailoverWait]:
-    """Return each client's wait for the failover that a fault caused, longest first."""
+    """Return each client's wait for the failover that a fault caused. The first is the outage."""
     if impact.served_ns is None:
         return []
     if observations.is_leaderless:
@@ -156,25 +156,31 @@ def _find_failover_waits(impact: FaultImpact, observations: Observations) -> lis
 def _find_election_waits(
     elections: Sequence[Event], observations: Observations, from_ns: int, until_ns: float
 ) -> list[_FailoverWait]:
-    """Return each client's longest wait for any of `elections` that ended in `(from_ns, until_ns]`, longest first."""
+    """Return each client's longest wait for any of `elections` that ended in `(from_ns, until_ns]`.
+
+    The waits that contain an election come first, longest first. A quick election can also fall between two requests
+    of a client, whose next request then has to find the new leader. Those requests come last, however long they took,
+    because one that is slow for another reason would hide the phases of the failover.
+    """
 
     def is_in_period(outage: ClientOutage) -> bool:
         # Of several replies that arrive at the same instant, only the first ends a wait.
         return from_ns < outage.end_ns <= until_ns and outage.duration_ns > 0
 
-    waits: list[_FailoverWait] = []
+    waits_during: list[_FailoverWait] = []
+    waits_after: list[_FailoverWait] = []
     for election in elections:
         for timeline in observations.timelines:
-            outage = timeline.find_outage_at(election.time_ns, observations.uncertainty_ns)
-            if outage is None or not is_in_period(outage):
-                # A quick election can fall between two requests of a client. It then pays with its next request, which
-                # has to find the new leader, however soon the other clients were served.
-                outage = timeline.find_next_outage(election.time_ns)
-            if outage is not None and is_in_period(outage):
-                waits.append(_FailoverWait(outage, election.time_ns))
+            during = timeline.find_outage_at(election.time_ns, observations.uncertainty_ns)
+            after = timeline.find_next_outage(election.time_ns)
+            if during is not None and is_in_period(during):
+                waits_during.append(_FailoverWait(during, election.time_ns))
+            elif after is not None and is_in_period(after):
+                waits_after.append(_FailoverWait(after, election.time_ns))
     by_client: dict[str, _FailoverWait] = {}
-    for wait in sorted(waits, key=lambda wait: -wait.outage.duration_ns):
-        by_client.setdefault(wait.outage.client, wait)
+    for waits in waits_during, waits_after:
+        for wait in sorted(waits, key=lambda wait: -wait.outage.duration_ns):
+            by_client.setdefault(wait.outage.client, wait)
     return list(by_client.values())
 
 

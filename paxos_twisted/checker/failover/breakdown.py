@@ -444,7 +444,7 @@ def _format_node(addresses: Mapping[str, int], address: str) -> str:
 def _build_notes(context: OutageContext, fault_ns: int | None) -> list[str]:
     notes = []
     if context.election_ns is not None and context.election_ns + context.uncertainty_ns < context.outage.start_ns:
-        notes.append("no client was waiting during the election, so this is the first request after it")
+        notes.append("the client was not waiting during the election, so this is its first request after it")
     if context.fault is not None and fault_ns is not None:
         injection_ms = (context.fault.done_ns - context.fault.start_ns) / NS_PER_MS
         if injection_ms > TOLERANCE_MS:

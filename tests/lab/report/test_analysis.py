@@ -67,8 +67,8 @@ def run_analysis(
         pytest.param([[(18, 78), (166, 186)]], 0, 60, None, id="the failover is the longest wait"),
         pytest.param([[(18, 78), (166, 311)]], 0, 60, LongerWait("1", 146, 145), id="slow request afterward"),
         pytest.param([[(-100, 25), (25, 78)]], 0, 53, LongerWait("1", -120, 125), id="slow request before"),
-        pytest.param([[(18, 78)], [(10, 12), (60, 205)]], 0, 145, None, id="one client is idle"),
-        pytest.param([[(48, 52)], [(51, 390)]], 0, 339, None, id="one client still calls the old leader"),
+        pytest.param([[(18, 78)], [(10, 12), (60, 205)]], 0, 60, LongerWait("2", 40, 145), id="one client is idle"),
+        pytest.param([[(48, 52)], [(51, 390)]], 0, 4, LongerWait("2", 31, 339), id="one client calls the old leader"),
         pytest.param([[(18, 78)], [(60, 70), (70, 215)]], 0, 60, LongerWait("2", 50, 145), id="slow second request"),
         pytest.param([[(18, 78)], [(19, 90)]], 0, 71, None, id="two clients wait"),
         pytest.param([[(48, 52)]], 0, 4, None, id="quick election"),
@@ -88,6 +88,11 @@ def test_wait_for_the_election_is_the_outage(
     assert scenario.timeout_share is not None
     assert scenario.faults[0].longer_wait == longer_wait
     assert scenario.longer_wait_ms == (longer_wait and longer_wait.duration_ms)
+
+
+def test_client_that_was_idle_during_the_election_has_its_own_breakdown() -> None:
+    scenario = run_analysis([[(48, 52)], [(51, 390)]], elect(50), [kill()])
+    assert [breakdown.gap_ms for breakdown in scenario.client_breakdowns[0]] == [4, 339]
 
 
 def test_longest_of_several_elections_after_one_fault_is_the_outage() -> None:
