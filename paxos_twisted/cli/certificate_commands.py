@@ -32,9 +32,11 @@ def list_command(options: GlobalOptions) -> None:
 @click.argument("users", nargs=-1, metavar="[USER]...")
 @pass_options
 def issue_command(options: GlobalOptions, users: tuple[str, ...]) -> None:
-    """Issue certificates that are missing or expire soon.
+    """Issue certificates that are missing or out of date.
 
     Covers the configured nodes, the operator and each USER. A user needs ca.crt, USER.crt and USER.key.
+
+    A certificate is out of date if it expires soon, or lacks an address of its node.
     """
     _issue(options, users, reissue=False)
 

@@ -8,7 +8,7 @@ from paxos_twisted.config.validation import is_loopback
 
 
 def ensure_certificates(config: Config, users: Iterable[str] = (), *, renew: bool = False) -> list[str]:
-    """Issue any certificates that are missing from `config.cert_dir` or expire soon.
+    """Issue any certificates that are missing from `config.cert_dir`, expire soon or lack a node's address.
 
     Args:
         config: The cluster configuration.

@@ -78,7 +78,7 @@ def issue_certificates(
     force: bool = False,
     days: int = VALIDITY_DAYS,
 ) -> list[str]:
-    """Issue missing certificates and renew those that expire soon, creating the CA if necessary.
+    """Issue missing certificates and renew those that expire soon or lack a host name, creating the CA if necessary.
 
     Args:
         directory: The certificate directory.
@@ -110,7 +110,13 @@ def issue_certificates(
         subjects[user] = USER, user, []
     anchors = parse_trust_anchors(cert_file, cert_file.read_bytes())
     issuers = [x509.load_pem_x509_certificate(anchor.pem) for anchor in anchors]
-    to_issue = [name for name in subjects if force or _needs_issuing(directory / f"{name}.crt", issuers)]
+    to_issue = []
+    for name, (_, _, hosts) in subjects.items():
+        # Our own programs accept a certificate that lacks a host name. A directory that has no CA key, and thus gets
+        # its certificates from elsewhere, must not become unusable for that reason.
+        required_hosts = hosts if key_file.exists() else []
+        if force or _needs_issuing(directory / f"{name}.crt", issuers, required_hosts):
+            to_issue.append(name)
     if not to_issue:
         return issued_names
     authority = _load_authority(key_file, issuers[0], anchors[0].trust_domain)
@@ -146,13 +152,29 @@ def _read_chain(file: Path) -> list[x509.Certificate]:
         raise IdentityError(f"{file} is not a PEM certificate") from error
 
 
-def _needs_issuing(file: Path, issuers: list[x509.Certificate]) -> bool:
+def _needs_issuing(file: Path, issuers: list[x509.Certificate], hosts: list[str]) -> bool:
     if not (file.exists() and file.with_suffix(".key").exists()):
         return True
     chain = _read_chain(file)
     if not any(_is_issued_by(certificate, issuer) for certificate in chain for issuer in issuers):
         return True
+    if not set(map(_make_host_name, hosts)).issubset(_list_alternative_names(chain[0])):
+        return True
     return chain[0].not_valid_after_utc - dt.datetime.now(dt.UTC) < dt.timedelta(days=RENEWAL_THRESHOLD_DAYS)
+
+
+def _list_alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
+    try:
+        return list(certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+    except x509.ExtensionNotFound:
+        return []
+
+
+def _make_host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
 
 
 def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
@@ -243,12 +265,7 @@ def _make_builder(
 ) -> x509.CertificateBuilder:
     now_ms = time.time_ns() // 1_000_000
     now = dt.datetime.fromtimestamp(now_ms / 1000, dt.UTC)
-    names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
-    for host in dict.fromkeys(hosts):
-        try:
-            names.append(x509.IPAddress(ipaddress.ip_address(host)))
-        except ValueError:
-            names.append(x509.DNSName(host))
+    names = [x509.UniformResourceIdentifier(uri), *map(_make_host_name, dict.fromkeys(hosts))]
     return (
         x509.CertificateBuilder()
         .subject_name(subject)

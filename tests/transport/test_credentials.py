@@ -158,6 +158,14 @@ def test_expiring_file_is_logged_once(
     assert message.startswith(f"{tmp_path}/{name}.crt expires on ")
 
 
+def test_certificate_is_reissued_if_it_lacks_a_host_name(tmp_path: Path) -> None:
+    issue_certificates(tmp_path, "demo", {1: ["10.0.0.1", "0::1"], 2: ["10.0.0.2", "db.example"]})
+    assert issue_certificates(tmp_path, "demo", {1: ["0::1"], 2: ["db.example"]}) == []
+    assert issue_certificates(tmp_path, "demo", {1: ["10.0.0.9"], 2: ["10.0.0.2"]}) == ["node-1"]
+    (tmp_path / "ca.key").unlink()
+    assert issue_certificates(tmp_path, "demo", {1: ["10.0.0.8"]}) == []
+
+
 def test_rotation_survives_change_of_working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     issue_certificates(tmp_path, "demo", {1: []})
     write_token(tmp_path, "app:old")

@@ -12,6 +12,7 @@ import pytest
 
 from tests.playbooks.virtual_lab.helpers import (
     SECRETS,
+    SUBNET,
     Run,
     Versions,
     playbook,
@@ -81,3 +82,16 @@ def test_added_member_serves_existing_keys(run: Run, environment: dict[str, str]
     assert len(members) == 5
     new_member = environment | {"ETCDCTL_ENDPOINTS": members[-1]["clientURLs"][0]}
     assert run("etcdctl", "get", "greeting", **new_member) == "greeting\nhello\n"
+
+
+def test_node_serves_at_a_new_address(
+    run: Run, environment: dict[str, str], versions: Versions, tmp_path: Path
+) -> None:
+    """An etcd client verifies the address, so the deployment must reissue the node's certificate."""
+    address = SUBNET.replace(".0/24", ".50")
+    run("./paxoslab", "ssh", "node3", f"sudo ip address add {address}/24 dev host0")
+    (tmp_path / "moved.yml").write_text(json.dumps({"all": {"hosts": {"node3": {"paxosnode_address": address}}}}))
+    options = "-i", str(tmp_path / "moved.yml"), "-e", "deploy_stop_all=yes", "--skip-tags", "monitoring"
+    run(*playbook("deploy", *SETTINGS, *versions["next"], *options), PAXOSLAB_MEMBERS="5")
+    moved = environment | {"ETCDCTL_ENDPOINTS": f"https://{address}:2379"}
+    assert run("etcdctl", "get", "greeting", **moved) == "greeting\nhello\n"

@@ -96,7 +96,7 @@ argument_specs:
         elements: str
         description: >-
           Host names and IP addresses that node certificates list besides the node's address, such as that of a load balancer.
-          etcd clients verify them. Run renew.yml after changing the list.
+          etcd clients verify them.
       cluster_cert_dir:
         type: path
         description: >-

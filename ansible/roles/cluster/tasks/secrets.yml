@@ -1,6 +1,6 @@
 ---
 # Set cluster_secrets.path to a decrypted and checked copy of cluster_cert_dir, from which the roles install certificates.
-# Existing certificates are kept unless they expire soon.
+# Existing certificates are kept unless they expire soon or lack a name of their node.
 
 - name: Check the certificates, and issue those that are missing or expiring
   paxos_secrets:
