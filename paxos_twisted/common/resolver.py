@@ -77,9 +77,13 @@ def look_up(host: str) -> LookupResult:
     """Resolve `host` in the calling thread, without a cache or a timeout."""
     try:
         infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        return list(dict.fromkeys(str(info[4][0]) for info in infos))
     except (OSError, UnicodeError) as error:
         return NameResolutionError(f"{host} cannot be resolved: {getattr(error, 'strerror', None) or error}")
+    ips = dict.fromkeys(str(info[4][0]) for info in infos)
+    # systemd-resolved includes link-local IPv6 addresses for the host's own name. They are usable only together with
+    # an interface, so binding one would fail, and the node would not start.
+    usable_ips = [ip for ip in ips if not ip.startswith("fe80:")]
+    return usable_ips or NameResolutionError(f"{host} cannot be resolved: it has only link-local addresses")
 
 
 def _complete_lookup(host: str, result: LookupResult) -> None:

@@ -216,6 +216,14 @@ def test_listen_binds_all_local_addresses_of_name(
         sockets.listen(Address("missing", port_number), Factory.forProtocol(Protocol))
 
 
+def test_link_local_addresses_are_omitted(fake_dns: dict[str, list[str]]) -> None:
+    """systemd-resolved lists them for the host's own name, and a node that tried to bind one would not start."""
+    fake_dns["me"] = ["fe80::1", "127.0.0.1"]
+    fake_dns["unconfigured"] = ["fe80::1"]
+    assert module.look_up("me") == ["127.0.0.1"]
+    assert "only link-local" in str(module.look_up("unconfigured"))
+
+
 def test_unknown_name_raises_with_reason(fake_dns: dict[str, list[str]]) -> None:
     assert resolve("db_1.example", 5) == ["::1", "127.0.0.1"]
     with pytest.raises(NameResolutionError, match="db3 cannot be resolved: Name or service not known"):
