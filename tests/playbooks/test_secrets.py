@@ -116,6 +116,21 @@ def test_password_of_the_ca_is_needed_only_to_issue(controller: Controller, name
     assert controller.read_files() == before
 
 
+def test_renewal_does_not_make_the_password_of_the_ca_necessary(controller: Controller) -> None:
+    controller.run_vault("encrypt", "ca.key")
+    users = ["operator", "prometheus"]
+    controller.play(controller.vault_option, renew=True, users=users)
+    controller.play(users=users)
+
+
+def test_keys_are_encrypted_like_that_of_the_ca_if_there_is_no_other(controller: Controller) -> None:
+    controller.run_vault("encrypt", "ca.key")
+    for name in "node-1", "node-2", "operator":
+        (controller.certs / f"{name}.key").unlink()
+    controller.play(controller.vault_option)
+    assert (controller.certs / "node-1.key").read_text().startswith("$ANSIBLE_VAULT")
+
+
 def swap_identities(controller: Controller) -> None:
     for suffix in "crt", "key":
         shutil.copy(controller.certs / f"node-2.{suffix}", controller.certs / f"node-1.{suffix}")

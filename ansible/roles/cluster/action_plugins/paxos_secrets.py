@@ -90,17 +90,21 @@ class SecretStore:
         return bytes(plaintext)
 
     def write(self, path: Path, data: bytes, *, is_secret: bool) -> None:
-        """Write a file. It is encrypted if its predecessor was, and so is a secret if any other file is."""
+        """Write a file. It is encrypted if its predecessor was, and a secret also if the other keys are."""
         encryption = self.encryptions.get(path.name)
         if is_secret and not encryption:
-            # The CA key's password is the last choice, because fewer operators may know it.
-            names = sorted(self.encryptions, key=lambda name: name == "ca.key")
-            encryption = self.encryptions[names[0]] if names else None
+            encryption = self._find_encryption_of_keys()
         if encryption:
             data = self._vault.encrypt(data, encryption.secret, encryption.vault_id)
             self.encryptions[path.name] = encryption
         path.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(path.resolve(), data, 0o600 if is_secret else 0o644)
+
+    def _find_encryption_of_keys(self) -> Encryption | None:
+        # The CA key may have a password that few operators know. If the nodes' keys inherited it at a renewal, the
+        # others could no longer deploy. It therefore serves as the model only if there is no other key.
+        names = [name for name in self.contents if name.endswith(".key") and name != "ca.key"] or ["ca.key"]
+        return next((self.encryptions[name] for name in names if name in self.encryptions), None)
 
     def save_changes(self, copy: Path) -> None:
         """Write the files that differ in `copy`.
