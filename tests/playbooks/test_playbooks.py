@@ -315,6 +315,5 @@ def test_tasks_on_the_controller_cannot_use_sudo() -> None:
 
 
 def test_apt_waits_for_its_lock() -> None:
-    tasks = [task for task in list_tasks() if "ansible.builtin.apt" in task]
-    assert tasks
-    assert [task["name"] for task in tasks if "lock_timeout" not in task["ansible.builtin.apt"]] == []
+    assert any("paxos_apt" in task for task in list_tasks())
+    assert [task["name"] for task in list_tasks() if "ansible.builtin.apt" in task] == []

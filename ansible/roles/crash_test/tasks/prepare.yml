@@ -41,11 +41,10 @@
 
     # Without nftables, the nodes drop messages themselves.
     - name: Install nftables
-      ansible.builtin.apt:
+      paxos_apt:
         name: nftables
         install_recommends: false
         update_cache: true
-        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
       when: cluster_machine.facts.can_install_packages and 'nft' not in cluster_machine.facts.commands
 
 - name: Find out how to reach the services

@@ -32,11 +32,10 @@
   when: grafana_may_install and grafana_state.managed and destroy_packages | default(false) | bool
   block:
     - name: Purge the Grafana package
-      ansible.builtin.apt:
+      paxos_apt:
         name: grafana
         state: absent
         purge: true
-        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
 
     - name: Remove the Grafana settings and repository
       ansible.builtin.file:

@@ -12,11 +12,10 @@
   when: grafana_other_sources.matched == 0
   block:
     - name: Install the repository's prerequisites
-      ansible.builtin.apt:
+      paxos_apt:
         name: [ca-certificates, python3-debian]
         install_recommends: false
         update_cache: "{{ not grafana_state.installed }}"
-        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
 
     - name: Add the Grafana repository
       ansible.builtin.deb822_repository:
@@ -27,9 +26,8 @@
         signed_by: "{{ grafana_repo_key }}"
 
 - name: Install the Grafana package
-  ansible.builtin.apt:
+  paxos_apt:
     name: grafana={{ grafana_version }}
     install_recommends: false
     update_cache: true
-    lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
   notify: Restart Grafana

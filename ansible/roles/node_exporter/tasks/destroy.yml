@@ -17,9 +17,8 @@
         state: stopped
 
     - name: Purge the node exporter package
-      ansible.builtin.apt:
+      paxos_apt:
         name: prometheus-node-exporter
         state: absent
         purge: true
-        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
       when: destroy_packages | default(false) | bool

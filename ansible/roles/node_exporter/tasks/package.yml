@@ -10,10 +10,9 @@
   notify: Restart the node exporter
 
 - name: Install the node exporter
-  ansible.builtin.apt:
+  paxos_apt:
     name: prometheus-node-exporter
     install_recommends: false
     update_cache: true
-    lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
   register: node_exporter_package
   when: not node_exporter_state.installed and not ansible_check_mode

@@ -27,11 +27,10 @@
       loop: "{{ prometheus_packages }}"
 
     - name: Purge the Prometheus and Alertmanager packages
-      ansible.builtin.apt:
+      paxos_apt:
         name: "{{ prometheus_packages }}"
         state: absent
         purge: true
-        lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
       when: destroy_packages | default(false) | bool and prometheus_packages | length > 0
 
 # On someone else's server, files with these names belong to its owner.

@@ -19,9 +19,8 @@
   notify: Restart Alertmanager
 
 - name: Install the Prometheus and Alertmanager packages
-  ansible.builtin.apt:
+  paxos_apt:
     name: [prometheus, prometheus-alertmanager]
     install_recommends: false
     update_cache: "{{ node_exporter_package | default({}) is not changed }}" # That task has just updated it.
-    lock_timeout: "{{ cluster_apt_lock_timeout_s }}"
   when: not prometheus_is_installed and not ansible_check_mode
