@@ -74,6 +74,8 @@ def _list_callers(
         callers["http_port"] = groups["paxosnodes"] + groups["clients"] + scrapers
         if "etcd_port" in host_info:
             callers["etcd_port"] = groups["clients"]
+    if host in groups["clients"]:
+        callers["bench_port"] = scrapers
     if host_info["has_node_exporter"]:
         callers["node_exporter_port"] = scrapers
     return callers

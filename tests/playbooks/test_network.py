@@ -16,7 +16,7 @@ network = load_module(ANSIBLE / "filter_plugins" / "network.py")
 
 GROUPS = {"paxosnodes": ["node1", "node2"], "clients": ["client"], "monitoring": ["monitor"]}
 HOSTS = {
-    name: {"address": name, "port": 1, "http_port": 2, "etcd_port": 3, "node_exporter_port": 6}
+    name: {"address": name, "port": 1, "http_port": 2, "etcd_port": 3, "bench_port": 4, "node_exporter_port": 6}
     | {"has_node_exporter": name != "client"}
     for name in ("node1", "node2", "client", "monitor")
 }
@@ -39,8 +39,8 @@ def test_new_cluster_tests_the_documented_connections() -> None:
     assert make_plan() == {
         "node1": ([1, 2, 3, 6], ["node2:1", "node2:2"]),
         "node2": ([1, 2, 3, 6], ["node1:1", "node1:2"]),
-        "client": ([], ["node1:1", "node1:2", "node1:3", "node2:1", "node2:2", "node2:3"]),
-        "monitor": ([], ["node1:2", "node1:6", "node2:2", "node2:6"]),
+        "client": ([4], ["node1:1", "node1:2", "node1:3", "node2:1", "node2:2", "node2:3"]),
+        "monitor": ([], ["node1:2", "node1:6", "node2:2", "node2:6", "client:4"]),
     }
 
 

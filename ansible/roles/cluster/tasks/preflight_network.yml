@@ -1,6 +1,8 @@
 ---
-# Check that the hosts can reach each other's ports. Without this, a firewall shows only as nodes that never become ready. A
-# firewall that is enabled later even spares the open connections, so that the next restart loses the quorum.
+# Check that the hosts can reach each other's ports. Without this, a firewall shows only as nodes that never become ready.
+#
+# A running cluster needs the check too. A firewall blocks only new connections, so if one is enabled after the deployment,
+# the cluster keeps working on its open ones. The restarts of the next upgrade would then cost it the quorum.
 
 - name: Plan the test of the connections
   ansible.builtin.set_fact:
