@@ -19,6 +19,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict
 
+import jinja2
 import yaml
 
 if TYPE_CHECKING:
@@ -172,6 +173,9 @@ def with_variables(hosts: Mapping[str, Mapping[str, Any]], hostvars: Any) -> dic
     for name, host_info in hosts.items():
         variables = hostvars[name]
         values = {key: variables[key] if key in options else None for key in variables}
+        # Another role may use one of our names, such as backup_dir, with a value that only its own play can render.
+        # That must not stop the playbooks that do not need the variable. In the others, Ansible reports the error.
+        values = {key: value for key, value in values.items() if not isinstance(value, jinja2.Undefined)}
         by_host[name] = {**host_info, "variables": values}
     return by_host
 
@@ -357,9 +361,15 @@ def certificate_subjects(
     return [{"id": node["id"], "names": [hosts[node["host"]]["address"], *extra_names]} for node in nodes]
 
 
-def playbook_command(name: str) -> str:
-    """Return the command that runs one of our playbooks from the current directory."""
-    return f"ansible-playbook {shlex.quote(os.path.relpath(REPOSITORY / 'ansible' / name))}"
+def playbook_command(name: str, inventories: Iterable[str]) -> str:
+    """Return the command that runs one of our playbooks from the current directory.
+
+    It names the inventories in use (`ansible_inventory_sources`), because the default one may describe another cluster.
+    """
+    words = ["ansible-playbook"]
+    for inventory in inventories:
+        words += ["-i", os.path.relpath(inventory)]
+    return shlex.join([*words, os.path.relpath(REPOSITORY / "ansible" / name)])
 
 
 def console_scripts(pyproject: str) -> list[str]:
@@ -476,7 +486,11 @@ def ownership_problems(machines: Mapping[str, Inspection], cluster: str, authori
 
 
 def start_problems(
-    nodes: Mapping[str, Facts], init_hosts: Iterable[str], ids: Mapping[str, int], replaced: str = ""
+    nodes: Mapping[str, Facts],
+    init_hosts: Iterable[str],
+    ids: Mapping[str, int],
+    replaced: str = "",
+    inventories: Iterable[str] = (),
 ) -> list[str]:
     """Check that every node's data directory allows it to start.
 
@@ -487,6 +501,7 @@ def start_problems(
         init_hosts: Hosts that are allowed to start without data.
         ids: Node IDs by host.
         replaced: The host being replaced, or "".
+        inventories: The inventories in use, for the commands that the messages suggest.
     """
     allowed = set(init_hosts)
     empty = [host for host, facts in nodes.items() if not facts["data"]["has_log"]]
@@ -502,13 +517,13 @@ def start_problems(
         problems.append(
             f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Is its disk mounted? If "
             f"it is lost, run: "
-            f"{playbook_command('replace.yml')} -e replace_node={missing[0]}"
+            f"{playbook_command('replace.yml', inventories)} -e replace_node={missing[0]}"
         )
     elif with_data and missing:
         problems.append(
             f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Are their disks "
             f"mounted? If they are new or lost, run: "
-            f"{playbook_command('scale.yml')} -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
+            f"{playbook_command('scale.yml', inventories)} -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
         )
     return problems
 

@@ -42,12 +42,13 @@ def test_no_play_selects_the_whole_inventory(name: str) -> None:
 
 @pytest.mark.ansible
 def test_other_hosts_and_variables_are_left_alone(tmp_path: Path) -> None:
-    """Rendering the other roles' variables would fail, because they need facts or a vault password."""
+    """The other roles' variables need facts or a vault password, and one of them has a name that we use too."""
     (tmp_path / "hosts.yml").write_text(
         """
         all:
           vars:
             backup_hour: "{{ ansible_facts.date_time.hour }}"
+            backup_dir: "{{ ansible_env.HOME }}/dumps"
             database_password: !vault "$ANSIBLE_VAULT;1.1;AES256\\n00"
         paxosnodes: {hosts: {node1: {ansible_host: 192.0.2.1, paxosnode_id: 1}}}
         clients: {hosts: {node1: {}}}

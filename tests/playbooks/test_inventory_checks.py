@@ -662,6 +662,13 @@ def test_member_without_data_requires_explicit_replacement() -> None:
     assert problem.endswith("ansible/replace.yml -e replace_node=node2")
 
 
+def test_suggested_command_names_the_inventories_in_use() -> None:
+    """Without them, the command would replace a healthy node of the default inventory's cluster."""
+    inventories = [str(Path.cwd() / "my hosts.yml"), str(Path.cwd() / "more")]
+    (problem,) = paxos.start_problems(with_data("node1", "node3"), [], IDS, "", inventories)
+    assert "run: ansible-playbook -i 'my hosts.yml' -i more " in problem
+
+
 def test_multiple_empty_members_get_a_working_suggestion() -> None:
     (problem,) = paxos.start_problems(with_data("node1"), [], IDS)
     assert problem.endswith("""scale.yml -e '{"paxosnode_init_hosts": ["node2", "node3"]}'""")

@@ -25,7 +25,7 @@
     cluster_problems: >-
       {{ cluster_config_content | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_new_ids)
          + (cluster_found | restore_problems(cluster_backup_digest) if cluster_backup_digest is defined
-            else cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default(''))
+            else cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default(''), ansible_inventory_sources)
                  + cluster_machines | bootstrap_problems(ansible_play_hosts, cluster_name | string)) }}
     cluster_ids: "{{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
