@@ -28,7 +28,7 @@
   vars:
     preflight_strict: false
 
-- name: Remove the cluster from current and former hosts
+- name: Remove the cluster from the hosts
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
   become: true

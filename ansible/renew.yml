@@ -42,7 +42,7 @@
         name: cluster
         tasks_from: preflight_rollback
       vars:
-        cluster_installs_release: false
+        cluster_unused_sources: [cluster_source, cluster_application_source]
 
     - name: Reissue all certificates
       ansible.builtin.include_role:

@@ -1,6 +1,7 @@
 ---
 # Change the membership to match the inventory, without downtime. New nodes copy the state as learners and then become
-# voters. Nodes that are no longer in the paxosnodes group are removed and stopped, but keep their data. With cluster_test_load_enabled,
+# voters. Nodes that are no longer in the paxosnodes group are removed, but keep their data. Leave their hosts in the clients
+# group for this run, because the playbook stops nodes only on hosts in our groups. With cluster_test_load_enabled,
 # the playbook fails if any client request fails. This playbook is idempotent.
 #
 #   ansible-playbook ansible/scale.yml

@@ -11,18 +11,20 @@
   vars:
     preflight_required_hosts: [paxosnodes, clients]
 
-# An operator who names a source tree on the command line asks for that release, even if it is older. A cluster_source in
-# the inventory may just be out of date.
+# An operator who names a source on the command line asks for it, even if it is older. A source that the inventory names
+# may just be out of date.
 - name: Recognize a rollback
   hosts: paxosnodes:clients:monitoring
   gather_facts: false
   tags: [always]
   tasks:
-    - name: Find out whether the command line names the source tree
+    - name: Find out which sources the command line names
       ansible.builtin.set_fact:
-        upgrade_names_source: "{{ cluster_source | length > 0 }}"
-      vars:
-        cluster_source: "" # only -e overrides a task's variable
+        upgrade_named_sources: >-
+          {{ (['cluster_source'] if cluster_source else []) + (['cluster_application_source'] if cluster_application_source else []) }}
+      vars: # Only -e overrides a task's variables.
+        cluster_source: ""
+        cluster_application_source: ""
       run_once: true
 
 - name: Install and configure

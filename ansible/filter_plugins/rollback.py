@@ -33,48 +33,65 @@ class Rollback(TypedDict):
     text: str
 
 
-def describe_source(directory: str) -> Source:
-    """Return the version of a source tree and, if Git tracks it, its commit."""
-    version = tomllib.loads(Path(directory, "pyproject.toml").read_text())["project"]["version"]
-    is_tracked = _run_git(directory, "ls-files", "pyproject.toml")
-    head = _run_git(directory, "log", "-1", "--no-show-signature", "--format=%H %ct") if is_tracked else None
-    commit, committed_at = head.split() if head else ("", "0")
-    return {"version": version, "commit": commit, "committed_at": int(committed_at)}
+def describe_source(paths: Mapping[str, str]) -> Source:
+    """Return the version of the project's source tree, and the last commit that changed each source.
+
+    Args:
+        paths: The path of `cluster_source` and, if there is one, of `cluster_application_source`, by variable.
+    """
+    commits = {variable: commit for variable, path in paths.items() if (commit := _find_last_commit(Path(path)))}
+    return {"version": _read_version(Path(paths["cluster_source"])), "commits": commits}
 
 
-def release_rollbacks(machines: Mapping[str, Facts], directory: str) -> list[Rollback]:
-    """Find the hosts whose release has a higher version than a source tree, or a commit that the tree lacks."""
-    source = describe_source(directory)
+def release_rollbacks(machines: Mapping[str, Facts], paths: Mapping[str, str]) -> list[Rollback]:
+    """Find the hosts whose release has something that the controller's sources cannot be shown to include.
+
+    Only the version and Git's history can show that. The times of commits cannot, because an outdated checkout has the
+    later time as soon as it gets a commit of its own.
+
+    Args:
+        machines: Facts by host.
+        paths: The sources to compare, by variable, as for `describe_source`. Any of them may be left out.
+    """
     found: list[Rollback] = []
     for host, facts in machines.items():
         installed = facts["programs"]["source"]
-        if not installed["version"] or installed == source:
-            continue
-        text = f"the release is {_format_source(installed)}, but cluster_source has {_format_source(source)}"
-        if Version(installed["version"]) > Version(source["version"]):
-            _add(found, "release", host, text)
-        elif installed["version"] == source["version"] and not _includes_commit(directory, source, installed):
-            _add(found, "release", host, f"{text}, which does not include that commit")
+        for variable, path in paths.items():
+            if difference := _compare_source(installed, variable, Path(path)):
+                _add(found, "release", host, difference)
     return found
 
 
-def _includes_commit(directory: str, source: Source, installed: Source) -> bool:
-    """Return whether a source tree has the changes of the installed commit, or cannot be shown to lack them.
+def _compare_source(installed: Source, variable: str, path: Path) -> str:
+    """Say what an installed release has that one of the sources lacks, or return "" if there is nothing."""
+    if variable == "cluster_source" and installed["version"]:
+        version = _read_version(path)
+        if Version(version) < Version(installed["version"]):
+            return f"the release is {installed['version']}, but cluster_source has {version}"
+        if Version(version) > Version(installed["version"]):
+            return ""  # A new version may come without its history, for example as an archive.
+    commit = installed["commits"].get(variable)
+    if not commit:
+        return ""
+    if not _find_last_commit(path):
+        return f"the release includes commit {commit[:8]}, but Git finds no history for {variable} ({path})"
+    if _run_git(path, "merge-base", "--is-ancestor", "--end-of-options", commit, "HEAD") is None:
+        return f"the release includes commit {commit[:8]}, which the history of {variable} ({path}) lacks"
+    return ""
 
-    The commits' times cannot decide this. An outdated checkout would pass after any commit of its own.
-    """
-    if not (source["commit"] and installed["commit"]):
-        return True
-    if _run_git(directory, "merge-base", "--is-ancestor", "--end-of-options", installed["commit"], "HEAD") is not None:
-        return True
-    # A rebase or an amendment replaces the commit with a later one, and a shallow clone has forgotten it.
-    was_checked_out = installed["commit"] in (_run_git(directory, "reflog", "show", "--format=%H") or "")
-    is_shallow = _run_git(directory, "rev-parse", "--is-shallow-repository") == "true"
-    return (was_checked_out or is_shallow) and source["committed_at"] > installed["committed_at"]
+
+def _read_version(directory: Path) -> str:
+    return str(tomllib.loads((directory / "pyproject.toml").read_text())["project"]["version"])
 
 
-def _run_git(directory: str, *arguments: str) -> str | None:
-    """Return the output of a Git command, or None if it fails."""
+def _find_last_commit(path: Path) -> str | None:
+    """Return the last commit that changed a file or directory. It is empty or None unless Git tracks the path."""
+    return _run_git(path, "log", "-1", "--no-show-signature", "--format=%H", "--", "." if path.is_dir() else path.name)
+
+
+def _run_git(path: Path, *arguments: str) -> str | None:
+    """Run a Git command in a directory, or in that of a file, and return its output, or None if it fails."""
+    directory = path if path.is_dir() else path.parent
     try:
         result = subprocess.run(["git", "-C", directory, *arguments], capture_output=True, text=True, check=True)
     except (OSError, subprocess.CalledProcessError):
@@ -129,12 +146,6 @@ def _read_issue_time(pem: str) -> float:
         return x509.load_pem_x509_certificate(pem.encode()).not_valid_before_utc.timestamp() + BACKDATING_S
     except ValueError:
         return 0
-
-
-def _format_source(source: Source) -> str:
-    if not source["commit"]:
-        return source["version"]
-    return f"{source['version']} (commit {source['commit'][:8]} of {_format_time(source['committed_at'])})"
 
 
 def _format_time(time_s: float) -> str:

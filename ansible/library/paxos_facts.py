@@ -140,11 +140,10 @@ class Data(TypedDict):
 
 
 class Source(TypedDict):
-    """What a release was built from. The commit is empty and its time is 0 if they are unknown."""
+    """What a release was built from."""
 
     version: str
-    commit: str
-    committed_at: int  # Unix time.
+    commits: dict[str, str]  # The last commit of each source that Git tracks, by the variable that names the source.
 
 
 class Address(TypedDict):
@@ -465,11 +464,11 @@ def read_source(release_dir: str) -> Source:
     """Describe what a release was built from. The version is empty if there is no release."""
     with contextlib.suppress(ValueError, KeyError, TypeError):
         record = json.loads(read(f"{release_dir}/source.json"))
-        return {"version": record["version"], "commit": record["commit"], "committed_at": record["committed_at"]}
+        return {"version": record["version"], "commits": record["commits"]}
     # The playbooks of 0.5.0 wrote no record.
     packages = glob.glob(f"{glob.escape(release_dir)}/lib/python*/site-packages/paxos_twisted-*.dist-info")
     version = os.path.basename(packages[0])[len("paxos_twisted-") : -len(".dist-info")] if packages else ""
-    return {"version": version, "commit": "", "committed_at": 0}
+    return {"version": version, "commits": {}}
 
 
 def inspect_programs(directory: str) -> Programs:
@@ -533,7 +532,9 @@ def inspect_address(text: str) -> Address:
         results = []
         errors = [getattr(error, "strerror", "the name is invalid")]
     else:
-        errors = [find_bind_error(result[0], result[4]) for result in results]
+        # The nodes ignore link-local IPv6 addresses (paxos_twisted/common/resolver.py).
+        results = [result for result in results if not str(result[4][0]).startswith("fe80:")]
+        errors = [find_bind_error(result[0], result[4]) for result in results] or ["it is a link-local address"]
     # A node listens on those addresses of its name that are local, so one is enough.
     bind_error = errors[0] if all(errors) else ""
     interfaces = run("ip", "-o", "address", "show", "scope", "global") if bind_error else ""

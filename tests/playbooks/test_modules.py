@@ -88,6 +88,16 @@ def test_facts_tell_whether_the_address_can_be_bound(address: str, can_bind: boo
     assert (facts.inspect_address(address)["bind_error"] == "") == can_bind
 
 
+def test_facts_omit_link_local_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+    facts = load_module(ANSIBLE / "library" / "paxos_facts.py")
+    results = [(socket.AF_INET6, 0, 0, "", ("fe80::1", 0, 0, 2)), (socket.AF_INET, 0, 0, "", ("192.0.2.1", 0))]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: results)
+    monkeypatch.setattr(facts, "find_bind_error", lambda *_: "")
+    assert facts.inspect_address("node1")["local_ips"] == ["192.0.2.1"]
+    del results[1]
+    assert "link-local" in facts.inspect_address("node1")["bind_error"]
+
+
 def test_private_keys_appear_in_no_output(tmp_path: Path) -> None:
     (tmp_path / "copy").mkdir()
     for name in ("node.key", "node.crt"):

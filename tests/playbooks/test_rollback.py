@@ -63,8 +63,8 @@ def test_files_of_a_lost_ca_do_not_block_its_replacement(rollback: Any) -> None:
     assert rollback.certificate_rollbacks(make_machines(("ca.revoked", "node-4"), authority="lost"), {}, ["ours"]) == []
 
 
-def is_release_refused(rollback: Any, installed: dict[str, Any], source: Path) -> bool:
-    return bool(rollback.release_rollbacks({"node1": {"programs": {"source": installed}}}, str(source)))
+def is_release_refused(rollback: Any, installed: dict[str, Any], paths: dict[str, str]) -> bool:
+    return bool(rollback.release_rollbacks({"node1": {"programs": {"source": installed}}}, paths))
 
 
 @pytest.mark.parametrize(
@@ -72,44 +72,53 @@ def is_release_refused(rollback: Any, installed: dict[str, Any], source: Path) -
 )
 def test_higher_version_is_kept(rollback: Any, tmp_path: Path, version: str, is_refused: bool) -> None:
     (tmp_path / "pyproject.toml").write_text('[project]\nversion = "0.6.0.dev0"\n')
-    installed = {"version": version, "commit": "a" * 40, "committed_at": 1}
-    assert is_release_refused(rollback, installed, tmp_path) == is_refused
+    installed = {"version": version, "commits": {}}
+    assert is_release_refused(rollback, installed, {"cluster_source": str(tmp_path)}) == is_refused
 
 
 GIT_FUNCTIONS = """
 git() { command git -c user.name=Ann -c user.email=ann@example.com "$@"; }
-commit() { year=$1; shift; export GIT_COMMITTER_DATE=$year-01-01T00:00Z; git commit --allow-empty -m "$year" "$@"; }
+commit() {
+  year=$1; shift; echo "# $year" >> shop.py; git add .; GIT_COMMITTER_DATE=$year-01-01T00:00Z git commit -m "$year" "$@"
+}
 """
+
+BOTH = {"cluster_source", "cluster_application_source"}
 
 
 @pytest.mark.requires("git")
 @pytest.mark.parametrize(
-    ("script", "is_refused"),
+    ("script", "refused"),
     [
-        pytest.param("true", True, id="behind"),
-        pytest.param("commit 2003", True, id="behind, with a later commit of its own"),
-        pytest.param("git fetch; commit 2003", True, id="fetched but not merged"),
-        pytest.param("git pull; git checkout HEAD~", True, id="gone back"),
-        pytest.param("git pull", False, id="the same commit"),
-        pytest.param("git pull; commit 2000", False, id="ahead, with a slow clock"),
-        pytest.param("git pull; commit 2003 --amend", False, id="amended"),
+        pytest.param("true", BOTH, id="behind"),
+        pytest.param("commit 2003", BOTH, id="behind, with a later commit of its own"),
+        pytest.param("git fetch; commit 2003", BOTH, id="fetched but not merged"),
+        pytest.param("git pull; git checkout HEAD~", BOTH, id="gone back"),
+        pytest.param("git pull; git checkout -b old HEAD~; commit 2003", BOTH, id="a later commit on an old branch"),
+        pytest.param("rm -rf .git", BOTH, id="a copy without a history"),
+        pytest.param("git pull", set(), id="the same commit"),
+        pytest.param("git pull; commit 2000", set(), id="ahead, with a slow clock"),
         pytest.param(
-            "cd ../theirs; commit 2003; cd ..; rm -rf ours; git clone --depth 1 file://$PWD/theirs ours",
-            False,
-            id="a shallow clone that is ahead",
+            "rm -rf .git; sed -i s/1.2/1.3/ pyproject.toml",
+            {"cluster_application_source"},
+            id="a new version without a history",
         ),
     ],
 )
-def test_commit_that_the_checkout_lacks_is_kept(rollback: Any, tmp_path: Path, script: str, is_refused: bool) -> None:
+def test_commit_that_the_checkout_lacks_is_kept(rollback: Any, tmp_path: Path, script: str, refused: set[str]) -> None:
     def run_in(name: str, commands: str) -> None:
         subprocess.run(["sh", "-ec", GIT_FUNCTIONS + commands], cwd=tmp_path / name, check=True, capture_output=True)
 
+    def list_sources(name: str) -> dict[str, str]:
+        return {"cluster_source": f"{tmp_path}/{name}", "cluster_application_source": f"{tmp_path}/{name}/shop.py"}
+
     (tmp_path / "theirs").mkdir()
     (tmp_path / "theirs/pyproject.toml").write_text('[project]\nversion = "1.2"\n')
-    run_in("theirs", "git init; git add .; commit 2001; git clone . ../ours; commit 2002")
-    installed = rollback.describe_source(str(tmp_path / "theirs"))
+    run_in("theirs", "git init; commit 2001; git clone . ../ours; commit 2002")
+    installed = rollback.describe_source(list_sources("theirs"))
     run_in("ours", script)
-    assert is_release_refused(rollback, installed, tmp_path / "ours") == is_refused
+    for variable, path in list_sources("ours").items():
+        assert is_release_refused(rollback, installed, {variable: path}) == (variable in refused)
 
 
 def test_version_of_a_release_without_a_record_is_found(tmp_path: Path) -> None:

@@ -68,6 +68,21 @@ def test_power_loss_discards_only_unsynced_writes(run: Run) -> None:
     pytest.fail("an unsynced write survived every power loss")
 
 
+def test_installation_waits_for_the_apt_lock(run: Run, tmp_path: Path) -> None:
+    """Without python3-apt, Ansible's module runs apt-get to install that, and ignores its own `lock_timeout`."""
+    run_on_monitor(run, "dpkg --remove --force-depends python3-apt")
+    hold = "import fcntl, time; file = open('/var/lib/apt/lists/lock', 'w'); fcntl.lockf(file, 2); time.sleep(15)"
+    run_on_monitor(run, f'systemd-run --quiet --unit=holder python3 -c "{hold}"')
+    run_on_monitor(run, "until lslocks | grep -q lists/lock; do sleep 0.1; done")
+    tasks = [
+        {"import_role": {"name": "cluster", "tasks_from": "cleanup"}, "when": False},  # This loads its plugins.
+        {"paxos_apt": {"name": "python3-apt", "update_cache": True}},
+    ]
+    (tmp_path / "apt.yml").write_text(json.dumps([{"hosts": "monitor", "become": True, "tasks": tasks}]))
+    run(*playbook(str(tmp_path / "apt")))
+    run_on_monitor(run, "python3 -c 'import apt'")
+
+
 def test_preflight_reports_all_host_problems(run: Run, tmp_path: Path) -> None:
     """Cover a port conflict, a full disk, a powered-off host and an old Python in a single run."""
     listen = "sudo systemd-run --quiet --unit=squatter /usr/bin/python3 -m http.server 7101"
@@ -293,7 +308,7 @@ def test_new_cluster_is_restored_from_backup(run: Run, versions: Versions, tmp_p
             name,
             "sudo systemctl stop paxosnode@virtual && sudo rm -r /var/lib/paxosnode-virtual/data",
         )
-    run(*deploy, *versions["broken"])
+    run(*deploy, *versions["broken"], "-e", "confirm_older=release")  # That source tree has no history.
     after = json.loads(run("./paxoslab", "ssh", "monitor", f"{paxosctl} backup /tmp/again.backup"))
     assert after["digest"] == before["digest"]
 

@@ -180,9 +180,9 @@ def test_firewalls_are_found_before_the_first_change(run: Run, ann: Operator) ->
     with firewall(run, "node2", "drop"), firewall(run, "node3", "reject with tcp reset"):
         ann.assert_is_refused(
             "deploy.yml",
-            "monitor, node1, node3 cannot connect to port 7101, 7201, 9100 (no response in 5 s)",
-            "monitor, node1, node2 cannot connect to port 7101, 7201, 9100 (Connection refused)",
-            "sudo ufw allow 7101,7201,9100/tcp",
+            "monitor, node1, node3 cannot connect to port 7101, 7201, 7299, 9100 (no response in 5 s)",
+            "monitor, node1, node2 cannot connect to port 7101, 7201, 7299, 9100 (Connection refused)",
+            "sudo ufw allow 7101,7201,7299,9100/tcp",
         )
 
 
@@ -238,8 +238,9 @@ def test_older_release_is_installed_only_on_request(ann: Operator, bob: Operator
     ann.shell("echo '# A later change.' >> ansible/roles/paxosnode/templates/paxosnode.service.j2")
     ann.git("project", "commit", "--all", "--message", "Change only a role")
     ann.play("ansible/upgrade.yml")
-    for command in "deploy.yml", "ansible/upgrade.yml", "ansible/replace.yml -e replace_node=node2":
-        bob.assert_is_refused(command, "but cluster_source has", "add -e confirm_older=release")
+    playbooks = "ansible/upgrade.yml", "ansible/backup.yml", "ansible/replace.yml -e replace_node=node2"
+    for command in "deploy.yml", *playbooks:
+        bob.assert_is_refused(command, "which the history of cluster_source", "add -e confirm_older=release")
     bob.play("deploy.yml --tags verify")
     bob.play(f"ansible/upgrade.yml -e cluster_source={bob.home}/project")
 

@@ -1,4 +1,12 @@
 ---
+# The job's script and units come from this checkout.
+- name: Refuse to go backward
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: preflight_rollback
+  vars:
+    cluster_unused_sources: [cluster_application_source]
+
 - name: Install the ownership check
   paxos_files:
     files: ["{{ cluster_machine.facts | owner_check_file }}"]
@@ -96,4 +104,4 @@
 
     - name: Print the path of the copy
       ansible.builtin.debug:
-        msg: "To restore this backup: {{ 'restore.yml' | playbook_command }} -e paxosnode_restore_from={{ backup_copy.dest | quote }}"
+        msg: "To restore this backup: {{ 'restore.yml' | playbook_command(ansible_inventory_sources) }} -e paxosnode_restore_from={{ backup_copy.dest | quote }}"

@@ -6,7 +6,7 @@
       - "{{ ansible_playbook_python }}"
       - "{{ cluster_repository }}/ansible/roles/cluster/files/build_application.py"
       - "{{ cluster_application }}"
-      - "{{ [playbook_dir, cluster_application_source | expanduser] | path_join }}"
+      - "{{ cluster_application_path }}"
       - "{{ cluster_cache_dir }}"
   register: cluster_application_built
   changed_when: false

@@ -1,6 +1,6 @@
 ---
-# Refuse to replace anything on the hosts with something older. A playbook that installs no release sets
-# cluster_installs_release to false.
+# Refuse to replace anything on the hosts with something older. A playbook that installs nothing from cluster_source or
+# cluster_application_source names that variable in the list cluster_unused_sources.
 
 - name: Check that the controller is not behind the hosts
   ansible.builtin.fail:
@@ -9,7 +9,7 @@
       {% for rollback in cluster_refused %}
       - {{ rollback.hosts | join(', ') }}: {{ rollback.text }}
       {% endfor %}
-      Update this checkout and {{ cluster_secrets_dir }}.
+      Update your sources and {{ cluster_secrets_dir }}.
       To go back on purpose, add -e confirm_older={{ cluster_rollbacks | map(attribute='kind') | unique | join(',') }}
   vars:
     cluster_public_files: "{{ query('ansible.builtin.fileglob', cluster_secrets_dir ~ '/*.crt', cluster_secrets_dir ~ '/ca.revoked') }}"
@@ -17,8 +17,9 @@
     cluster_public_texts: "{{ dict(cluster_public_files | map('basename') | zip(query('ansible.builtin.file', *cluster_public_files))) }}"
     cluster_rollbacks: >-
       {{ (cluster_machines | certificate_rollbacks(cluster_public_texts, cluster_authorities) if cluster_security == 'tls' else [])
-         + (cluster_machines | release_rollbacks(cluster_source_dir)
-            if cluster_installs_release | default(true) and not upgrade_names_source | default(false) else []) }}
+         + cluster_machines | release_rollbacks(cluster_compared_sources) }}
+    cluster_compared_sources: >-
+      {{ cluster_sources | dict2items | rejectattr('key', 'in', cluster_unused_sources | default([]) + upgrade_named_sources | default([])) | items2dict }}
     cluster_refused: "{{ cluster_rollbacks | rejectattr('kind', 'in', (confirm_older | default('')).split(',')) }}"
   when: cluster_refused | length > 0
   run_once: true

@@ -34,9 +34,11 @@ cluster_go_architecture: "{{ {'x86_64': 'amd64', 'aarch64': 'arm64'}.get(cluster
 cluster_archive_dir: "{{ cluster_archive | archive_dir(cluster_layout) }}"
 cluster_archive_file: "{{ [playbook_dir, cluster_build_dir | expanduser, 'archives', cluster_archive_dir | basename ~ '.tar'] | path_join }}"
 cluster_needs_python: "{{ cluster_machine.facts.python[:2] < [3, 11] }}"
-# unattended-upgrades can hold the lock for minutes after a host's first boot.
-cluster_apt_lock_timeout_s: 600
 cluster_source_dir: "{{ [playbook_dir, cluster_source | expanduser] | path_join }}"
+cluster_application_path: "{{ [playbook_dir, cluster_application_source | expanduser] | path_join }}"
+# The paths from which the release is built, by variable.
+cluster_sources: >-
+  {{ {'cluster_source': cluster_source_dir} | combine({'cluster_application_source': cluster_application_path} if cluster_application_source else {}) }}
 cluster_extra_wheel_paths: "{{ [playbook_dir] | product(cluster_extra_wheels | map('expanduser')) | map('path_join') }}"
 # cluster_source may hold only the Python packages. The checkout that contains this role is the fallback.
 cluster_lock_dir: "{{ cluster_source_dir if (cluster_source_dir ~ '/requirements') is directory else cluster_repository }}/requirements"

@@ -11,7 +11,7 @@
     name: cluster
     tasks_from: preflight_rollback
   vars:
-    cluster_installs_release: false
+    cluster_unused_sources: [cluster_source, cluster_application_source]
 
 - name: Check the operator's certificate
   paxos_secrets:
