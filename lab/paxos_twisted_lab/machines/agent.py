@@ -200,7 +200,9 @@ class Host:
         try:
             with open_directory(self._state_dir) as state_dir:
                 return is_small_disk(state_dir)
-        except OSError:  # An administrator may have made the directory a symbolic link, which rules out no other fault.
+        except OSError:
+            # The agent follows no symbolic link to the directory, so it cannot fill such a disk. Raising the error
+            # here would also prevent the faults that have nothing to do with the disk.
             return False
 
     def _fill_disk(self) -> None:
