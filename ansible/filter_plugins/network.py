@@ -45,7 +45,7 @@ def plan_connections(
     for host, facts in machines.items():
         ips = (*facts["address"]["local_ips"], *WILDCARDS)
         open_ports = {listener["port"] for listener in facts["listeners"] if listener["host"].strip("[]") in ips}
-        for kind, callers in _list_callers(host, hosts[host], groups, with_monitoring).items():
+        for kind, callers in _list_callers(host, hosts[host], facts, groups, with_monitoring).items():
             port = int(hosts[host][kind])
             if port not in open_ports and _is_about_to_open(facts, port):
                 continue
@@ -64,7 +64,7 @@ def _is_about_to_open(facts: Facts, port: int) -> bool:
 
 
 def _list_callers(
-    host: str, host_info: Mapping[str, Any], groups: Mapping[str, list[str]], with_monitoring: bool
+    host: str, host_info: Mapping[str, Any], facts: Facts, groups: Mapping[str, list[str]], with_monitoring: bool
 ) -> dict[str, Collection[str]]:
     """Return the hosts that must reach each kind of port on `host`."""
     scrapers = groups["monitoring"] if with_monitoring else []
@@ -74,7 +74,8 @@ def _list_callers(
         callers["http_port"] = groups["paxosnodes"] + groups["clients"] + scrapers
         if "etcd_port" in host_info:
             callers["etcd_port"] = groups["clients"]
-    if host in groups["clients"]:
+    # Once a client is deployed, a benchmark can start at any time, and a stand-in would take the port from it.
+    if host in groups["clients"] and not facts["client_config"]:
         callers["bench_port"] = scrapers
     if host_info["has_node_exporter"]:
         callers["node_exporter_port"] = scrapers

@@ -27,6 +27,7 @@ def make_plan(with_monitoring: bool = True, **changes: Any) -> dict[str, tuple[l
     available = {}
     for name in HOSTS:
         facts = {"listeners": [], "unit": {"pid": None}, "config": "", "address": {"text": name, "local_ips": ["::5"]}}
+        facts["client_config"] = ""
         if changes.get(name, {}) is not None:
             available[name] = facts | changes.get(name, {})
     return {
@@ -42,6 +43,10 @@ def test_new_cluster_tests_the_documented_connections() -> None:
         "client": ([4], ["node1:1", "node1:2", "node1:3", "node2:1", "node2:2", "node2:3"]),
         "monitor": ([], ["node1:2", "node1:6", "node2:2", "node2:6", "client:4"]),
     }
+
+
+def test_deployed_client_keeps_its_port_for_benchmarks() -> None:
+    assert make_plan(client={"client_config": "cluster: lab"})["client"][0] == []
 
 
 def test_hosts_and_monitoring_that_are_left_out_are_not_tested() -> None:
