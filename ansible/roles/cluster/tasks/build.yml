@@ -30,7 +30,7 @@
           --requirement {{ cluster_lock_dir | quote }}/build.txt
         creates: "{{ cluster_backend_dir }}/hatchling-*.whl"
       # `creates` alone would start a Python interpreter to find that out.
-      when: query('ansible.builtin.fileglob', cluster_backend_dir ~ '/hatchling-*.whl') | length == 0
+      when: cluster_backend_dir is not directory or query('ansible.builtin.fileglob', cluster_backend_dir ~ '/hatchling-*.whl') | length == 0
 
     # One archive uploads much faster than many files.
     - name: Download the dependencies for each target platform
