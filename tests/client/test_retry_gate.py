@@ -38,6 +38,10 @@ def redirect_to_previous(node: FakeNode, call: Call) -> Any:
     return node.make_redirect(node.harness.nodes[node.node - 2], call.client, call.seq)
 
 
+def redirect_to_last(node: FakeNode, call: Call) -> Any:
+    return node.make_redirect(node.harness.nodes[-1], call.client, call.seq)
+
+
 def hang_up(node: FakeNode, call: Call) -> None:
     if node.is_connected:
         node.close()
@@ -55,6 +59,13 @@ OUTAGES = {
     "overloaded": [reject("overloaded")] * 2,
     "lost connections": [hang_up] * 2,
     "different answers": [reject("disk-full"), report_no_leader],
+}
+
+
+OUTAGE_BEHAVIORS: dict[str, Behavior] = {
+    "no leader": report_no_leader,
+    "unknown outcome": abandon,
+    "redirect": redirect_to_last,
 }
 
 
@@ -86,6 +97,22 @@ def test_outage_does_not_multiply_a_steady_load(make_cluster: MakeCluster, outag
     assert count_attempts(cluster) < 7 * len(requests)
     cluster.behaviors[:] = serve, serve
     cluster.run(0.3)
+    assert set(list_outcomes(requests)) == {"ok"}
+
+
+@pytest.mark.parametrize("second", OUTAGE_BEHAVIORS)
+@pytest.mark.parametrize("first", OUTAGE_BEHAVIORS)
+def test_nodes_that_disagree_do_not_multiply_a_backlog(make_cluster: MakeCluster, first: str, second: str) -> None:
+    """For example, followers behind a slow link keep redirecting to a leader that has stepped down."""
+    cluster = make_cluster(*[OUTAGE_BEHAVIORS[first]] * 3)
+    requests = hold(cluster, *[OP] * 100)
+    cluster.behaviors[2] = OUTAGE_BEHAVIORS[second]
+    cluster.run(2)
+    attempts = count_attempts(cluster)
+    cluster.run(3)
+    assert count_attempts(cluster) - attempts < len(requests)
+    cluster.behaviors[:] = serve, serve, serve
+    cluster.run(1)
     assert set(list_outcomes(requests)) == {"ok"}
 
 
@@ -142,12 +169,15 @@ def test_news_of_a_leader_releases_requests_before_the_pilot_commits(
     cluster = make_cluster(report_no_leader, report_no_leader)
     requests = hold(cluster, *[OP] * 5)
     leader, follower = cluster.nodes
-    cluster.behaviors[1] = redirect_to_previous
+
+    def elect_and_redirect(node: FakeNode, call: Call) -> Any:
+        cluster.behaviors[0] = ignore
+        return redirect_to_previous(node, call)
+
+    cluster.behaviors[1] = elect_and_redirect
     if is_announced:
+        cluster.behaviors[0] = ignore
         follower.send(follower.make_redirect(leader))
-    else:
-        cluster.run(0.25)
-    cluster.behaviors[0] = ignore
     cluster.run(0.25)
     assert {request.connection and request.connection.address for request in requests} == {leader.address}
 
@@ -170,6 +200,16 @@ def test_read_that_was_held_without_a_leader_passes_a_rejected_write(make_cluste
     cluster.behaviors[0] = serve_only_reads
     cluster.run(0.3)
     assert list_outcomes(requests) == [None, None, "ok"]
+
+
+def test_read_passes_a_rejected_write_after_each_loss_of_the_leader(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(report_no_leader)
+    write, read = hold(cluster, OP, READ)
+    cluster.behaviors[0] = lambda node, call: (report_no_leader if call.op == READ else reject("disk-full"))(node, call)
+    cluster.run(0.5)
+    cluster.behaviors[0] = serve_only_reads
+    cluster.run(2.1)
+    assert list_outcomes([write, read]) == [None, "ok"]
 
 
 @pytest.mark.parametrize("treat_pilot", [reject("disk-full"), ignore], ids=["rejected", "unanswered"])

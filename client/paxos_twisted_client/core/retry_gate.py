@@ -7,9 +7,9 @@ A request that fails in the same way twice therefore stops retrying on its own. 
 *pilot*, and keeps retrying. The others are *held*, and the pilot represents them:
 
 - When the pilot gets a result, all held requests are resent.
-- When the pilot gets another answer, the held requests that have not had that answer yet are resent. For example, a
-  redirect to a new leader releases all of them at once. Likewise, "disk-full" releases the reads that were held while
-  there was no leader, because a full cluster can serve them.
+- When the pilot gets an answer for the first time, the held requests that have not had that answer yet are resent.
+  For example, a redirect to a new leader releases all of them at once. Likewise, "disk-full" releases the reads that
+  were held while there was no leader, because a full cluster can serve them.
 
 An *answer* is anything that makes a request retry: a redirect to a certain node, "no leader", an unknown outcome, a
 rejection with a certain reason, or a lost connection. Without a leader, each request is thus sent about twice for
@@ -20,8 +20,8 @@ The pilot may have a problem that the others do not have, so the sessions, which
 `Session._limit_hold`:
 
 - When a node has kept the pilot for a read timeout without turning it away, all held requests are resent.
-- A rejection can depend on the request, so a rejected request is resent after one to two read timeouts, and once more
-  shortly before its deadline.
+- A rejection can depend on the request. If a held request or the pilot has been rejected, the held one is therefore
+  resent after one to two read timeouts. A rejected request is also resent shortly before its deadline.
 
 Waiting for the pilot's result would make an ordinary failover slower by one commit. An outage therefore begins with a
 grace period in which no request is held. It is limited both in time and in the number of retries.
@@ -108,7 +108,7 @@ class RetryGate(Generic[RequestT]):
         self._pilot_lifetime_min_ns = pilot_lifetime_min_ns
         self._held: dict[RequestT, Sender[RequestT]] = {}  # In the order in which they were held.
         self._senders_due: dict[Sender[RequestT], None] = {}  # The sessions whose released requests are still queued.
-        self._announcements: set[str] = set()  # Since the gate last opened.
+        self._known_answers: set[str] = set()  # Those that have released requests since the gate last opened.
         self._outage_ends_ns = 0  # Unless another answer is repeated before then.
         self._grace_ends_ns = 0
         self._grace_retries = 0
@@ -121,7 +121,7 @@ class RetryGate(Generic[RequestT]):
         is_free = not is_repeated or self._is_in_grace_period()
         request.answers |= {answer}
         if request is self.pilot:
-            self._release_unless_answered(answer)
+            self._release_if_new(answer)
         elif not is_free and self.pilot is None:
             self.pilot = request
         elif not is_free:
@@ -132,13 +132,9 @@ class RetryGate(Generic[RequestT]):
     def on_announcement(self, notice: Redirect) -> None:
         """Treat a node's notice of a leader as an answer to the pilot.
 
-        The pilot may go straight to the winner of an election, and would then never be redirected. A node repeats its
-        notice in every handshake, so only the first one counts.
+        The pilot may go straight to the winner of an election, and would then never be redirected.
         """
-        answer = classify_reply(notice)
-        if self._held and answer not in self._announcements:
-            self._announcements.add(answer)
-            self._release_unless_answered(answer)
+        self._release_if_new(classify_reply(notice))
 
     def on_completed(self, request: RequestT, *, has_result: bool) -> None:
         """Forget a request. If it was the pilot, open the gate after a result, and otherwise choose a successor."""
@@ -159,7 +155,7 @@ class RetryGate(Generic[RequestT]):
     def open(self) -> None:
         """Release all held requests, and make the pilot an ordinary request again."""
         self.pilot = None
-        self._announcements.clear()
+        self._known_answers.clear()
         for request in list(self._held):
             self.release(request)
 
@@ -193,6 +189,15 @@ class RetryGate(Generic[RequestT]):
     def _is_in_grace_period(self) -> bool:
         return self._now_ns() < self._grace_ends_ns and self._grace_retries <= GRACE_RETRIES_MAX
 
-    def _release_unless_answered(self, answer: str) -> None:
+    def _release_if_new(self, answer: str) -> None:
+        """Release the held requests that have not had an answer, unless it has released requests before.
+
+        The released requests may never get that answer themselves. Suppose that a follower redirects to a node that
+        reports "no leader". The pool leaves that node at the pilot's reply, so it sends the others to the follower,
+        which redirects them again. If each "no leader" released them, every round would resend the whole backlog.
+        """
+        if not self._held or answer in self._known_answers:
+            return
+        self._known_answers.add(answer)
         for request in [held for held in self._held if answer not in held.answers]:
             self.release(request)
