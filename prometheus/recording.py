@@ -190,6 +190,17 @@ SLOW_LINKS: Final = f"""
 """
 """The links that delay messages. The send queue of a busy link does not count, because a catch-up fills any queue."""
 
+_TIMED_OUT_LINKS: Final = f"""
+  {LINK_CUT} == 1
+  and on ({_LINK}) {_TCP_ROUND_TRIP} > {LINK_DELAY_S:g}
+  and on ({_LINK}) max_over_time({LINK_UP}[2m]) == 1
+"""
+"""The links that are down because they are too slow for heartbeats and handshakes, and not because of a partition.
+
+A node repeats the last round trip of a link that is down. A partition leaves that short, because TCP measures only
+packets that arrive. A slow link reconnects now and then, so one that has not for two minutes counts as partitioned.
+"""
+
 _ABSENCE_CONDITIONS: Final[Mapping[float, str]] = {
     **_DOWN_CONDITIONS,
     **{status: _not_ready(status) for status in sorted(NOT_READY) if status < Status.ISOLATED},
@@ -256,6 +267,9 @@ _REFUSAL_CONDITIONS: Final[Mapping[float, str]] = {
 """,
     Status.OK: MEMBERS,
 }
+
+_NODE_CAUSE: Final = f"min by (cluster) ({IMPAIRMENT} < {STATUS} or {STATUS})"
+"""The most fundamental problem of any node."""
 
 _OTHER_CAUSES: Final[Mapping[float, str]] = {
     Status.NO_LEADER: f"{LEADER} < 0",
@@ -410,14 +424,18 @@ max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
         expr=_first_match("cluster", _REFUSAL_CONDITIONS),
         description=f"Why the cluster cannot accept writes even with a quorum, or {Status.OK} if it can.",
     ),
-    # That no node is ready is only a symptom. The nodes' own problems say why.
+    # That no node is ready is only a symptom. The nodes' own problems say why. Lost links are a symptom too if they
+    # have timed out. Calling that a partition would send the operator to the firewall instead of to the bottleneck.
     RecordingRule(
         name=CAUSE,
         labels=("cluster",),
         expr=f"""
 {WRITE_REFUSAL} < {Status.NONE_READY} and {_HAS_QUORUM}
 or
-min by (cluster) ({IMPAIRMENT} < {STATUS} or {STATUS}) < {Status.OK}
+{_first_match("cluster", {Status.LINK_SLOW: _TIMED_OUT_LINKS})}
+and ({_NODE_CAUSE} == {Status.ISOLATED} or {_NODE_CAUSE} == {Status.LINK_DOWN})
+or
+{_NODE_CAUSE} < {Status.OK}
 or
 {_first_match("cluster", _OTHER_CAUSES)}""",
         description=f"The cluster's most fundamental problem, or {Status.OK} if it has none. See prometheus/status.py.",

@@ -120,6 +120,16 @@ def slow_link(cluster: SyntheticCluster) -> None:
     cluster.set_link(2, 3, round_trip_s=8, bytes_per_s=16_000)
 
 
+def slow_links_time_out(cluster: SyntheticCluster) -> None:
+    slow_link(cluster)
+    one_isolated(cluster)
+
+
+def isolated_beside_slow_link(cluster: SyntheticCluster) -> None:
+    cluster.set_link(1, 2, round_trip_s=8, bytes_per_s=16_000)
+    one_isolated(cluster)
+
+
 def hang_disks(cluster: SyntheticCluster, nodes: tuple[int, ...], cause: str = "disk_stalled") -> None:
     for node in nodes:
         cluster.set_not_ready(node, cause, START_S)
@@ -185,6 +195,13 @@ INCIDENTS: dict[str, tuple[Incident, float, Status, list[Status]]] = {
     "stop and partition": (stopped_and_partitioned, DOWN, Status.STOPPED, [*[Status.ISOLATED] * 2, Status.STOPPED]),
     "recovering node": (recovering, DEGRADED, Status.RECOVERING, [OK, OK, Status.RECOVERING]),
     "slow link": (slow_link, DEGRADED, Status.LINK_SLOW, [OK, Status.LINK_SLOW, OK]),
+    "slow links time out": (slow_links_time_out, DEGRADED, Status.LINK_SLOW, [OK, OK, Status.ISOLATED]),
+    "partition and another slow link": (
+        isolated_beside_slow_link,
+        DEGRADED,
+        Status.ISOLATED,
+        [Status.LINK_SLOW, OK, Status.ISOLATED],
+    ),
     "one hung disk": (partial(hang_disks, nodes=(3,)), DEGRADED, Status.DISK_STALLED, [OK, OK, Status.DISK_STALLED]),
     "two hung disks": (
         partial(hang_disks, nodes=(2, 3)),
@@ -251,6 +268,14 @@ def test_minority_that_is_connected_in_itself_is_isolated(tmp_path: Path) -> Non
     cluster = SyntheticCluster(NOW_S + 1, nodes=5)
     cluster.cut_links([4, 5], [1, 2, 3], START_S)
     check_diagnosis(tmp_path, cluster, DEGRADED, Status.ISOLATED, [OK, OK, OK, Status.ISOLATED, Status.ISOLATED])
+
+
+@pytest.mark.requires("promtool")
+def test_slow_link_that_stays_down_is_a_partition(tmp_path: Path) -> None:
+    now_s = START_S + 125
+    cluster = SyntheticCluster(now_s + 1)
+    slow_links_time_out(cluster)
+    check_queries(tmp_path, cluster, now_s, {f"max({CAUSE})": Status.ISOLATED})
 
 
 @pytest.mark.requires("promtool")
