@@ -20,6 +20,7 @@ from prometheus.recording import (
     SEEN_BY_PEERS,
     SLOW_LINKS,
     STATUS,
+    TIMED_OUT_LINKS,
     UNMONITORED,
     WRITE_REFUSAL,
 )
@@ -216,7 +217,8 @@ and on (cluster, node) up{{job="{JOB}"}}""",
     AlertRule(
         name="PaxosPeerLinkSlow",
         severity="warning",
-        expr=SLOW_LINKS,
+        # Without the links that have timed out, each timeout would restart the 30 seconds.
+        expr=f"{SLOW_LINKS}or{TIMED_OUT_LINKS}",
         for_duration="30s",
         summary=f"{NODE} has round trips of {SECONDS} to node {{{{ $labels.peer }}}}",
         description=(

@@ -190,9 +190,9 @@ SLOW_LINKS: Final = f"""
 """
 """The links that delay messages. The send queue of a busy link does not count, because a catch-up fills any queue."""
 
-_TIMED_OUT_LINKS: Final = f"""
-  {LINK_CUT} == 1
-  and on ({_LINK}) {_TCP_ROUND_TRIP} > {LINK_DELAY_S:g}
+TIMED_OUT_LINKS: Final = f"""
+  {_TCP_ROUND_TRIP} > {LINK_DELAY_S:g}
+  and on ({_LINK}) {LINK_CUT} == 1
   and on ({_LINK}) max_over_time({LINK_UP}[2m]) == 1
 """
 """The links that are down because they are too slow for heartbeats and handshakes, and not because of a partition.
@@ -432,7 +432,7 @@ max by (cluster) (up{{job="{JOB}"}}) * 0 - 1""",
         expr=f"""
 {WRITE_REFUSAL} < {Status.NONE_READY} and {_HAS_QUORUM}
 or
-{_first_match("cluster", {Status.LINK_SLOW: _TIMED_OUT_LINKS})}
+{_first_match("cluster", {Status.LINK_SLOW: TIMED_OUT_LINKS})}
 and ({_NODE_CAUSE} == {Status.ISOLATED} or {_NODE_CAUSE} == {Status.LINK_DOWN})
 or
 {_NODE_CAUSE} < {Status.OK}

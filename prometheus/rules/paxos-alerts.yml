@@ -175,6 +175,10 @@ groups:
               sum by (cluster, node, peer) (rate(paxos_network_bytes_total[15s])) > 312500
               and max by (cluster, node, peer) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0)) <= 1
             )
+          or
+            max by (cluster, node, peer) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0)) > 1
+            and on (cluster, node, peer) link:paxos_cut:bool == 1
+            and on (cluster, node, peer) max_over_time(link:paxos_peer_up:min[2m]) == 1
         for: 30s
         labels:
           severity: warning

@@ -181,8 +181,8 @@ groups:
           cluster:paxos_write_refusal:code < 83 and cluster:paxos_up:sum > cluster:paxos_members:count / 2
           or
           52 * group by (cluster) (
-            link:paxos_cut:bool == 1
-            and on (cluster, node, peer) max by (cluster, node, peer) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0)) > 1
+            max by (cluster, node, peer) (rate(paxos_peer_rtt_seconds_sum[15s]) / (rate(paxos_peer_rtt_seconds_count[15s]) > 0)) > 1
+            and on (cluster, node, peer) link:paxos_cut:bool == 1
             and on (cluster, node, peer) max_over_time(link:paxos_peer_up:min[2m]) == 1
           )
           and (min by (cluster) (node:paxos_impairment:code < node:paxos_status:code or node:paxos_status:code) == 30 or min by (cluster) (node:paxos_impairment:code < node:paxos_status:code or node:paxos_status:code) == 51)

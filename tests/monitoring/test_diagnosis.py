@@ -271,6 +271,15 @@ def test_minority_that_is_connected_in_itself_is_isolated(tmp_path: Path) -> Non
 
 
 @pytest.mark.requires("promtool")
+def test_slow_link_raises_its_alert_although_it_keeps_timing_out(tmp_path: Path) -> None:
+    cluster = SyntheticCluster(61)
+    slow_link(cluster)
+    for start_s in 15, 40:
+        cluster.cut_links([2], [3], start_s, start_s + 10)
+    check_queries(tmp_path, cluster, 60, {'count(ALERTS{alertname="PaxosPeerLinkSlow", alertstate="firing"})': 1})
+
+
+@pytest.mark.requires("promtool")
 def test_slow_link_that_stays_down_is_a_partition(tmp_path: Path) -> None:
     now_s = START_S + 125
     cluster = SyntheticCluster(now_s + 1)
