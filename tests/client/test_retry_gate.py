@@ -116,6 +116,16 @@ def test_nodes_that_disagree_do_not_multiply_a_backlog(make_cluster: MakeCluster
     assert set(list_outcomes(requests)) == {"ok"}
 
 
+def test_earlier_rejection_of_the_pilot_does_not_multiply_a_backlog(make_cluster: MakeCluster) -> None:
+    cluster = make_cluster(reject("overloaded"))
+    hold(cluster, OP)
+    cluster.behaviors[0] = report_no_leader
+    requests = hold(cluster, *[OP] * 100)
+    attempts = count_attempts(cluster)
+    cluster.run(4)
+    assert count_attempts(cluster) - attempts < len(requests)
+
+
 def test_sessions_of_one_pool_share_a_pilot(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(report_no_leader)
     requests = [cluster.harness.pool.open_session().submit(OP, lambda request: None) for _ in range(50)]

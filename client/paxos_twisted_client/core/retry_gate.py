@@ -20,8 +20,8 @@ The pilot may have a problem that the others do not have, so the sessions, which
 `Session._limit_hold`:
 
 - When a node has kept the pilot for a read timeout without turning it away, all held requests are resent.
-- A rejection can depend on the request. If a held request or the pilot has been rejected, the held one is therefore
-  resent after one to two read timeouts. A rejected request is also resent shortly before its deadline.
+- A rejection can depend on the request. A held request is therefore resent after one to two read timeouts if it has
+  been rejected, or while the pilot is being rejected. A rejected request is also resent shortly before its deadline.
 
 Waiting for the pilot's result would make an ordinary failover slower by one commit. An outage therefore begins with a
 grace period in which no request is held. It is limited both in time and in the number of retries.
