@@ -220,6 +220,7 @@ def test_old_certificates_are_refused_after_a_renewal(ann: Operator, bob: Operat
     bob.push()
     for command in "deploy.yml", "deploy.yml --limit monitor", "ansible/renew.yml", "failover_test.yml":
         ann.assert_is_refused(command, "operator.crt was issued on", "add -e confirm_older=certificates")
+    assert "ahead of this controller" not in ann.play("ansible/backup.yml -e backup_fetch_dir=../backups")
     ann.pull()
     assert "violation" not in ann.play("failover_test.yml -e crash_test_scenarios=leader-killed")
     assert ann.git("deployment", "status", "--porcelain") == ""

@@ -5,7 +5,7 @@
     name: cluster
     tasks_from: preflight_rollback
   vars:
-    cluster_unused_sources: [cluster_application_source]
+    cluster_unused_sources: [cluster_application_source, cluster_cert_dir]
 
 - name: Install the ownership check
   paxos_files:

@@ -1,6 +1,6 @@
 ---
-# Refuse to replace anything on the hosts with something older. A playbook that installs nothing from cluster_source or
-# cluster_application_source names that variable in the list cluster_unused_sources.
+# Refuse to replace anything on the hosts with something older. A playbook that installs nothing from cluster_source,
+# cluster_application_source or cluster_cert_dir names that variable in the list cluster_unused_sources.
 
 - name: Check that the controller is not behind the hosts
   ansible.builtin.fail:
@@ -16,8 +16,9 @@
     # Unlike a filter, the lookup decrypts.
     cluster_public_texts: "{{ dict(cluster_public_files | map('basename') | zip(query('ansible.builtin.file', *cluster_public_files))) }}"
     cluster_rollbacks: >-
-      {{ (cluster_machines | certificate_rollbacks(cluster_public_texts, cluster_authorities) if cluster_security == 'tls' else [])
+      {{ (cluster_machines | certificate_rollbacks(cluster_public_texts, cluster_authorities) if cluster_compares_certificates else [])
          + cluster_machines | release_rollbacks(cluster_compared_sources) }}
+    cluster_compares_certificates: "{{ cluster_security == 'tls' and 'cluster_cert_dir' not in cluster_unused_sources | default([]) }}"
     cluster_compared_sources: >-
       {{ cluster_sources | dict2items | rejectattr('key', 'in', cluster_unused_sources | default([]) + upgrade_named_sources | default([])) | items2dict }}
     cluster_refused: "{{ cluster_rollbacks | rejectattr('kind', 'in', (confirm_older | default('')).split(',')) }}"
