@@ -104,4 +104,6 @@
 
     - name: Print the path of the copy
       ansible.builtin.debug:
-        msg: "To restore this backup: {{ 'restore.yml' | playbook_command(ansible_inventory_sources) }} -e paxosnode_restore_from={{ backup_copy.dest | quote }}"
+        msg: >-
+          To restore this backup: {{ 'restore.yml' | playbook_command(ansible_inventory_sources) }}
+          -e paxosnode_restore_from={{ backup_copy.dest | quote }}
