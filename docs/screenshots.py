@@ -183,11 +183,11 @@ def running_cluster(application: str) -> Iterator[LocalCluster]:
 
 
 @contextmanager
-def program_output(program: str, *arguments: str | Path, exit_code: int = 0) -> Iterator[Path]:
+def program_output(program: str, *arguments: str | Path) -> Iterator[Path]:
     """Run a program to completion in a temporary directory, and yield that directory."""
     with tempfile.TemporaryDirectory(prefix="screenshots-") as directory:
         result = subprocess.run([BIN / program, *arguments], cwd=directory, capture_output=True, text=True, check=False)
-        if result.returncode != exit_code:
+        if result.returncode != 0:
             sys.exit(f"{program} exited with code {result.returncode}:\n{result.stdout}{result.stderr}")
         yield Path(directory)
 
@@ -332,18 +332,6 @@ def capture_recording() -> None:
         save_page(page, "recording")
 
 
-def capture_maelstrom() -> None:
-    """Capture the counterexample for a store that suffers from split brain."""
-    program = DOCS.parent / "examples/maelstrom/two_leaders.mjs"
-    options = ("--workload", "lin-kv", "--nemesis", "partition", "--seed", "1", "--dir", "results")
-    with (
-        program_output("paxoscluster", "maelstrom", "grade", program, *options, exit_code=3) as directory,
-        open_page(next(directory.rglob("*.html")).as_uri()) as page,
-    ):
-        page.resize(1180, 760)
-        save_page(page, "maelstrom")
-
-
 def capture_lesson() -> None:
     """Capture a lesson after its first three tasks."""
     with running_ui() as url, open_page(f"{url}/lessons/04-two-phases") as page:
@@ -383,7 +371,6 @@ SCENES: Final[dict[str, Callable[[], None]]] = {
     "demo": capture_demo,
     "failover": capture_failover,
     "recording": capture_recording,
-    "maelstrom": capture_maelstrom,
     "lesson": capture_lesson,
     "live": capture_live,
 }

@@ -30,7 +30,6 @@ PAGES = [ROOT / "README.md", *sorted({*(ROOT / "docs").rglob("*.md"), *ROOT.glob
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 SCRIPTS = PROJECT["scripts"]
 ETCD_PAGES: Final = ROOT / "docs" / "etcd.md", ROOT / "docs" / "coordination.md"
-JEPSEN_PAGE: Final = ROOT / "docs" / "linearizability.md"
 
 PAGE_NEEDING_CHECKOUT: Final = ROOT / "prometheus" / "README.md"
 """The page whose examples use files that are not in the wheel."""
@@ -159,8 +158,6 @@ def test_page_examples_run_successfully(page: Path, wheel: Path, python: Path, t
         if not (shutil.which("etcdctl") and shutil.which("curl")):
             pytest.skip("requires etcdctl and curl")
         python = install_wheel(wheel, tmp_path / "venv", [*PROJECT["optional-dependencies"]["etcd"], "etcd3gw"])
-    elif page == JEPSEN_PAGE:
-        python = install_wheel(wheel, tmp_path / "venv", PROJECT["optional-dependencies"]["jepsen"])
     directory = tmp_path / "here"
     programs = directory / ".venv" / "bin"
     programs.mkdir(parents=True)

@@ -71,10 +71,6 @@ class Worker(Generic[Item]):
                 self._control.send(None)
             os.waitpid(self._monitor, 0)
 
-    def fileno(self) -> int:
-        """Return a file descriptor that is readable once an item or a failure is available."""
-        return self._items.fileno()
-
     def __iter__(self) -> Iterator[Item]:
         """Yield the items as they arrive.
 

@@ -1,8 +1,6 @@
 """`paxosctl check-history`: check recorded client histories for linearizability."""
 
-import re
-from collections.abc import Callable, Sequence
-from importlib.util import find_spec
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -14,7 +12,6 @@ from paxos_twisted.apps.model import CheckerModel, Op, Result
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError, read_history
-from paxos_twisted.checker.jepsen.model import RegisterModel
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
 from paxos_twisted.checker.result_validation import check_results
 from paxos_twisted.checker.verdict import Outcome, Verdict
@@ -22,8 +19,6 @@ from paxos_twisted.checker.verdict import Outcome, Verdict
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4, Outcome.NOT_CHECKED: 4}
 
 INITIAL_STATE_HINT = "the history is linearizable if the cluster was not initially empty; try --initial-state any"
-
-_EDN_START = re.compile(rb"[\s\[(]*(;|#|\{\s*:)")
 
 
 class CheckedHistory(NamedTuple):
@@ -59,36 +54,6 @@ def check_files(
     model = APPLICATIONS[model_name].make_model(fresh=fresh)
     history = read_history(paths, model)
     return CheckedHistory(check_loaded_history(model, history, max_steps), history, model)
-
-
-def _load_history(
-    paths: Sequence[Path], model_name: str | None
-) -> tuple[History[Any, Any], Callable[..., CheckerModel[Any, Any]]]:
-    """Read JSON Lines or EDN, and return the history with a factory for its model."""
-    edn_path = next(filter(_is_edn, paths), None)
-    if edn_path is None:
-        make_model = APPLICATIONS[model_name or detect_model(paths)].make_model
-        return read_history(paths, make_model()), make_model
-    if len(paths) > 1:
-        raise HistoryError(f"{edn_path} is a Jepsen history, which cannot be merged; check one file at a time")
-    if model_name is not None:
-        raise HistoryError(f"{edn_path} is a Jepsen history, which has a built-in model; omit --model")
-    if not (find_spec("edn_format") and find_spec("ply")):
-        raise HistoryError(
-            f"{edn_path} is a Jepsen history, which needs the jepsen extra; run: pip install '.[jepsen]'"
-        )
-    from paxos_twisted.checker.jepsen.reader import read_jepsen_history  # noqa: PLC0415
-
-    return read_jepsen_history(edn_path), RegisterModel
-
-
-def _is_edn(path: Path) -> bool:
-    if path.suffix == ".edn":
-        return True
-    if not path.is_file():  # Inspecting a pipe would consume its data.
-        return False
-    with path.open("rb") as file:
-        return _EDN_START.match(file.read(4096)) is not None
 
 
 def detect_model(paths: Sequence[Path | str]) -> str:
@@ -178,14 +143,14 @@ def check_history_command(
 ) -> None:
     """Check that a history is linearizable.
 
-    FILES are client histories recorded with --history, all on the same host, or one Jepsen history in EDN.
-    See docs/linearizability.md.
+    FILES are client histories recorded with --history, all on the same host. See docs/linearizability.md.
 
     \b
     Exit codes: 0 ok, 2 invalid arguments or file, 3 violation, 4 unknown or not checked.
     """  # noqa: D301 - Click interprets \b
     try:
-        history, make_model = _load_history(files, model_name)
+        make_model = APPLICATIONS[model_name or detect_model(files)].make_model
+        history = read_history(files, make_model())
     except (HistoryError, OSError) as error:
         raise click.UsageError(str(error)) from error
     model = make_model(fresh=initial_state == "empty")

@@ -154,24 +154,6 @@ def read_cpu_ticks() -> tuple[int, int] | None:
     return sum(ticks) - idle - iowait, sum(ticks)
 
 
-def read_run_delay(thread_dir: str = "/proc/thread-self") -> float:
-    """Return the seconds that a thread, by default the caller, has waited for a CPU, or 0 if unknown."""
-    try:
-        return int(Path(thread_dir, "schedstat").read_bytes().split()[1]) / 1e9
-    except (OSError, IndexError):
-        return 0.0
-
-
-def read_tree_run_delay(pid: int) -> float:
-    """Return the total run delay of a process's threads and descendants, in seconds."""
-    total_s = 0.0
-    with suppress(OSError):
-        total_s += sum(read_run_delay(f"/proc/{pid}/task/{tid}") for tid in os.listdir(f"/proc/{pid}/task"))
-        children = Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split()
-        total_s += sum(read_tree_run_delay(int(child)) for child in children)
-    return total_s
-
-
 def adopt_orphans() -> None:
     """Make this process the parent of its orphaned descendants, if the system supports that."""
     if _prctl is not None:

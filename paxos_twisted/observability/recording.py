@@ -18,9 +18,6 @@ from paxos_twisted.observability.protocol_state import ProtocolState
 
 COLUMNS: Final = ("sent", "latency", "src", "dst", "kind", "slot", "count", "rnd", "a", "cause", "lost")
 
-FIRST_CLIENT_ID: Final = 100
-"""The ID of the first client in the ID space that clients share with nodes."""
-
 LIVE_UI_CSP: Final = (
     "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; font-src data:; connect-src 'self'"
 )
@@ -99,16 +96,6 @@ class RecordedCall(msgspec.Struct):
     slot: int
 
 
-class EvidenceCall(msgspec.Struct):
-    """A client request and its reply, shown as evidence for a checker's verdict."""
-
-    t: int
-    to: int | None
-    node: int
-    description: str
-    reply: str
-
-
 class Recording(msgspec.Struct):
     """The messages, votes, states, events and requests of a cluster, each in chronological order."""
 
@@ -132,11 +119,6 @@ class Recording(msgspec.Struct):
     """Changes of protocol variables, as (time, node, state)."""
     values: list[str] = []
     """Descriptions of the commands that `protocol` refers to."""
-    verdict: str = ""
-    """The checker's verdict on an external program. Such recordings contain no roles and no log."""
-    evidence: list[EvidenceCall] = []
-    names: dict[int, str] = {}
-    """Display names of nodes, services and clients, by ID. Client IDs start at `FIRST_CLIENT_ID`."""
 
     def render_html(self) -> str:
         """Render a self-contained HTML page that replays this recording offline."""
@@ -200,7 +182,6 @@ class Recording(msgspec.Struct):
             "values": self.values,
             "events": self.events,
             "links": self.links,
-            **({"verdict": self.verdict, "evidence": self.evidence, "names": self.names} if self.verdict else {}),
             "calls": [
                 {
                     "client": call.client, "seq": call.seq, "description": call.description, "t": call.started_ms,

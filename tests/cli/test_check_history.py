@@ -1,7 +1,6 @@
 """Tests for the exit codes and output of `paxosctl check-history`."""
 
 import json
-import sys
 from pathlib import Path
 
 import pytest
@@ -206,30 +205,3 @@ def test_failed_cas_may_omit_whether_the_key_existed(tmp_path: Path, key: str, e
     path = tmp_path / "history.jsonl"
     path.write_text("".join(json.dumps({"process": 0, **event}) + "\n" for event in events))
     assert invoke(path).exit_code == code
-
-
-@pytest.mark.parametrize("name", ["history.edn", "history.txt"])
-def test_jepsen_history_is_detected_and_explained(tmp_path: Path, name: str) -> None:
-    path = tmp_path / name
-    path.write_text(
-        "[{:process 0 :type :invoke :f :read :value [:x nil]}\n{:process 0 :type :ok :f :read :value [:x 1]}]"
-    )
-    result = invoke(path)
-    assert result.exit_code == 3
-    assert "read at key :x -> 1 [request 1 of client 0, lines 1 and 2]" in result.stdout
-    assert "key :x is nil" in result.stdout
-    assert "try --initial-state any" in result.stdout
-    assert json.loads(invoke(path, "--json").stdout)["violation"] == {"client": 0, "seq": 1, "keys": [":x"], "line": 2}
-    assert invoke(path, "--initial-state", "any").exit_code == 0
-    assert "cannot be merged" in invoke(path, path).stderr
-    assert "omit --model" in invoke(path, "--model", "kv").stderr
-
-
-@pytest.mark.parametrize("module", ["edn_format", "ply"])
-def test_missing_jepsen_extra_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: str) -> None:
-    monkeypatch.setitem(sys.modules, module, None)
-    path = tmp_path / "history.edn"
-    path.write_text("[]")
-    result = invoke(path)
-    assert result.exit_code != 0
-    assert "pip install '.[jepsen]'" in result.stderr

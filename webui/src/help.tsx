@@ -87,22 +87,13 @@ const EPAXOS_HELP = [
   ],
   KEYS,
 ] as const;
-const MAELSTROM_HELP = [
-  ["Circles", "Each circle is an instance of the program under test, or a service that it uses."],
-  CLIENTS,
-  LINES,
-  ["Bars below", "The requests and replies that demonstrate the violation."],
-  KEYS,
-] as const;
 
 export function Help({ data }: { data: RecordingData }) {
-  const entries = data.verdict
-    ? MAELSTROM_HELP
-    : data.leaderless
-      ? EPAXOS_HELP
-      : data.engine === "primary-backup"
-        ? PRIMARY_BACKUP_HELP
-        : MULTI_PAXOS_HELP;
+  const entries = data.leaderless
+    ? EPAXOS_HELP
+    : data.engine === "primary-backup"
+      ? PRIMARY_BACKUP_HELP
+      : MULTI_PAXOS_HELP;
   return (
     <section class="help" aria-label="How to read the diagrams">
       <button class="close" onClick={toggleHelp}>

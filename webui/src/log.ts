@@ -1,5 +1,4 @@
 // The log view. A slot is empty, accepted (pale) or decided (solid), in the color of its proposer.
-// Maelstrom runs have no log, and show the requests behind the checker's verdict instead.
 import type { Recording } from "./recording";
 import { palette } from "./colors";
 
@@ -149,41 +148,4 @@ export function drawSlot(ctx: CanvasRenderingContext2D, recording: Recording, t:
     ctx.fillStyle = recording.state(node, t).role === "down" ? colors.fault : colors.nodeText[node]!;
     ctx.fillText(recording.name(node), 0, 20 + row * rows + rows / 2);
   });
-}
-
-/** Draw one row per request in the evidence, from its invocation to its reply. */
-export function drawEvidence(
-  ctx: CanvasRenderingContext2D,
-  recording: Recording,
-  t: number,
-  w: number,
-  h: number,
-): void {
-  const colors = palette(),
-    { evidence = [], start, end } = recording.data,
-    row = Math.min(24, h / evidence.length);
-  ctx.clearRect(0, 0, w, h);
-  ctx.font = `500 ${Math.min(13, row - 1)}px ${FONT}`;
-  ctx.textAlign = "left";
-  ctx.textBaseline = "middle";
-  const left = 16 + Math.max(...evidence.map(({ description }) => ctx.measureText(description).width)),
-    right = 16 + Math.max(...evidence.map(({ reply }) => ctx.measureText(reply).width));
-  const x = (time: number) => left + ((time - start) / (end - start)) * Math.max(w - left - right, 40);
-  evidence.forEach(({ t: startedAt, to, node, description, reply }, i) => {
-    const y = (i + 0.5) * row,
-      until = Math.min(to ?? end, t);
-    ctx.globalAlpha = startedAt <= t ? 1 : 0.4;
-    ctx.fillStyle = colors.nodeText[node]!;
-    ctx.fillText(description, 0, y);
-    if (startedAt > t) return;
-    ctx.fillStyle = colors.nodes[node]!;
-    ctx.beginPath();
-    ctx.roundRect(x(startedAt), y - 3, Math.max(4, x(until) - x(startedAt)), 6, 3);
-    ctx.fill();
-    if (until === (to ?? end)) {
-      ctx.fillStyle = colors.text;
-      ctx.fillText(reply, Math.max(x(until), x(startedAt) + 4) + 8, y);
-    }
-  });
-  ctx.globalAlpha = 1;
 }

@@ -21,7 +21,7 @@ import { drawSequenceDiagram, formatClockTime } from "./sequence";
 import { InspectButtons, Inspector, toggleInspector } from "./inspector";
 import { Quorums } from "./quorums";
 import { LiveRecorder } from "./live";
-import { drawLog, drawEvidence, drawSlot } from "./log";
+import { drawLog, drawSlot } from "./log";
 import { NodeActions } from "./actions";
 import { NodeTable, PlaybackNotice } from "./status";
 import { VIEWS } from "./views";
@@ -81,11 +81,9 @@ function open(): void {
   if (loaded.data.rule) showCounterexample(loaded);
   t.value = query.has("t")
     ? Math.min(loaded.data.end, loaded.data.start + Number(query.get("t")))
-    : loaded.data.evidence?.length
-      ? loaded.data.end
-      : fault && !loaded.data.rule
-        ? fault.t - 12
-        : loaded.data.start;
+    : fault && !loaded.data.rule
+      ? fault.t - 12
+      : loaded.data.start;
   recording.value = loaded;
   requestAnimationFrame(() => {
     (window as any).opened = performance.now() - startedAt;
@@ -260,10 +258,12 @@ function Headline() {
       </header>
     );
   const isViolated = rec.data.events.some((event) => event.kind === "violation" && event.t <= now);
-  if (rec.data.verdict || isViolated)
+  if (isViolated)
     return (
       <header>
-        <h1>{rec.data.verdict || <b class="fault">A safety invariant is violated.</b>}</h1>
+        <h1>
+          <b class="fault">A safety invariant is violated.</b>
+        </h1>
         <p class="clock">
           {Math.round(now - rec.data.start)}
           <small> ms</small>
@@ -326,8 +326,8 @@ function Subtitle() {
   return (
     <p class="subtitle">
       <button onClick={() => selectMessage(latest)}>
-        <b class={`n${latest.src}`}>{rec.data.names?.[latest.src] ?? `Node ${latest.src}`}</b> to {rec.name(latest.dst)}
-        : {latest.kind[0]} ({describeMessage(latest)})
+        <b class={`n${latest.src}`}>Node {latest.src}</b> to {rec.name(latest.dst)}: {latest.kind[0]} (
+        {describeMessage(latest)})
       </button>
     </p>
   );
@@ -355,7 +355,6 @@ function selectLastCall(): void {
 
 const FAMILIES = ["election", "phase 1", "phase 2", "heartbeat"];
 const EPAXOS_FAMILIES = ["pre-accept", "slow path", "commit", "recovery", "heartbeat"];
-const KIND_FILTERS_MAX = 8; // The maximum number of message type filters in a Maelstrom run.
 const hasFamily = (family: string) =>
   !!recording.value!.data.live || recording.value!.data.kinds.some((kind) => kind[1] === family);
 
@@ -391,16 +390,13 @@ function Filters() {
     next.delete(family) || next.add(family);
     hiddenFamilies.value = next;
   };
-  const { verdict, kinds, leaderless } = recording.value!.data,
-    families = verdict
-      ? kinds.slice(0, KIND_FILTERS_MAX).map(([kind]) => kind)
-      : (leaderless ? EPAXOS_FAMILIES : FAMILIES).filter(hasFamily);
+  const families = (recording.value!.data.leaderless ? EPAXOS_FAMILIES : FAMILIES).filter(hasFamily);
   return (
     <div class="filters" role="group" aria-label="Message filters">
       <span>Show</span>
       {families.map((family) => (
         <button aria-pressed={!hiddenFamilies.value.has(family)} onClick={() => toggle(family)}>
-          {verdict ? family : formatFamily(family)}
+          {formatFamily(family)}
         </button>
       ))}
     </div>
@@ -607,15 +603,9 @@ function Page() {
           Help
         </button>
         <span>
-          {rec.data.verdict ? (
-            rec.data.title
-          ) : (
-            <>
-              {rec.data.rule ? "Production engine with one rule disabled" : rec.data.title} · {rec.data.nodes.length}{" "}
-              nodes, {ENGINES[rec.data.engine] ?? rec.data.engine}, {rec.data.application} ·{" "}
-              {live.value ? (isFollowingLive.value ? "live" : "replay") : rec.data.live ? "recorded" : "simulated"}
-            </>
-          )}
+          {rec.data.rule ? "Production engine with one rule disabled" : rec.data.title} · {rec.data.nodes.length} nodes,{" "}
+          {ENGINES[rec.data.engine] ?? rec.data.engine}, {rec.data.application} ·{" "}
+          {live.value ? (isFollowingLive.value ? "live" : "replay") : rec.data.live ? "recorded" : "simulated"}
         </span>
       </nav>
       <Headline />
@@ -657,7 +647,7 @@ function Page() {
       ) : (
         <section class="lanes">
           <Filters />
-          {!rec.data.rule && !rec.data.verdict && (
+          {!rec.data.rule && (
             <button class="call" onClick={selectLastCall}>
               Show the previous request
             </button>
@@ -698,18 +688,10 @@ function Page() {
         <section class="logs">
           <Canvas
             name="log"
-            label={rec.data.verdict ? "Requests that support the verdict" : "The log of each node"}
-            draw={(ctx, w, h) =>
-              (rec.data.verdict ? drawEvidence : rec.data.proposals ? drawSlot : drawLog)(
-                ctx,
-                recording.value!,
-                t.value,
-                w,
-                h,
-              )
-            }
+            label="The log of each node"
+            draw={(ctx, w, h) => (rec.data.proposals ? drawSlot : drawLog)(ctx, recording.value!, t.value, w, h)}
           />
-          {rec.data.verdict ? null : rec.data.leaderless ? (
+          {rec.data.leaderless ? (
             <p class="legend">
               <i class="decided" />
               applied. Replicas may order non-interfering commands differently.

@@ -81,11 +81,6 @@ export interface RecordingData {
   from?: number;
   /** Manual delivery only: the messages that await the player. */
   held?: [id: number, src: number, dst: number, kind: string, template: string][];
-  /** Maelstrom runs only: the checker's verdict and the requests that support it. Roles are unknown. */
-  verdict?: string;
-  evidence?: EvidenceCall[];
-  /** Display names of nodes, services and clients, by ID. */
-  names?: Record<number, string>;
   /** Real clusters only: the URL at which to poll each node. */
   live?: Record<string, string>;
   /** Whether those URLs also accept fault injection actions. */
@@ -121,14 +116,6 @@ export interface Call {
   seq: number;
   to: number | null;
   slot: number;
-}
-/** A request and its reply, shown as evidence for a verdict. */
-export interface EvidenceCall {
-  t: number;
-  to: number | null;
-  node: number;
-  description: string;
-  reply: string;
 }
 interface Vote {
   t: number;
@@ -336,7 +323,7 @@ export class Recording {
 
   /** Whether the node inspector and the quorum panel support the engine. */
   get hasProtocolState(): boolean {
-    return !this.data.verdict && ["multipaxos", "primary-backup"].includes(this.data.engine);
+    return ["multipaxos", "primary-backup"].includes(this.data.engine);
   }
 
   /** Return a node's latest sample of a type, if there is one. */
@@ -459,7 +446,7 @@ export class Recording {
   }
 
   name(end: number): string {
-    return this.data.names?.[end] ?? (end >= FIRST_CLIENT_ID ? `client ${end - FIRST_CLIENT_ID + 1}` : `node ${end}`);
+    return end >= FIRST_CLIENT_ID ? `client ${end - FIRST_CLIENT_ID + 1}` : `node ${end}`;
   }
 
   /** Return the node to which a round belongs. */

@@ -14,11 +14,11 @@ const ROLE_DESCRIPTIONS: Record<string, string> = {
 /** Describe a node's role at time t as a verb phrase. */
 export function describeRole(recording: Recording, node: number, t: number): string {
   const { role } = recording.state(node, t),
-    { verdict, leaderless } = recording.data,
+    { leaderless } = recording.data,
     leader = recording.leader(t);
   if (recording.isPartitioned(node, t) && (role !== "leader" || leaderless || node === leader)) return "is partitioned";
   if (role === "leader" && (leaderless || node === leader)) return leaderless ? "serves" : "leads";
-  return ROLE_DESCRIPTIONS[role] ?? (verdict ? "runs" : leader && !leaderless ? "follows" : "waits");
+  return ROLE_DESCRIPTIONS[role] ?? (leader && !leaderless ? "follows" : "waits");
 }
 
 /** A clickable message or node. */
@@ -192,13 +192,12 @@ export function drawTopology(
       ctx.stroke();
     }
     ctx.fillStyle = isFilled ? colors.card : down ? colors.fault : color;
-    const label = recording.data.names?.[node] ?? `${node}`;
-    ctx.font = `600 ${Math.round(r * (label.length > 2 ? 0.45 : 0.8))}px ${FONT}`;
+    ctx.font = `600 ${Math.round(r * 0.8)}px ${FONT}`;
     ctx.textAlign = "center";
     ctx.textBaseline = "middle";
     const isBackup = recording.data.engine === "primary-backup",
       rnd = (isBackup ? state.rnd : recording.protocolState("paxos", node, t)?.rnd) ?? -1;
-    ctx.fillText(label, x, rnd < 0 ? y + 1 : y - r * 0.2);
+    ctx.fillText(`${node}`, x, rnd < 0 ? y + 1 : y - r * 0.2);
     if (rnd >= 0) {
       ctx.font = `500 10px ${FONT}`;
       if (!isFilled) ctx.fillStyle = colors.mutedText;

@@ -54,9 +54,6 @@ COMMANDS_BY_MODULE: Final = {
         "chat": "Run a chat workload and compare the nodes' logs.",
         "chat-tests": "Run the five experiments of the chat assignment.",
     },
-    "maelstrom": {
-        "maelstrom": "Test programs that implement the Maelstrom protocol.",
-    },
     "ui": {
         "ui": "Serve a web UI for observing and testing the cluster.",
     },
@@ -82,9 +79,8 @@ OPTION_ALIASES: Final = {
     "-timeout": OptionAlias("--timeout", unit="s"),
     "-skip_slots": OptionAlias("--skip-slots"),
     "-client_n": OptionAlias("--clients"),
-    "\N{EN DASH}-nemesis": OptionAlias("--nemesis"),
 }
-"""Option aliases that match the spelling in the chat assignment, and a typo in Gossip Glomers challenge 6c."""
+"""Option aliases that match the spelling in the chat assignment."""
 
 
 @click.group(

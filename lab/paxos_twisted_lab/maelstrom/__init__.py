@@ -1,1 +1,0 @@
-"""A test harness for programs, in any language, that implement the Maelstrom protocol."""

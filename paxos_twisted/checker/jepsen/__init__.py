@@ -1,1 +1,0 @@
-"""Support for the EDN histories that Jepsen, Knossos and Maelstrom write."""

@@ -1,5 +1,0 @@
-module paxos-twisted/maelstrom-programs
-
-go 1.26.0
-
-require github.com/jepsen-io/maelstrom/demo/go v0.0.0-20251128144731-cb7f07239012
