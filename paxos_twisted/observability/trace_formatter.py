@@ -81,6 +81,8 @@ class TraceFormatter:
 
     def on_applied(self, slot: Slot, commands: Sequence[AnyCommand]) -> None:
         """Trace commands that were decided and applied."""
+        if not commands:  # A snapshot has its own event.
+            return
         description = describe_commands(self._state.application, commands, len(commands))
         text = f"{format_slots(slot, len(commands))}: {description}"
         self._emit_line(DECIDED, text, slot=slot, count=len(commands), clients=_abbreviate_clients(commands))

@@ -14,7 +14,7 @@ from typing import Any, get_args
 import msgspec
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Role, StateStatus
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Role, Slot, StateStatus
 from paxos_twisted.consensus.engine import Batch, DecidedRun, DiskState, LinkState, Output
 from paxos_twisted.consensus.events import (
     StateDiverged,
@@ -143,7 +143,10 @@ class Driver:
         self._outage_ms = OUTAGE_STALENESS_MS
         self._last_tick_round = self.engine.round
         self.applied_hooks = [] if observers.on_applied is None else [observers.on_applied]
-        """Observers that receive the first slot and the commands of each applied run."""
+        """Observers that receive the first slot and the commands of each applied run.
+
+        After a snapshot is installed, they receive the next slot and no commands.
+        """
         self.writes = components.writes
         self.join_guard = components.join_guard
         self.apply_queue = components.apply_queue
@@ -749,6 +752,9 @@ class Driver:
             # The snapshot may include commands that were waiting to be applied. If they stayed pending until the end of
             # the epoch, the host would report that they were not applied.
             self._clients.abort_all(f"node {self.node} installed a snapshot; retry the request with the same seq")
-            self.tail.reset(self.snapshots.receiver.installed_slot)
+            installed_slot = self.snapshots.receiver.installed_slot
+            self.tail.reset(installed_slot)
+            for hook in self.applied_hooks:
+                self.call_guarded("log", hook, Slot(installed_slot + 1), ())
             if self._subscriptions is not None:
                 self._subscriptions.on_installed()

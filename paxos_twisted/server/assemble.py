@@ -3,20 +3,20 @@
 import os
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
 from paxos_twisted.common.portability import release_free_memory
-from paxos_twisted.common.types import NodeId
+from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import Engine, LinkState
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.read_index import ReadIndexMessage
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.state_transfer import TransferMessage
-from paxos_twisted.observability.applied_log import AppliedLog
+from paxos_twisted.observability.applied_log import Commands, SlotObserver
 from paxos_twisted.observability.events import DurationRecorder, EventReporter
 from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.protocol.command import MemberInfo
@@ -91,6 +91,8 @@ class ComponentFactory:
     metrics: Metrics
     events: EventReporter
     runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
+    slot_observers: Sequence[SlotObserver] = ()
+    """The outputs that list every applied slot."""
     cluster_clock: ClusterClock = field(default_factory=_make_cluster_clock)
     """The clock of all epochs, so that a membership change keeps the agreed time."""
 
@@ -161,6 +163,10 @@ class ComponentFactory:
             rng=random.Random(os.urandom(16)),
         )
         _apply_test_settings(self.runtime_options, engine, links, recovered)
+        if not recovered.last_seq and not state.epoch:
+            for observer in self.slot_observers:
+                observer.on_new_data_directory()
+        self._on_applied(Slot(state.applied + 1), ())  # The epoch may start from a snapshot.
 
         def assemble(driver: Driver, clients: ClientPort) -> None:
             hasher = StateHasher(connections.clock, state, driver.executed_set_hash)
@@ -193,12 +199,14 @@ class ComponentFactory:
             observers=ReplicaObservers(
                 metrics=DurationRecorder(self.metrics, self.events),
                 forwarded_requests=self.metrics.forwarded_requests,
-                on_applied=None
-                if self.runtime_options.applied_log is None
-                else AppliedLog(self.runtime_options.applied_log).on_applied,
+                on_applied=self._on_applied if self.slot_observers else None,
             ),
             on_built=assemble,
         )
+
+    def _on_applied(self, slot: Slot, commands: Commands) -> None:
+        for observer in self.slot_observers:
+            observer.on_applied(slot, commands)
 
 
 def _make_reply_delay(runtime_options: RuntimeOptions, connections: ConnectionRegistry) -> ReplyDelay | None:

@@ -37,7 +37,7 @@ PARAMETERS: Final[list[list[Any]]] = [
     ["on-promote", None, None, "Shell command to run when this node becomes the leader."],
     ["on-demote", None, None, "Shell command to run at startup and when this node loses leadership."],
     ["reply-delay", None, None, "Testing: delay the reply to each auction bid, e.g. 100ms."],
-    ["applied-log", None, None, "Testing: write every applied command to this file as JSON lines."],
+    ["applied-log", None, None, "Testing: append every applied command to this file as a JSON line."],
     ["loss", None, None, "Testing: drop this fraction of peer messages, e.g. 0.05."],
     ["skip-slots", None, None, "Testing: slots for the first leader of a new cluster to skip, e.g. 1,2,3."],
     ["log-level", None, "info", f"Minimum log level: {', '.join(LOG_LEVELS)}."],

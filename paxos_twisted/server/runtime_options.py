@@ -51,6 +51,17 @@ def check_skip_slots(engine: str, members: tuple[NodeId, ...], node: NodeId) -> 
         raise SkipSlotsError(f"only the initial leader may skip slots: node {max(members)} (uid 0), not node {node}")
 
 
+def check_gap_fits(slots: frozenset[Slot], alpha: int) -> None:
+    """Check that the leader can propose beyond the skipped slots. Otherwise, its successor would find no gap to fill.
+
+    Raises:
+        SkipSlotsError: The pipeline window is too small.
+    """
+    required = max(slots) - min(slots) + 2
+    if alpha < required:
+        raise SkipSlotsError(f"--skip-slots: these slots require alpha: {required} or more, but it is {alpha}")
+
+
 def parse_slots(text: str) -> frozenset[Slot]:
     """Parse a comma-separated list of slot numbers, such as "1,2,3".
 

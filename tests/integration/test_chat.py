@@ -11,11 +11,12 @@ import pytest
 
 from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.common.types import NodeId
+from paxos_twisted_lab.local import maintenance
 from paxos_twisted_lab.local.client_runs import ClientProcess
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.cluster_tools import check_output, run
-from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv
+from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv, wait_for_convergence
 
 pytestmark = pytest.mark.integration
 
@@ -166,3 +167,111 @@ def test_every_request_posts_a_message(tmp_path: Path) -> None:
     check_output("paxoscluster", "chat", "-client_n", 2, "-n", 20, "--dir", tmp_path)
     lines = (tmp_path / "logs" / "applied-1.jsonl").read_text().splitlines()
     assert len({json.dumps(json.loads(line)["op"]) for line in lines if "message " in line}) == 40, lines
+
+
+def spawn_chat(cluster: LocalCluster, *options: str) -> pexpect.spawn:
+    """Start an interactive client, and wait until it shows the room."""
+    environment = dict(os.environ, TERM="xterm", XDG_STATE_HOME=str(cluster.directory), NO_COLOR="1")
+    python, *args = *program_argv("chatclient"), "-c", str(cluster.config_path), *options
+    terminal = pexpect.spawn(python, args, env=environment, timeout=120, encoding="utf-8", dimensions=(30, 100))
+    terminal.expect("chat>")
+    return terminal
+
+
+def read_numbered_lines(cluster: LocalCluster) -> list[int]:
+    history = check_output("chatclient", "-c", cluster.config_path, "history", "hall", 100)
+    return [int(number) for number in re.findall(r"line-(\d+)", history)]
+
+
+def test_typed_lines_keep_their_order_under_loss_and_quitting_sends_them(chat: LocalCluster) -> None:
+    with spawn_chat(chat, "--loss", "0.2", "--read-timeout", "300ms", "--timeout", "100s") as terminal:
+        terminal.send("".join(f"line-{number}\r" for number in range(25)) + "/quit\r")
+        terminal.expect(pexpect.EOF)
+    assert terminal.exitstatus == 0
+    assert read_numbered_lines(chat) == list(range(25))
+
+
+def test_typed_lines_outlast_an_outage_that_exceeds_the_timeout(chat: LocalCluster) -> None:
+    with spawn_chat(chat, "--timeout", "1s") as terminal:
+        chat.pause(*chat.members)
+        terminal.send("line-0\rline-1\r")
+        terminal.expect("still sending 'line-0'")
+        chat.resume(*chat.members)
+        terminal.expect(": line-1")
+    assert read_numbered_lines(chat) == [0, 1]
+
+
+def test_quitting_during_an_outage_fails_and_lists_the_unsent_lines(chat: LocalCluster) -> None:
+    with spawn_chat(chat, "--timeout", "1s") as terminal:
+        chat.kill(*chat.members)
+        terminal.send("line-0\rline-1\r/quit\r")
+        terminal.expect("line-1: not sent")
+        terminal.expect(pexpect.EOF)
+    assert terminal.exitstatus == 4
+
+
+def test_piped_input_stops_at_a_line_without_an_outcome(tmp_path: Path) -> None:
+    cluster = LocalCluster.create(tmp_path / "chat", application="chat")
+    with ClientProcess("chatclient", ["--timeout", "200ms", "--json"], cluster.config_path, tmp_path / "out") as client:
+        client.send_line("first\nsecond\n/quit")
+        assert client.wait(60) == 4
+    assert [line["op"]["body"] for line in client.lines()] == ["first"]
+
+
+def test_lab_servers_print_the_same_decisions(tmp_path: Path) -> None:
+    cluster = LocalCluster.create(tmp_path / "chat", application="chat", profile="lab", extra_config=RELAXED_CONFIG)
+    cluster.options[NodeId(3)] = ["--skip-slots", "1"]
+
+    def read_decisions(node: int) -> list[str]:
+        return re.findall(r"decided slot (.*)", cluster.log_path(NodeId(node)).read_text())
+
+    with cluster:
+        cluster.start()
+        cluster.wait_ready()
+        cluster.wait_until(lambda: cluster.leader() == 3, 60, "node 3 does not lead")
+        arguments = ["talk", "--name", "ann", "--count", "30", "--timeout", "100s"]
+        with ClientProcess("chatclient", arguments, cluster.config_path, tmp_path / "talk") as sender:
+            cluster.wait_until(lambda: getattr(cluster.statuses()[NodeId(3)], "findings", []), 60, "no gap is reported")
+            cluster.kill(NodeId(3))
+            assert sender.wait(100) == 0, sender.errors.read_text()
+        last_message = sender.text_lines()[-1].partition("ms: ")[2]
+        cluster.wait_until(
+            lambda: read_decisions(1) == read_decisions(2) and last_message in read_decisions(1)[-1], 60, "logs differ"
+        )
+    assert read_decisions(1)[0].startswith("0: ann in hall: ")
+    assert read_decisions(1)[1] == "1: no-op"
+    assert len(read_decisions(1)) > 30, "the rate limit of the log must not apply"
+
+
+def test_applied_logs_stay_comparable_across_a_restart_and_a_snapshot(tmp_path: Path) -> None:
+    cluster = LocalCluster.create(tmp_path / "chat", application="chat", extra_config=RELAXED_CONFIG)
+    files = {node: tmp_path / f"applied-{node}" for node in cluster.members}
+    cluster.options = {node: ["--applied-log", str(file)] for node, file in files.items()}
+
+    def list_slots(node: int) -> list[int]:
+        lines = [json.loads(line) for line in files[NodeId(node)].read_bytes().split(b"\n")[:-1]]
+        return [slot for line in lines for slot in range(line["slot"], line.get("skipped_through", line["slot"]) + 1)]
+
+    def wait_until_comparable() -> None:
+        cluster.wait_ready()
+        wait_for_convergence(cluster)
+        slots = list(range(cluster.apis[NodeId(2)].status().applied + 1))
+        cluster.wait_until(lambda: list_slots(1) == list_slots(2) == slots, 30, "the files cover different slots")
+
+    with cluster:
+        cluster.start()
+        check_output("chatclient", "-c", cluster.config_path, "talk", "--count", 3)
+        wait_until_comparable()
+        cluster.kill(NodeId(1))
+        cluster.start(NodeId(1))
+        check_output("chatclient", "-c", cluster.config_path, "talk", "--count", 1)
+        wait_until_comparable()
+        assert files[NodeId(1)].read_text() == files[NodeId(2)].read_text()
+
+        cluster.kill(NodeId(1))
+        maintenance.wipe_data(cluster, NodeId(1))
+        files[NodeId(1)].unlink()
+        cluster.start(NodeId(1))
+        maintenance.add_members(cluster)
+        wait_until_comparable()
+        assert '"reason":"snapshot"' in files[NodeId(1)].read_text()

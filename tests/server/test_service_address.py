@@ -13,7 +13,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos.messages import Promise
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
-from paxos_twisted.server.runtime_options import SkipSlotsError, check_skip_slots, parse_slots
+from paxos_twisted.server.runtime_options import SkipSlotsError, check_gap_fits, check_skip_slots, parse_slots
 from paxos_twisted.server.service_address import (
     HOOK_OUTPUT_BYTES_MAX,
     HOOK_SHUTDOWN_TIMEOUT_S,
@@ -216,3 +216,9 @@ def test_proposer_skips_slots_until_deposed() -> None:  # [scenario 4]
     ]
     proposer.depose()
     assert not proposer.skipped_slots
+
+
+def test_skipped_slots_must_fit_into_the_pipeline_window() -> None:
+    check_gap_fits(parse_slots("4,7"), alpha=5)
+    with pytest.raises(SkipSlotsError, match="require alpha: 5"):
+        check_gap_fits(parse_slots("4,7"), alpha=4)

@@ -14,6 +14,7 @@ from paxos_twisted.apps.chat.operations import History, Rooms
 from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, RoomList
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_command
+from paxos_twisted_client.cli.chat_outbox import Outbox
 from paxos_twisted_client.cli.command_parser import CommandBuilder
 from paxos_twisted_client.cli.outcomes import (
     EXIT_OK,
@@ -22,7 +23,7 @@ from paxos_twisted_client.cli.outcomes import (
     get_exit_code,
     outcome_to_json,
 )
-from paxos_twisted_client.cli.reactor import execute, submit
+from paxos_twisted_client.cli.reactor import execute
 from paxos_twisted_client.cli.terminal import PromptCanceledError, PromptTerminal, Terminal, print_line
 from paxos_twisted_client.core.executor import RequestExecutor
 from paxos_twisted_client.core.incarnation import RECOVERED
@@ -32,6 +33,9 @@ from paxos_twisted_client.core.subscription import Subscription
 
 BACKLOG_MESSAGES = 50
 """The number of past messages shown on joining a room."""
+
+UNSENT_MESSAGES_MAX = 1000
+"""The number of unsent messages at which the screen stops reading input."""
 
 AUTHOR_COLORS = (
     "green",
@@ -59,20 +63,27 @@ class ChatScreen:
         self._out = out
         self._err = err
         self._is_json = is_json
+        self._outbox = Outbox(app_cli, self._executor, self._on_posted, self._on_delayed)
         self._subscription: Subscription | None = None
         self._exit_code = EXIT_OK
         self._oldest = 0  # Position of the oldest message shown.
         self._recent_authors: deque[str] = deque(maxlen=1000)
 
     async def run(self) -> int:
-        """Process input until it ends. Return 0 on a terminal, or the highest exit code for piped input."""
+        """Process input until it ends, and send the remaining messages.
+
+        Returns:
+            The highest exit code. On a terminal, only what happens after the end of the input counts.
+        """
         terminal = self._terminal
         if isinstance(terminal, PromptTerminal):
             terminal.erase_submitted_lines()  # The subscription echoes the user's own messages.
         if terminal.is_interactive:
             self._show_notice("Type a message and press Enter to post it. Type /help for commands.")
             self._join(self._app_cli.room)
-        while True:
+        else:
+            self._outbox.stop_retrying()  # Nobody is there to end a long wait.
+        while not self._outbox.has_given_up:
             try:
                 line = await terminal.read_command()
             except PromptCanceledError:
@@ -81,9 +92,23 @@ class ChatScreen:
                 break
             if line.strip():
                 await self._handle_line(line.rstrip())
+        if terminal.is_interactive:
+            self._exit_code = EXIT_OK  # The user has seen the earlier errors, and has moved on.
+        await self._send_remaining()
         if self._subscription is not None:
             self._subscription.close()
-        return EXIT_OK if terminal.is_interactive else self._exit_code
+        return self._exit_code
+
+    async def _send_remaining(self) -> None:
+        outbox = self._outbox
+        if outbox.posts:
+            self._show_notice(f"sending the remaining messages ({len(outbox.posts)}); press Ctrl-C to abandon them")
+        outbox.stop_retrying()
+        await outbox.wait_until_idle()
+        for post in outbox.posts:
+            self._show(Text(f"{escape_control_chars(post.body)}: not sent", style="red"))
+        if outbox.has_given_up and not self._terminal.is_interactive:
+            self._show_notice("stopped reading, because later lines could overtake this one")
 
     def show_connection_notice(self, text: str) -> None:
         self._show_notice(f"({text})")
@@ -121,27 +146,28 @@ class ChatScreen:
         if len(body) > CHAT_BODY_CHARACTERS_MAX:
             self._show_error(f"message must have at most {CHAT_BODY_CHARACTERS_MAX} characters, got {len(body)}")
             return
-        op = self._app_cli.make_post(self._app_cli.room, body)
-        if self._terminal.is_interactive:
-            # Do not wait for the reply, so that the user can keep typing.
-            submit(self._executor, op, self._on_posted)
-            return
-        request = await execute(self._executor, op)
-        self._exit_code = max(self._exit_code, get_exit_code(self._app_cli, request))
-        if self._is_json:
-            self._out.file.write(json.dumps(outcome_to_json(self._app_cli, request, self._pool.leader)) + "\n")
-            self._out.file.flush()
-        elif get_exit_code(self._app_cli, request) == EXIT_OK:
-            print_line(self._out, Text(format_outcome(self._app_cli, request)))
-        else:
-            print_line(self._err, Text(format_outcome(self._app_cli, request), style="red"))
+        self._outbox.add(self._app_cli.make_post(self._app_cli.room, body))
+        # A user can keep typing while earlier lines are on their way.
+        if not self._terminal.is_interactive or len(self._outbox.posts) >= UNSENT_MESSAGES_MAX:
+            await self._outbox.wait_until_idle()
 
     def _on_posted(self, request: Request) -> None:
-        """Report a failed post. A successful one is displayed through the subscription."""
-        if get_exit_code(self._app_cli, request) != EXIT_OK:
-            self._show(
-                Text(f"{escape_control_chars(request.op.body)}: {format_outcome(self._app_cli, request)}", style="red")
-            )
+        exit_code = get_exit_code(self._app_cli, request)
+        outcome = format_outcome(self._app_cli, request)
+        self._exit_code = max(self._exit_code, exit_code)
+        if self._terminal.is_interactive:
+            if exit_code != EXIT_OK:  # The subscription displays a successful post.
+                self._show(Text(f"{escape_control_chars(request.op.body)}: {outcome}", style="red"))
+        elif self._is_json:
+            self._out.file.write(json.dumps(outcome_to_json(self._app_cli, request, self._pool.leader)) + "\n")
+            self._out.file.flush()
+        elif exit_code == EXIT_OK:
+            print_line(self._out, Text(outcome))
+        else:
+            print_line(self._err, Text(outcome, style="red"))
+
+    def _on_delayed(self, request: Request) -> None:
+        self._show_notice(f"still sending {request.op.body!r}: {request.text}")
 
     def _switch_room(self, text: str) -> None:
         try:
