@@ -19,7 +19,14 @@ class ApplicationType(click.Choice[str]):
             app = find_application(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
-        return super().convert(value, param, ctx) if app is None else app.name
+        if app is None:
+            self.fail(
+                f"{value!r} is not an application. Name a built-in one ({', '.join(self.choices)}), a file such as "
+                "counter.py, or an installed module.",
+                param,
+                ctx,
+            )
+        return app.name
 
 
 application_option = click.option(

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.common.click_support import add_completion_command, add_help_command
+from paxos_twisted.common.click_support import HintingGroup, add_completion_command, add_help_command
 from paxos_twisted.common.process import GC_THRESHOLD
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 
@@ -23,7 +23,7 @@ ASCII_FALLBACKS: Final = dict(zip("✓✗★●◌❄▲→─━▁▂▃▄▅
 """Replacements for symbols that the terminal cannot encode. Other characters become "?"."""
 
 
-class ProgramGroup(click.Group):
+class ProgramGroup(HintingGroup):
     """A top-level command group with lazy loading, ASCII fallback and Ctrl-C handling.
 
     It has the commands `help` and, if the name of its executable is given as `program`, `completion`.

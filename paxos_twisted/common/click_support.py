@@ -1,11 +1,79 @@
 """Commands and options that the command-line programs have in common."""
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from types import MappingProxyType
 from typing import Any, TypeVar
 
 import click
 
+from paxos_twisted.common.parsing import parse_fraction
+
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+class HintingGroup(click.Group):
+    """A command group that explains what to type instead of an unknown command or option.
+
+    Click suggests names with a similar spelling. That misleads someone who knows what they want, but not its name here:
+    for `start`, it suggests `restart` and `status` instead of `up`.
+
+    Args:
+        hints: Maps a regular expression for a whole unknown word to the advice, in which `{}` stands for that word.
+    """
+
+    def __init__(self, *args: Any, hints: Mapping[str, str] = MappingProxyType({}), **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.hints = hints
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.meta["arguments"] = tuple(args)
+        with self._explain_unknown_options(ctx):
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        with self._explain_unknown_options(ctx):  # A command parses its options when it is invoked.
+            return super().invoke(ctx)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        name = args[0]
+        if not ctx.resilient_parsing and self.get_command(ctx, name) is None and (hint := self._find_hint(name)):
+            ctx.fail(f"No such command {name!r}. {hint}")
+        return super().resolve_command(ctx, args)
+
+    @contextmanager
+    def _explain_unknown_options(self, ctx: click.Context) -> Iterator[None]:
+        try:
+            yield
+        except click.NoSuchOption as error:
+            # Click reads -bench as a group of short options, and reports only -b.
+            words = [argument.partition("=")[0] for argument in ctx.meta["arguments"]]
+            word = next((word for word in words if word.startswith(error.option_name)), error.option_name)
+            failed = error.ctx or ctx
+            options = [name for param in failed.command.get_params(failed) for name in param.opts]
+            completions = [name for name in options if name.startswith(f"--{word.lstrip('-')}")]
+            hint = self._find_hint(word) or (len(completions) == 1 and f"Did you mean {completions[0]!r}?")
+            if not hint:
+                raise
+            raise click.UsageError(f"No such option {word!r}. {hint}", failed) from None
+
+    def _find_hint(self, word: str) -> str:
+        hints = (hint for pattern, hint in self.hints.items() if re.fullmatch(pattern, word))
+        return next(hints, "").replace("{}", word)
+
+
+class FractionRange(click.FloatRange):
+    """A parameter type for a fraction, whose error explains how to write a percentage."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            number = parse_fraction(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        return super().convert(number, param, ctx)
 
 
 def output_options(help_text: str) -> Callable[[Function], Function]:

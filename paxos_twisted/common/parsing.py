@@ -43,6 +43,18 @@ def parse_duration(value: object, max_ms: int = DURATION_MS_MAX) -> Duration:
     return Duration(microseconds // 1000)
 
 
+def parse_fraction(text: str) -> float:
+    """Parse a number that is meant as a fraction, without checking its range.
+
+    Raises:
+        ValueError: The text is not a number. The message is suitable for end users.
+    """
+    try:
+        return float(text)
+    except ValueError:
+        raise ValueError(f"{quote_value(text)} is not a fraction; use 0.05 for 5%") from None
+
+
 def format_duration(duration: Duration) -> str:
     """Format a duration in the largest unit that divides it evenly."""
     for unit in ("m", "s"):

@@ -31,8 +31,16 @@ CONFIG_NOT_FOUND: Final = f"no {CONFIG_FILENAME} found in this directory or its 
 """The start of the error message when `find_config` returns None."""
 
 
+class AmbiguousClusterError(Exception):
+    """There are two clusters that the user could mean, and the command is too harmful to try one."""
+
+
 def find_config(
-    explicit: str | os.PathLike[str] | None = None, application: str = "", environ: Mapping[str, str] = os.environ
+    explicit: str | os.PathLike[str] | None = None,
+    application: str = "",
+    environ: Mapping[str, str] = os.environ,
+    *,
+    may_guess: bool = True,
 ) -> Path | None:
     """Locate the cluster configuration for a node, a client or `paxosctl`.
 
@@ -40,20 +48,25 @@ def find_config(
         explicit: The path from `--config`, if any.
         application: The application to prefer if there are several local clusters.
         environ: The environment in which to look up `PAXOS_CONFIG`.
+        may_guess: Whether to pick one of two clusters that are equally likely to be meant.
 
     Returns:
         The first of `explicit`, `PAXOS_CONFIG`, the result of `discover_config` and `SYSTEM_CONFIG`, or None.
+
+    Raises:
+        AmbiguousClusterError: There are two such clusters, and `may_guess` is false.
     """
     path = explicit or environ.get("PAXOS_CONFIG")
     if path:
         return Path(path)
-    return discover_config(application) or (SYSTEM_CONFIG if os.path.isfile(SYSTEM_CONFIG) else None)
+    discovered = discover_config(application, may_guess=may_guess)
+    return discovered or (SYSTEM_CONFIG if os.path.isfile(SYSTEM_CONFIG) else None)
 
 
-def discover_config(application: str = "") -> Path | None:
+def discover_config(application: str = "", *, may_guess: bool = True) -> Path | None:
     """Search the working directory and its ancestors for cluster.yml or a `paxoscluster` cluster.
 
-    A cluster that runs `application` is preferred. If the choice is ambiguous, it is reported on stderr.
+    A cluster that runs `application` is preferred. See `find_config` for `may_guess`.
     """
     candidates = _find_candidates(CONFIG_FILENAME)
     matching = [path for path in candidates if peek_application(path) == application] if application else candidates
@@ -61,18 +74,24 @@ def discover_config(application: str = "") -> Path | None:
         return candidates[0] if candidates else None
     selected = matching[0]
     if other := _find_alternative(matching):
-        print(f"using {selected}; to select the other cluster, pass --config {other}", file=sys.stderr)
+        _report_choice("--config", selected, other, may_guess=may_guess)
     if application and selected.with_name(PROCESSES_FILENAME).exists() and not _is_running(selected):
         print(f"this cluster is stopped; to start it, run: paxoscluster up --dir {selected.parent}", file=sys.stderr)
     return selected
 
 
-def discover_cluster_dir() -> Path:
-    """Return the directory of the nearest `paxoscluster` cluster, or the default directory."""
+def discover_cluster_dir(*, may_guess: bool = True) -> Path:
+    """Return the directory of the nearest `paxoscluster` cluster, or the default directory. See `find_config`."""
     candidates = _find_candidates()
     if other := _find_alternative(candidates):
-        print(f"using {candidates[0].parent}; to select the other cluster, pass --dir {other.parent}", file=sys.stderr)
+        _report_choice("--dir", candidates[0].parent, other.parent, may_guess=may_guess)
     return candidates[0].parent if candidates else Path(LOCAL_DIRECTORY)
+
+
+def _report_choice(option: str, selected: Path, other: Path, *, may_guess: bool) -> None:
+    if not may_guess:
+        raise AmbiguousClusterError(f"More than one cluster is here; pass {option} {selected} or {option} {other}")
+    print(f"using {selected}; to select the other cluster, pass {option} {other}", file=sys.stderr)
 
 
 def _find_candidates(*files: str) -> list[Path]:

@@ -25,7 +25,7 @@ from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-de
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter, flush_all_writers
-from paxos_twisted.common.parsing import parse_duration
+from paxos_twisted.common.parsing import parse_duration, parse_fraction
 from paxos_twisted.common.process import exit_with_failure, raise_fd_limit
 from paxos_twisted.common.types import LOG_LEVELS, NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
@@ -35,7 +35,13 @@ from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted.observability import logs
 from paxos_twisted.security.identity import IdentityError
 from paxos_twisted.server.command_line import FLAGS, LONG_DESCRIPTION, PARAMETERS, VERSION, format_help
-from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions, check_skip_slots, parse_slots
+from paxos_twisted.server.runtime_options import (
+    DEFAULT_RUNTIME_OPTIONS,
+    RuntimeOptions,
+    check_gap_fits,
+    check_skip_slots,
+    parse_slots,
+)
 
 DESCRIPTION = "A replica of a Paxos-Twisted cluster."
 
@@ -108,6 +114,12 @@ class Options(usage.Options):
             elif any(argument.partition("=")[0] in TWISTD_OPTIONS for argument in arguments):
                 hint = "; options for twistd go before 'paxosnode'"
             _exit_with_errors([f"{command}: {error}{hint}", f"Try: {command} --help"])
+
+    def parseArgs(self, *arguments: str) -> None:
+        """Reject positional arguments, with the option that was probably meant."""
+        if arguments:
+            option = "--node-id" if arguments[0].isdecimal() else "--config"
+            raise usage.UsageError(f'unexpected argument "{arguments[0]}"; did you mean {option} {arguments[0]}?')
 
     def postOptions(self) -> None:
         """Validate the options and load the configuration.
@@ -191,13 +203,14 @@ class Options(usage.Options):
         skip_slots: frozenset[int] = frozenset()
         try:
             delay_ms = parse_duration(self["reply-delay"]) if self["reply-delay"] else 0
-            loss = float(self["loss"] or 0)
+            loss = parse_fraction(self["loss"] or "0")
             if not 0 <= loss < 1:
                 raise ValueError(f"--loss: {self['loss']} must be at least 0 and less than 1; use 0.05 for 5%")
             if self["on-promote"] and self.config.shared.engine == "epaxos":
                 raise ValueError("--on-promote is not supported by the epaxos engine, which has no leader")
             if self["skip-slots"]:
                 skip_slots = parse_slots(self["skip-slots"])
+                check_gap_fits(skip_slots, self.config.settings.alpha)
                 if self.node_id is not None:
                     check_skip_slots(self.config.shared.engine, self.config.members, self.node_id)
         except ValueError as error:

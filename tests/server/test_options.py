@@ -76,7 +76,9 @@ NODE_ARGS = ("--config", "cluster.yml", "--node-id")
             "--http requires --node-id",
             id="override without node ID",
         ),
-        pytest.param([*NODE_ARGS, "2", "now"], "Wrong number of arguments.", id="extra argument"),
+        pytest.param(
+            [*NODE_ARGS, "2", "now"], 'unexpected argument "now"; did you mean --config now?', id="extra argument"
+        ),
         pytest.param(["--colour"], "option --colour not recognized", id="unknown option"),
     ],
 )

@@ -13,8 +13,8 @@ import click
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address, parse_address
-from paxos_twisted.common.click_support import output_options
-from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, find_config
+from paxos_twisted.common.click_support import FractionRange, output_options
+from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.security.identity import (
     Identity,
@@ -31,6 +31,9 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 DEFAULT_CLUSTER: Final = "local"
 """The default cluster name, matching `paxoscluster up` and `paxosctl config generate`."""
+
+DESTRUCTIVE_COMMANDS: Final = frozenset({"delete", "remove", "close"})
+"""The commands that ask which of two clusters is meant, instead of picking one."""
 
 LOSS_MAX: Final = 0.9
 """The maximum simulated message loss. Above it, almost no request would complete."""
@@ -175,7 +178,7 @@ def shared_options(function: Function) -> Function:
         ),
         click.option(
             "--loss",
-            type=click.FloatRange(0, LOSS_MAX),
+            type=FractionRange(0, LOSS_MAX),
             help="Fraction of messages to drop for testing, such as 0.05.",
         ),
     ]
@@ -190,7 +193,7 @@ class ClientSettings:
     def __init__(self) -> None:
         self._options: dict[str, Any] = {}
         self._application = ""
-        self._find_config = cache(find_config)  # Print its notices only once.
+        self._find_config = cache(_find_config)  # Print its notices only once.
 
     def update(self, options: dict[str, Any]) -> None:
         """Merge one command's options, ignoring those that are unset."""
@@ -220,7 +223,7 @@ class ClientSettings:
     @property
     def loss(self) -> float:
         """The fraction of messages to drop."""
-        return float(self._get_option("loss", click.FloatRange(0, LOSS_MAX)) or 0.0)
+        return float(self._get_option("loss", FractionRange(0, LOSS_MAX)) or 0.0)
 
     @property
     def max_staleness_ms(self) -> int | None:
@@ -349,3 +352,12 @@ class ClientSettings:
                 except click.BadParameter as error:
                     raise click.UsageError(f"{variable}: {error.message}") from error
         return value
+
+
+def _find_config(explicit: str | os.PathLike[str] | None, application: str) -> Path | None:
+    context = click.get_current_context(silent=True)
+    is_destructive = context is not None and context.command.name in DESTRUCTIVE_COMMANDS
+    try:
+        return find_config(explicit, application, may_guess=not is_destructive)
+    except AmbiguousClusterError as error:
+        raise click.UsageError(str(error)) from None

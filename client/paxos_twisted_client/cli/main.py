@@ -15,7 +15,7 @@ from click.core import ParameterSource
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
-from paxos_twisted.common.click_support import add_completion_command, add_help_command
+from paxos_twisted.common.click_support import HintingGroup, add_completion_command, add_help_command
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX
 from paxos_twisted_client.cli.arguments import DataCommand, list_value_options
@@ -57,8 +57,11 @@ SHARED_OPTION_NAMES: Final = (
 )  # fmt: skip
 """The parameter names added by `shared_options`."""
 
+COMMAND_SYNONYMS: Final = {"put": "set|write", "get": "read", "delete": "del|rm|remove", "post": "send|say"}
+"""The names that other tools use for a command, as regular expressions."""
 
-class ClientGroup(click.Group):
+
+class ClientGroup(HintingGroup):
     """A Click group whose help lists commands first and benchmark options in a separate, final section."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -122,6 +125,7 @@ def build_cli(
         program = decorate(program)
     group = click.group(
         cls=ClientGroup,
+        hints=_make_hints(app_cli),
         invoke_without_command=True,
         context_settings={"help_option_names": ["-h", "--help"]},
         epilog=EXIT_CODES_HELP.format(server=app_cli.service_name),
@@ -132,6 +136,13 @@ def build_cli(
         add_completion_command(group, app_cli.program)
     add_help_command(group)
     return group
+
+
+def _make_hints(app_cli: AppCli) -> dict[str, str]:
+    """Return the advice for unknown commands. See `HintingGroup`."""
+    names = {command.name for command in app_cli.commands}
+    hints = {synonyms: f"Did you mean {name!r}?" for name, synonyms in COMMAND_SYNONYMS.items() if name in names}
+    return hints | {r"\d+": "To benchmark that many requests, use: --bench -n {}"}
 
 
 def _reject_bench_options(ctx: click.Context) -> None:

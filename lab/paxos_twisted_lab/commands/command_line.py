@@ -6,8 +6,9 @@ from typing import Any, TypeVar
 
 import click
 
+from paxos_twisted.cli.command_line import READ_ONLY_COMMANDS
 from paxos_twisted.common.limits import NODES_MAX
-from paxos_twisted.config.discovery import LOCAL_DIRECTORY, discover_cluster_dir
+from paxos_twisted.config.discovery import LOCAL_DIRECTORY, AmbiguousClusterError, discover_cluster_dir
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -19,11 +20,19 @@ def directory_option(function: Function) -> Function:
         "--dir",
         "directory",
         type=click.Path(file_okay=False, path_type=Path),
-        default=LOCAL_DIRECTORY if creates_cluster else discover_cluster_dir,
+        default=LOCAL_DIRECTORY if creates_cluster else _discover_directory,
         envvar="PAXOS_CLUSTER_DIR",
         show_envvar=True,
         help=f"Cluster directory. Default: {LOCAL_DIRECTORY if creates_cluster else 'the running one in clusters/'}.",
     )(function)
+
+
+def _discover_directory() -> Path:
+    context = click.get_current_context()
+    try:
+        return discover_cluster_dir(may_guess=context.resilient_parsing or context.command.name in READ_ONLY_COMMANDS)
+    except AmbiguousClusterError as error:
+        raise click.UsageError(str(error)) from None
 
 
 def f_option(function: Function) -> Function:

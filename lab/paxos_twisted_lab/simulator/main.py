@@ -99,6 +99,10 @@ def _make_config(
 @click.group(
     cls=ProgramGroup,
     program="paxossim",
+    hints={
+        r".*\.py": "To test your Paxos roles, run: paxossim --roles {}. To test an application, run: paxossim swarm "
+        "--application {}"
+    },
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES,
     invoke_without_command=True,

@@ -1,5 +1,6 @@
 """Tests for node and directory selection in `paxoscluster`."""
 
+import re
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
@@ -7,10 +8,13 @@ from typing import Any
 
 import click
 import pytest
+from click.testing import CliRunner
 
+from paxos_twisted.cli.main import cli as paxosctl
 from paxos_twisted.config.config import make_config
 from paxos_twisted.config.discovery import discover_config
-from paxos_twisted_lab.commands.main import _choose_directory, _resolve_nodes, kill, up
+from paxos_twisted_client.cli.kvclient import cli as kvclient
+from paxos_twisted_lab.commands.main import _choose_directory, _resolve_nodes, cli, kill, status, up
 from paxos_twisted_lab.local.cluster import ClusterError, LocalCluster
 from paxos_twisted_lab.local.processes import identify
 from paxos_twisted_lab.local.state_file import update_state
@@ -83,7 +87,26 @@ def test_running_cluster_is_discovered_from_subdirectory(
         assert kill.make_context("kill", ["leader"]).params["directory"] == kv_dir
         assert discover_config() == discover_config("kv") == kv_dir / "cluster.yml"
         assert capsys.readouterr().err == ""
-    kill.make_context("kill", ["leader"])
+    status.make_context("status", [])
     assert f"local; to select the other cluster, pass --dir {kv_dir}" in capsys.readouterr().err
     discover_config("kv")
     assert f"run: paxoscluster up --dir {kv_dir}" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("two_clusters")
+@pytest.mark.parametrize(
+    ("program", "arguments"),
+    [
+        *((cli, arguments) for arguments in ("kill leader", "pause 1", "restart", "down")),
+        *((paxosctl, arguments) for arguments in ("fault all clear", "member remove 3", "user delete ann")),
+        (kvclient, "delete a"),
+    ],
+)
+def test_destructive_command_refuses_to_guess_between_running_clusters(
+    program: click.Group, arguments: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos_twisted.config.discovery._is_running", lambda config: True)
+    monkeypatch.setattr("paxos_twisted.config.discovery.peek_application", lambda config: "kv")
+    result = CliRunner().invoke(program, arguments.split())
+    assert result.exit_code == 2
+    assert re.search(r"More than one cluster is here; pass --\w+ clusters/local\S* or --\w+ clusters/kv", result.stderr)
