@@ -1177,6 +1177,7 @@
   kind: M
   says: "A client sends messages continuously, one after another"
   tests:
+    - tests/integration/test_chat.py::test_typed_lines_keep_their_order_under_loss_and_quitting_sends_them
     - tests/integration/test_chat.py::test_course_experiments_pass
 - id: CH-17
   kind: M
@@ -1244,6 +1245,7 @@
   kind: M
   says: "Test 1, normal operation: the last log lines of all replicas agree for any f and any number of clients"
   tests:
+    - tests/integration/test_chat.py::test_lab_servers_print_the_same_decisions
     - tests/integration/test_chat.py::test_course_experiments_pass
 - id: CH-29
   kind: M
@@ -1259,6 +1261,7 @@
   kind: M
   says: "Test 4, skipped slot: after the primary dies the new primary sees the empty slot everywhere, proposes a no-op, every log has it"
   tests:
+    - tests/integration/test_chat.py::test_lab_servers_print_the_same_decisions
     - tests/integration/test_chat.py::test_course_experiments_pass
 - id: CH-32
   kind: M
@@ -1270,6 +1273,7 @@
   kind: M
   says: "Readable per-process logs"
   tests:
+    - tests/integration/test_chat.py::test_lab_servers_print_the_same_decisions
     - tests/integration/test_chat.py::test_course_experiments_pass
   documents:
     - docs/teaching.md
@@ -1305,6 +1309,7 @@
   kind: M
   says: "The service is always found at one particular client port (5000); on leader death another replica listens there with consistent state"
   tests:
+    - tests/integration/test_auction.py::test_first_server_serves_alone_and_last_survivor_finishes
     - tests/integration/test_chat.py::test_subscriber_misses_no_messages_across_failover
     - tests/server/test_service_address.py
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
@@ -1338,6 +1343,7 @@
   kind: M
   says: "Server option `-port`; the first (5400) starts as leader, later ones in ascending order as replicas"
   tests:
+    - tests/integration/test_auction.py::test_servers_join_a_lone_survivor
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
 - id: AU-11
   kind: M
@@ -1456,6 +1462,8 @@
   kind: M
   says: "An auction is started and closed by the server, also by a new leader after failover"
   tests:
+    - tests/integration/test_auction.py::test_twelve_step_course_scenario_passes
+    - tests/integration/test_auction.py::test_waiting_client_finds_the_auction_open_and_a_restart_does_not_reopen_it
     - tests/apps/test_auction.py::test_expired_auction_is_due_and_close_is_idempotent
     - tests/replica/test_proposer_time.py
     - tests/integration/test_auction.py::test_acknowledged_bids_survive_primary_crash
@@ -1488,12 +1496,14 @@
   kind: M
   says: "Servers started with the same command; if one runs already, further ones become standbys"
   tests:
+    - tests/integration/test_auction.py::test_first_server_serves_alone_and_last_survivor_finishes
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
     - tests/server/test_service_address.py
 - id: AV-04
   kind: M
   says: "Several standbys can wait at once"
   tests:
+    - tests/integration/test_auction.py::test_first_server_serves_alone_and_last_survivor_finishes
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
 - id: AV-05
   kind: M
@@ -1617,8 +1627,10 @@
 - id: AV-27
   kind: C
   says: "One living server completes the auction (stronger than a majority; only true without partitions, TR-10)"
+  tests:
+    - tests/integration/test_auction.py::test_first_server_serves_alone_and_last_survivor_finishes
   documents:
-    - docs/teaching.md#differences-from-the-assignments
+    - docs/teaching.md#the-auction-with-a-leader-queue
 - id: AV-28
   kind: M
   says: "Log of a run explained (\"explain…\" is left empty in the text)"

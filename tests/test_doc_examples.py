@@ -46,6 +46,7 @@ PAGE_TIMEOUT_S: Final = 1200
 
 BACKGROUND_COMMANDS: Final = {
     r"paxosnode|paxosctl archive \w": "",
+    "paxoscluster auction-server": "server . is ready",
     "paxoscluster ui": "Ctrl-C to stop",
     "paxosctl status --watch": "leader",
     "paxosctl prometheus-sd": "nodes 1, 2, 3",
@@ -101,7 +102,7 @@ def adapt_command(command: str) -> str:
         return ""
     for pattern, ready_text in BACKGROUND_COMMANDS.items():
         if re.match(pattern, command):
-            log = f"{crc32(command.encode())}.log"
+            log = f"{crc32(command.encode())}.log"  # Repeated commands differ in their comments.
             wait = f"until grep -qs '{ready_text}' {log}; do kill -0 $!; sleep 0.1; done\n" if ready_text else ""
             return f"{{ {command}}} >{log} 2>&1 &\n{wait}"
     # A busy host may miss the timing target.

@@ -201,6 +201,12 @@ class Experiment:
         """Return a Deferred that fires after `seconds` on the backend's clock."""
         return task.deferLater(self.backend.clock, seconds)
 
+    @property
+    def tolerated_failures(self) -> int:
+        """The number of nodes that may be down while the others keep serving."""
+        config = self.backend.config
+        return config.shared.count_tolerated_failures(len(config.members))
+
     def choose_fault(self) -> str:
         """Return the name of a random fault that the backend supports."""
         return faults.choose_fault(
@@ -256,7 +262,7 @@ class Experiment:
         self.reporter.on_injected(self)
         if spec.duration_s is not None and not until_served:
             await self.sleep(self.rng.uniform(*spec.duration_s))
-        elif len(self._faulted_nodes()) <= (len(self.backend.config.members) - 1) // 2:
+        elif len(self._faulted_nodes()) <= self.tolerated_failures:
             await self._wait_until_served(reply_counts)
             if observe_s:
                 await self.sleep(observe_s)

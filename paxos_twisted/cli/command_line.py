@@ -30,7 +30,8 @@ from paxos_twisted.common.click_support import output_options
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
-from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, find_config
+from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
+from paxos_twisted.consensus.registry import ENGINES
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1
@@ -54,6 +55,12 @@ Exit codes:
   130  interrupted
 """
 
+READ_ONLY_COMMANDS: Final = frozenset({
+    "archive", "audit", "backup", "events", "export", "export-recording", "leader", "list", "log", "metrics",
+    "prometheus-sd", "show", "status", "trace", "ui", "verify", "watch",
+})  # fmt: skip
+"""The commands of `paxosctl` and `paxoscluster` that may pick one of two clusters. All others ask which is meant."""
+
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
@@ -70,6 +77,14 @@ class DurationType(click.ParamType[float]):
             return parse_duration(value) / 1000
         except ValueError as error:
             self.fail(str(error), param, ctx)
+
+
+new_engine_option: Final = click.option(
+    "--engine",
+    type=click.Choice(list(ENGINES)),
+    help="Default: multipaxos, or primary-backup without a quorum for an auction with the lab profile.",
+)
+"""The `--engine` option of the commands that generate a configuration. Its default is None."""
 
 
 def global_options(function: Function) -> Function:
@@ -126,9 +141,15 @@ class GlobalOptions:
         """Return the path of the cluster configuration.
 
         Raises:
-            click.UsageError: No configuration was specified or found.
+            click.UsageError: No configuration was specified or found, or the command could change the wrong cluster.
         """
-        if path := find_config(self._values.get("config")):
+        context = click.get_current_context(silent=True)
+        may_guess = context is not None and context.command.name in READ_ONLY_COMMANDS
+        try:
+            path = find_config(self._values.get("config"), may_guess=may_guess)
+        except AmbiguousClusterError as error:
+            raise click.UsageError(str(error)) from None
+        if path is not None:
             return path
         raise click.UsageError(
             f"{CONFIG_NOT_FOUND}. Pass --config FILE, set PAXOS_CONFIG, or start a local cluster: paxoscluster up"

@@ -9,14 +9,16 @@ from paxos_twisted.cli.command_line import (
     GlobalOptions,
     exit_with_problems,
     fail,
+    new_engine_option,
     pass_options,
     print_json,
 )
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
+from paxos_twisted.config.discovery import CONFIG_FILENAME
 from paxos_twisted.config.effective import render_effective
-from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.config.render import ServiceKeys, convert_for_file, is_lab_auction
 from paxos_twisted.security.identity import CERT_DIR_NAME, IdentityError
 
 
@@ -53,7 +55,8 @@ def check(options: GlobalOptions, file: Path, as_path: Path | None, effective: b
 def _format_summary(file: Path, config: Config) -> str:
     count = len(config.nodes)
     return (
-        f"{file}: ok: {count} nodes in cluster {config.shared.cluster}, failure tolerance {(count - 1) // 2} "
+        f"{file}: ok: {count} nodes in cluster {config.shared.cluster}, failure tolerance "
+        f"{config.shared.count_tolerated_failures(count)} "
         f"({config.shared.engine}, {config.shared.application}, profile {config.profile}, "
         f"digest {config.shared.digest()[:8]})"
     )
@@ -73,7 +76,7 @@ def _reject_test_option(_context: click.Context, _option: click.Parameter, value
     "-f", "f", type=click.IntRange(1, (NODES_MAX - 1) // 2), help="Failures to tolerate, using 2f+1 nodes. Default: 1."
 )
 @click.option("--cluster", default="local", show_default=True, help="Name of the cluster.")
-@click.option("--engine", type=click.Choice(list(ENGINES)), default="multipaxos", show_default=True)
+@new_engine_option
 @application_option
 @click.option("--profile", type=click.Choice(["default", "lab"]), default="default", show_default=True)
 @click.option(
@@ -96,7 +99,7 @@ def _reject_test_option(_context: click.Context, _option: click.Parameter, value
 def generate(  # noqa: PLR0913 - one parameter per option
     f: int | None,
     cluster: str,
-    engine: str,
+    engine: str | None,
     application: str,
     profile: str,
     base_port: int,
@@ -106,24 +109,21 @@ def generate(  # noqa: PLR0913 - one parameter per option
 ) -> None:
     """Generate the configuration for a new cluster.
 
-    With --out, also issues certificates in a directory next to the file.
+    With --out, also issues certificates in a directory next to the file. An auction with the lab profile starts with
+    one node, which `paxoscluster auction-server` can add to.
     """
     host_names = [host.strip().removeprefix("[").removesuffix("]") for host in hosts.split(",")]
-    count = 2 * f + 1 if f else len(host_names) if len(host_names) > 1 else 3
+    keys = ServiceKeys(engine=engine, application=application, profile=profile)
+    if f:
+        count = 2 * f + 1
+    elif len(host_names) > 1 or is_lab_auction(keys):
+        count = len(host_names)
+    else:
+        count = 3
     if len(host_names) not in (1, count):
         raise click.UsageError(f"-f {f} requires {count} nodes, but --hosts lists {len(host_names)} hosts")
 
-    text = make_config(
-        (count - 1) // 2,
-        base_port,
-        data,
-        cluster=cluster,
-        engine=engine,
-        application=application,
-        profile=profile,
-        hosts=host_names,
-        nodes=count,
-    )
+    text = make_config(base_port=base_port, directory=data, cluster=cluster, hosts=host_names, nodes=count, **keys)
     try:
         parse(text, str(out or "cluster.yml"))
     except ConfigError as error:
@@ -134,7 +134,7 @@ def generate(  # noqa: PLR0913 - one parameter per option
     try:
         out.parent.mkdir(parents=True, exist_ok=True)
         with out.open("x", encoding="utf-8") as file:
-            file.write(text)
+            file.write(convert_for_file(text, out))
         ensure_certificates(load(out))
     except FileExistsError:
         fail(f"{out} already exists; not overwriting it")
@@ -142,5 +142,9 @@ def generate(  # noqa: PLR0913 - one parameter per option
         fail(f"{error.filename}: {error.strerror}")
     except IdentityError as error:
         fail(str(error))
-    click.echo(f"{out}: {count} nodes; their certificates are in {out.parent / CERT_DIR_NAME}")
-    click.echo(f"Start each node with its own ID: paxosnode --config {out} --node-id 1 --init", err=True)
+    nodes = "1 node" if count == 1 else f"{count} nodes"
+    click.echo(f"{out}: {nodes}; the certificates are in {out.parent / CERT_DIR_NAME}")
+    if count == 1 and out.name == CONFIG_FILENAME:
+        click.echo(f"Start every server with: paxoscluster auction-server --dir {out.parent}", err=True)
+    else:
+        click.echo(f"Start each node with its own ID: paxosnode --config {out} --node-id 1 --init", err=True)

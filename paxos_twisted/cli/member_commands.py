@@ -342,8 +342,8 @@ def _print_members(
             "" if note else status.role,
         )
     console = Console(markup=False, highlight=False)
-    failure_tolerance = (len(latest.members) - 1) // 2
     size = len(latest.members)
+    failure_tolerance = config.shared.count_tolerated_failures(size)
     console.print(f"epoch {latest.epoch}: {size} member{'s' * (size > 1)}, failure tolerance {failure_tolerance}\n")
     console.print(table)
     if notes:

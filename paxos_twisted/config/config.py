@@ -14,12 +14,14 @@ import msgspec
 
 from paxos_twisted.apps.registry import find_application
 from paxos_twisted.common.address import Address, parse_address, parse_tunnel
+from paxos_twisted.common.extras import describe_installation
 from paxos_twisted.common.limits import CONFIG_BYTES_MAX
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.render import make_config
 from paxos_twisted.config.schema import (
     PROFILES,
+    AuctionSection,
     ClusterFile,
     NodeSection,
     ReadMode,
@@ -32,6 +34,7 @@ from paxos_twisted.config.validation import resolve_path, validate
 from paxos_twisted.config.yaml_loader import YamlError, parse_yaml
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.node_metadata import NodeMetadata
+from paxos_twisted.consensus.primary_backup.settings import Mode
 from paxos_twisted.consensus.primary_backup.settings import Settings as PrimaryBackupSettings
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.protocol.command import MemberInfo
@@ -79,6 +82,11 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     def digest(self) -> str:
         """Return a hash of `peer_settings` and the addresses as 32 hex digits, for comparing configuration files."""
         return hashlib.sha256(msgspec.json.encode([self.peer_settings, self.members], order="sorted")).hexdigest()[:32]
+
+    def count_tolerated_failures(self, node_count: int) -> int:
+        """Return how many of `node_count` members may crash while the others keep serving."""
+        needs_quorum = getattr(self.settings, "mode", None) != Mode.NO_PARTITIONS
+        return (node_count - 1) // 2 if needs_quorum else node_count - 1
 
     @property
     def join_settings(self) -> dict[str, str]:
@@ -167,6 +175,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """The port on which benchmark clients export metrics. Nodes ignore it."""
     tunnel: Mapping[Address, Address] = {}
     """The local address through which tools reach each tunneled address. Nodes ignore it."""
+    auction: AuctionSection = AuctionSection()
+    """The settings for the auction assignments."""
     warnings: tuple[str, ...] = ()
     """Messages about settings that are valid but probably unintended."""
 
@@ -293,7 +303,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         if node.etcd and not all(
             find_spec(module) for module in ("hpack", "ngh2", "wsproto", "google", "google.protobuf")
         ):
-            raise ConfigError([f"{self.path}: the etcd API needs the etcd extra; run: pip install '.[etcd]'"])
+            raise ConfigError([f"{self.path}: the etcd API needs the etcd extra; {describe_installation('etcd')}"])
         index = self.nodes.index(node)
         prefix = f"{self.path}: data_dir of node {node_id} (nodes[{index}])"
         directory = node.data_dir
@@ -397,6 +407,7 @@ def _build_config(file: ClusterFile, path: Path, name: str, report: ValidationRe
         grafana_url=file.grafana_url,
         bench_metrics_port=file.bench_metrics_port,
         tunnel=tunnel,
+        auction=file.auction,
         warnings=tuple(report.warnings),
     )
 

@@ -52,6 +52,13 @@ def render_effective(config: Config, node_id: int | None = None) -> str:
         keys["bench_metrics_port"] = config.bench_metrics_port
     if config.tunnel:
         keys["tunnel"] = tuple(f"{local.port}:{remote}" for remote, local in config.tunnel.items())
+    auction: dict[str, str] = {}
+    if config.auction.duration is not None:
+        auction["duration"] = format_duration(config.auction.duration)
+    if config.auction.service_address is not None:
+        auction["service_address"] = str(config.auction.service_address)
+    if auction:
+        keys["auction"] = auction
     lines = [f"{name}: {as_yaml(value)}" for name, value in keys.items()]
     lines += [
         "nodes:",

@@ -1,5 +1,6 @@
 """YAML rendering of newly generated configurations."""
 
+import json
 import re
 from collections.abc import Sequence
 from pathlib import Path
@@ -7,9 +8,12 @@ from typing import TypedDict, Unpack
 
 import yaml
 
+from paxos_twisted.apps.auction.limits import DEFAULT_DURATION_MS
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import NODES_MAX
+from paxos_twisted.common.parsing import Duration, format_duration
+from paxos_twisted.consensus.settings import Settings
 
 HTTP_PORT_OFFSET = 100
 """The offset from a node's peer port to its HTTP port in generated configurations."""
@@ -19,11 +23,34 @@ ETCD_PORT_OFFSET = 400
 
 
 class ServiceKeys(TypedDict, total=False):
-    """The top-level configuration keys that select what a cluster runs."""
+    """The choices that select what a cluster runs."""
 
-    engine: str
+    engine: str | None
+    """None selects the default for the application and the profile."""
     application: str
     profile: str
+    auction_duration_ms: int
+    """The length of the auction that a lab auction opens."""
+    service_port: int
+    """The port on which the primary of a lab auction accepts clients. The default is the base port."""
+
+
+def is_lab_auction(keys: ServiceKeys) -> bool:
+    """Return whether `keys` select the design of the auction assignments: a primary that any one backup can replace.
+
+    That design loses acknowledged bids in a partition. It is written into new files instead of being implied by the
+    profile, so that it is visible there, and so that a file from an earlier release still requires a quorum.
+    """
+    return (
+        keys.get("application") == "auction"
+        and keys.get("profile") == "lab"
+        and keys.get("engine") in (None, "primary-backup")
+    )
+
+
+def choose_engine(keys: ServiceKeys) -> str:
+    """Return the engine of a new configuration."""
+    return keys.get("engine") or ("primary-backup" if is_lab_auction(keys) else "multipaxos")
 
 
 def make_config(
@@ -51,7 +78,7 @@ def make_config(
             etcd port, which other applications ignore.
         nodes: An explicit node count, overriding `f`. Primary-backup allows even counts.
         extra_config: Additional top-level lines, such as "alpha: 8".
-        **keys: The engine, application and profile.
+        **keys: The engine, application and profile, and the settings of a lab auction.
 
     Raises:
         ValueError: The node count is out of range, or `ports` does not have one pair per node.
@@ -66,12 +93,22 @@ def make_config(
     ]
     if len(pairs) != count:
         raise ValueError(f"expected {count} pairs of ports, got {len(pairs)}")
+    summary = f"{count} nodes, failure tolerance {(count - 1) // 2}"
+    assignment_lines = []
+    if is_lab_auction(keys):
+        summary = "An auction for teaching, which the last surviving server finishes"
+        # Only servers on one host can take over each other's port.
+        service_address = Address(hosts[0], keys.get("service_port", base_port)) if len(set(hosts)) == 1 else None
+        assignment_lines = _format_lab_auction(keys.get("auction_duration_ms", DEFAULT_DURATION_MS), service_address)
+    elif keys.get("application") == "chat" and keys.get("profile") == "lab":
+        assignment_lines = [f"alpha: {Settings().alpha}  # Unlike the bank's, the chat's leader proposes in parallel."]
     lines = [
-        f"# {count} nodes, failure tolerance {(count - 1) // 2}. docs/configuration.md explains every key.",
+        f"# {summary}. docs/configuration.md explains every key.",
         f"cluster: {_quote(cluster)}",
-        f"engine: {keys.get('engine', 'multipaxos')}",
+        f"engine: {choose_engine(keys)}",
         f"application: {_quote(APPLICATIONS[keys.get('application', 'bank')].spec)}",
         f"profile: {keys.get('profile', 'default')}",
+        *assignment_lines,
         *extra_config.splitlines(),
         "nodes:",
     ]
@@ -80,6 +117,22 @@ def make_config(
         etcd = Address(host, etcd_port[0]) if etcd_port and keys.get("application") == "etcd" else None
         lines.append(format_node(i, Address(host, port), Address(host, http_port), f"{directory}/{i}", etcd))
     return "\n".join([*lines, ""])
+
+
+def _format_lab_auction(duration_ms: int, service_address: Address | None) -> list[str]:
+    auction = {"duration": format_duration(Duration(duration_ms))}
+    if service_address is not None:
+        auction["service_address"] = str(service_address)
+    return [
+        "primary_backup: {mode: no-partitions}  # A network partition or a paused primary can lose acknowledged bids.",
+        "failure_detector: {timeout: 3s}  # A crash is noticed at once. A slow primary must not be mistaken for one.",
+        f"auction: {as_yaml(auction)}",
+    ]
+
+
+def convert_for_file(text: str, path: Path) -> str:
+    """Return a configuration as JSON if the file's name promises that, as in the chat assignment. JSON is YAML too."""
+    return json.dumps(yaml.safe_load(text), indent=2) + "\n" if path.suffix == ".json" else text
 
 
 def format_node(

@@ -98,6 +98,13 @@ class PrimaryBackupSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unk
     ] = "safe"
 
 
+class AuctionSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Settings for the auction assignments."""
+
+    duration: Annotated[Duration, "Length of an auction that a new cluster opens by itself."] | None = None
+    service_address: Annotated[Address, "The default for `paxosnode --service-address`."] | None = None
+
+
 class NodeSection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An entry in the `nodes` list."""
 
@@ -143,7 +150,8 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     profile: Annotated[
         Literal["default", "lab"],
         "`lab` selects the course's defaults: `alpha: 1`, `leader_election: monarchical` and `read_mode: log`. "
-        "With EPaxos, it selects thrifty quorums by node ID, and starts with the paper's `deps` and `seq`.",
+        "With EPaxos, it selects thrifty quorums by node ID, and starts with the paper's `deps` and `seq`. "
+        "With the chat, each node logs what it decides.",
     ] = "default"
     alpha: (
         Annotated[
@@ -209,6 +217,7 @@ class ClusterFile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     multipaxos: MultiPaxosSection = MultiPaxosSection()
     epaxos: EPaxosSection = EPaxosSection()
     primary_backup: PrimaryBackupSection = PrimaryBackupSection()
+    auction: AuctionSection = AuctionSection()
 
 
 class ReadMode(Label):

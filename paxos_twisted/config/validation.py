@@ -8,6 +8,7 @@ from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.limits import LIMITS, NODES_MAX
 from paxos_twisted.common.parsing import Duration, format_duration
 from paxos_twisted.config.schema import (
+    AuctionSection,
     ClusterFile,
     EPaxosSection,
     MultiPaxosSection,
@@ -40,6 +41,7 @@ def validate(file: ClusterFile, settings: Settings, base_dir: Path, report: Vali
         report.error(("multipaxos",), f"this section requires engine multipaxos, not {file.engine}")
     _check_primary_backup(file, report)
     _check_epaxos(file, settings, report)
+    _check_auction(file, report)
     nodes = {index: node for index, node in enumerate(file.nodes) if node is not None}
     _check_uniqueness(nodes, base_dir, report)
     _check_addresses(nodes, report)
@@ -92,6 +94,17 @@ def _check_durations(settings: Settings, report: ValidationReport) -> None:
 
 def _format_ms(milliseconds: int) -> str:
     return format_duration(Duration(milliseconds))
+
+
+def _check_auction(file: ClusterFile, report: ValidationReport) -> None:
+    if file.auction == AuctionSection():
+        return
+    if file.application != "auction":
+        report.error(("auction",), f"this section requires application auction, not {file.application}")
+    elif file.engine == "epaxos":
+        report.error(("auction",), "this section requires an engine with a leader, not epaxos")
+    if file.auction.duration == 0:
+        report.error(("auction", "duration"), "must be longer than 0ms; to open no auction, remove the key")
 
 
 def _check_primary_backup(file: ClusterFile, report: ValidationReport) -> None:

@@ -6,6 +6,7 @@ from paxos_twisted.consensus.readiness import NotReady, NotReadyCause
 from paxos_twisted.replica.join_guard import JoinState
 from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.clients.availability import DrainCause
 from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.peers.manager import PeerManager
 
@@ -33,7 +34,7 @@ def diagnose(lifecycle: Lifecycle, components: NodeComponents | None) -> NotRead
     availability = components.clients.availability
     if availability.cluster_conflict:
         return NotReady(NotReadyCause.CLUSTER_CONFLICT, availability.cluster_conflict)
-    if availability.is_draining:
+    if DrainCause.RECONFIGURING in availability.drain_causes:
         return NotReady(NotReadyCause.RECONFIGURING, "membership change in progress")
     if driver.not_ready_reason or _get_rejection(links):
         return _explain(driver.status, links)

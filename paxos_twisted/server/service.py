@@ -31,6 +31,7 @@ from paxos_twisted.common.resolver import LookupResult, NameResolutionError, res
 from paxos_twisted.config.config import Config
 from paxos_twisted.config.validation import is_loopback
 from paxos_twisted.consensus.engine import LogCorruptError
+from paxos_twisted.observability.applied_log import AppliedLog, SlotObserver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.security.identity import Identity, get_node_cert_path
 from paxos_twisted.server.assemble import ComponentFactory, NodeNetwork
@@ -39,7 +40,7 @@ from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.server.monitor import MonitorService
 from paxos_twisted.server.network_services import ListenerService, PeerService
-from paxos_twisted.server.replica_service import ReplicaService
+from paxos_twisted.server.replica_service import EpochObserver, ReplicaService
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
 from paxos_twisted.server.service_address import ServiceAddress
 from paxos_twisted.server.storage_service import StorageService
@@ -105,8 +106,9 @@ def make_node(
     identity = Identity(get_node_cert_path(config.cert_dir, node.id), _warn) if config.tls_enabled else None
     if init:
         create(node.data_dir, config.shared.cluster, node.id)
+    service_address = runtime_options.service_address or config.auction.service_address
     resolved_hosts = _resolve_listen_hosts(
-        [node.listen, node.http_listen or node.http, node.etcd_listen or node.etcd, runtime_options.service_address]
+        [node.listen, node.http_listen or node.http, node.etcd_listen or node.etcd, service_address]
     )
     lifecycle = Lifecycle(node.id)
     inputs = FailStopDriver(lambda activity: lifecycle.fail(f"internal error: {activity}", Failure()))
@@ -127,8 +129,23 @@ def make_node(
     _warn_if_unreachable(config, node.listen, resolved_hosts.get(node.listen.host))
     network = NodeNetwork(identity, SocketFactory(reactor, resolved_hosts), connections)
     listener, peers = ListenerService(node.id, node.listen, network, lifecycle), PeerService()
+    slot_observers: list[SlotObserver] = []
+    if runtime_options.applied_log is not None:
+        slot_observers.append(AppliedLog(runtime_options.applied_log))
+    if config.profile == "lab" and config.shared.application == "chat":
+        from paxos_twisted.observability.chat_log import ChatLog  # noqa: PLC0415  # It imports the application.
+
+        slot_observers.append(ChatLog(application))
     factory = ComponentFactory(
-        file_config, node.id, application, inputs, network, monitor.metrics, monitor.events, runtime_options
+        file_config,
+        node.id,
+        application,
+        inputs,
+        network,
+        monitor.metrics,
+        monitor.events,
+        runtime_options,
+        slot_observers,
     )
     front_ends = []
     if (etcd_address := node.etcd_listen or node.etcd) is not None:
@@ -136,9 +153,12 @@ def make_node(
         from paxos_twisted.server.etcd.port import EtcdService  # noqa: PLC0415
 
         front_ends.append(EtcdService(etcd_address, EtcdApi, network, lifecycle, monitor.registry))
-    replica = ReplicaService(
-        factory, reactor, lifecycle, storage, (monitor, listener, peers, *front_ends), tune_gc=tune_gc
-    )
+    observers: list[EpochObserver] = [monitor, listener, peers, *front_ends]
+    if config.auction.duration is not None:
+        from paxos_twisted.server.auction_opener import AuctionOpener  # noqa: PLC0415  # It imports the application.
+
+        observers.append(AuctionOpener(inputs, config.auction.duration))
+    replica = ReplicaService(factory, reactor, lifecycle, storage, observers, tune_gc=tune_gc)
     status = NodeStatusProvider(
         config.shared.cluster, reactor, lifecycle, replica, storage, monitor.events, monitor.memory
     )
@@ -167,13 +187,13 @@ def make_node(
     auxiliaries.append(LagProbe(reactor, monitor.metrics.reactor_lag.observe))
     notifier = SystemdNotifier(environ or {})
     auxiliaries.append(Watchdog(reactor, notifier, status.not_ready_reason))
-    if runtime_options.service_address is not None or runtime_options.on_promote or runtime_options.on_demote:
+    if service_address is not None or runtime_options.on_promote or runtime_options.on_demote:
         auxiliaries.append(
             ServiceAddress(
                 reactor,
                 node.id,
                 status.is_leader,
-                address=runtime_options.service_address,
+                address=service_address,
                 listen=listener.listen,
                 on_promote=runtime_options.on_promote,
                 on_demote=runtime_options.on_demote,

@@ -9,6 +9,7 @@ from click.testing import CliRunner, Result
 from paxos_twisted.admin.admin_client import AdminClient
 from paxos_twisted.cli.main import cli
 from paxos_twisted.config.config import load, parse
+from paxos_twisted.config.effective import render_effective
 from paxos_twisted_lab.commands.main import cli as cluster_cli
 
 
@@ -162,3 +163,42 @@ def test_revocation_is_not_sent_to_the_revoked_node(config: Path, monkeypatch: p
     monkeypatch.setattr(AdminClient, "post", lambda api, *args: contacted.append(api.node))
     assert invoke("-c", config, "user", "revoke-credentials", "node-1").exit_code == 0
     assert contacted == [2]
+
+
+@pytest.mark.parametrize(
+    ("options", "engine", "tolerated", "is_opened"),
+    [
+        ("--application auction --profile lab -f 1", "primary-backup", 2, True),
+        ("--application auction --profile lab -f 1 --engine primary-backup", "primary-backup", 2, True),
+        ("--application auction --profile lab --engine multipaxos", "multipaxos", 1, False),
+        ("--application auction --engine primary-backup", "primary-backup", 1, False),
+        ("--application auction", "multipaxos", 1, False),
+        ("--profile lab --engine primary-backup", "primary-backup", 1, False),
+    ],
+)
+def test_only_a_lab_auction_gives_up_the_quorum(options: str, engine: str, tolerated: int, is_opened: bool) -> None:
+    config = parse(CliRunner().invoke(cli, ["config", "generate", *options.split()]).stdout)
+    assert config.shared.engine == engine
+    assert config.shared.count_tolerated_failures(len(config.nodes)) == tolerated
+    assert (config.auction.duration is not None) == is_opened
+    assert parse(render_effective(config)).auction == config.auction
+
+
+def test_lab_auction_starts_with_one_node_and_a_client_port() -> None:
+    options = "--application auction --profile lab --base-port 9000"
+    config = parse(CliRunner().invoke(cli, ["config", "generate", *options.split()]).stdout)
+    assert config.addresses == {1: "127.0.0.1:9001"}
+    assert str(config.auction.service_address) == "127.0.0.1:9000"
+
+
+def test_existing_lab_auction_keeps_its_meaning() -> None:
+    config = parse("{cluster: a, application: auction, profile: lab, nodes: [{id: 1, address: 'a:1', data_dir: d}]}")
+    assert config.shared.engine == "multipaxos"
+    assert config.auction.duration is None
+
+
+def test_lab_chat_is_written_as_json_and_pipelines_proposals(tmp_path: Path) -> None:
+    path = tmp_path / "config.json"
+    CliRunner().invoke(cli, ["config", "generate", "--application", "chat", "--profile", "lab", "-c", str(path)])
+    assert json.loads(path.read_text())["application"] == "chat"
+    assert parse(path.read_text()).settings.alpha > 1

@@ -627,7 +627,7 @@ def test_effective_config_round_trips(engine: str) -> None:
     assert ("leader_election:" in render_effective(config)) == (engine == "multipaxos")
     assert config.shared.digest() in render_effective(config)
     rendered = yaml.safe_load(render_effective(config))
-    optional = {"alpha", "leader_election", "multipaxos", "epaxos", "primary_backup"}
+    optional = {"alpha", "auction", "leader_election", "multipaxos", "epaxos", "primary_backup"}
     assert set(rendered) >= set(section_keys(ClusterFile)) - optional
     assert rendered[engine.replace("-", "_")]
 

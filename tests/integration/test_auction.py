@@ -2,13 +2,21 @@
 
 import json
 import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pexpect
 import pytest
 
+from paxos_twisted.common.types import NodeId
 from paxos_twisted_client import RejectedError, connect
+from paxos_twisted_lab.local.client_runs import ClientProcess
 from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local.ports import allocate_ports
 from tests.cluster_tools import check_output, run
 from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv, wait_for_convergence
 
@@ -16,18 +24,124 @@ pytestmark = pytest.mark.integration
 
 
 def test_twelve_step_course_scenario_passes() -> None:
-    (scenario,) = json.loads(check_output("paxoscluster", "auction-steps", "--output", "json"))["scenarios"]
+    report = json.loads(check_output("paxoscluster", "auction-steps", "--output", "json"))
+    (scenario,) = report["scenarios"]
     assert [check for check in scenario["checks"] if check["verdict"] != "ok"] == []
     assert len([check for check in scenario["checks"] if check["name"].strip()[0].isdigit()]) == 12
+    assert report["environment"]["engine"] == "primary-backup"
+    assert len(report["environment"]["processes"].split(", ")) == 2
 
 
-def test_acknowledged_bids_survive_primary_crash() -> None:
-    args = ("--bidders", 8, "--seconds", 9, "--kills", 1, "--interval", 300, "--output", "json")
-    (scenario,) = json.loads(check_output("paxoscluster", "auction", *args))["scenarios"]
+@pytest.mark.parametrize(
+    ("options", "engine", "restarts"), [((), "primary-backup", 0), (("--engine", "multipaxos"), "multipaxos", 2)]
+)
+def test_acknowledged_bids_survive_primary_crash(
+    options: tuple[str, ...], engine: str, restarts: int, tmp_path: Path
+) -> None:
+    args = ("--bidders", 8, "--seconds", 12, "--interval", 300, "--output", "json", "--dir", tmp_path)
+    report = json.loads(check_output("paxoscluster", "auction", *args, *options))
+    (scenario,) = report["scenarios"]
     checks = {check["name"]: check["verdict"] for check in scenario["checks"]}
     assert checks["no acknowledged bid is lost, and there is one winner"] == "ok"
     assert checks["same state"] == "ok", "all replicas must agree on the winner"
-    assert len(scenario["faults"]) == 1
+    assert report["environment"]["engine"] == engine
+    assert len(scenario["faults"]) == 2
+    assert sum(log.read_text().count(" listening on ") for log in tmp_path.glob("logs/node-*.log")) == 3 + restarts
+
+
+class Servers:
+    """Processes of `paxoscluster auction-server` that share a directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self._client_port = allocate_ports(5)[0]  # The servers take the ports after it.
+        self.processes: list[subprocess.Popen[bytes]] = []
+
+    def start(self, *options: object, count: int = 1) -> None:
+        """Start servers at the same time, and wait until they are ready."""
+        command = [*program_argv("paxoscluster"), "auction-server", "--dir", self.directory, "--duration", "1000s"]
+        command += ["--client-port", self._client_port, *options]
+        logs = [self.directory.parent / f"{len(self.processes) + index}.log" for index in range(count)]
+        for log in logs:
+            with log.open("w") as file:
+                self.processes.append(subprocess.Popen(list(map(str, command)), stdout=file, stderr=file))
+        deadline = time.monotonic() + 120
+        for log, process in zip(logs, self.processes[-count:], strict=True):
+            while not re.search(r"server \d is ready", log.read_text()):
+                assert process.poll() is None, log.read_text()
+                assert time.monotonic() < deadline, log.read_text()
+                time.sleep(0.1)
+
+    def kill(self, *nodes: int) -> None:
+        assert LocalCluster(self.directory).kill(*map(NodeId, nodes)) == list(nodes)
+
+    def ask(self, *args: object) -> str:
+        """Run a client that knows only the client port."""
+        endpoint = f"127.0.0.1:{self._client_port}"
+        result = run("auctionclient", "-c", self.directory / "cluster.yml", "--endpoints", endpoint, *args)
+        return result.stdout + result.stderr
+
+
+@pytest.fixture
+def servers(tmp_path: Path) -> Iterator[Servers]:
+    servers = Servers(tmp_path / "auction")
+    yield servers
+    for process in servers.processes:
+        process.kill()
+        process.wait()
+
+
+def test_first_server_serves_alone_and_last_survivor_finishes(servers: Servers) -> None:
+    servers.start()
+    assert "success" in servers.ask("--id", "ann", "bid", 100)
+    started = re.findall(r"started \d+", servers.ask("status"))
+    servers.start(count=2)
+    servers.kill(1)
+    assert "not above the highest bid, 100" in servers.ask("bid", 50)
+    servers.kill(2)
+    assert "success" in servers.ask("--id", "bob", "bid", 150)
+    result = servers.ask("close")
+    assert "won by bob with 150" in result
+    assert re.findall(r"started \d+", result) == started != []
+
+
+def test_servers_that_start_together_form_one_cluster(servers: Servers) -> None:
+    servers.start(count=3)
+    assert "success" in servers.ask("bid", 100)
+    servers.kill(1, 2)
+    assert "highest bid 100" in servers.ask("status")
+
+
+def test_servers_join_a_lone_survivor(servers: Servers) -> None:
+    """A new server, one that the cluster has removed, and one that has lost its data each take over in turn."""
+    servers.start(count=3)
+    servers.kill(1, 2)
+    assert "success" in servers.ask("bid", 100)
+    servers.start("-port", *allocate_ports(1))
+    servers.kill(3)
+    assert "success" in servers.ask("bid", 110)
+    servers.start()
+    servers.kill(4)
+    assert "success" in servers.ask("bid", 120)
+    servers.start()
+    servers.kill(2)
+    shutil.rmtree(servers.directory / "data" / "2")
+    servers.start()
+    servers.kill(1)
+    assert "highest bid 120" in servers.ask("status")
+
+
+def test_waiting_client_finds_the_auction_open_and_a_restart_does_not_reopen_it(tmp_path: Path) -> None:
+    cluster = LocalCluster.create(
+        tmp_path / "auction", nodes=1, application="auction", profile="lab", auction_duration_ms=1_000_000
+    )
+    bid = ["--id", "ann", "--timeout", "60s", "bid", "100"]
+    with cluster, ClientProcess("auctionclient", bid, cluster.config_path, tmp_path / "bid") as client:
+        cluster.start()
+        assert client.wait(100) == 0, client.output.read_text()
+        check_output("auctionclient", "-c", cluster.config_path, "close")
+        cluster.restart(NodeId(1))
+        assert "won by ann with 100" in check_output("auctionclient", "-c", cluster.config_path, "status")
 
 
 def test_permissions_restrict_auction_control_and_bidder_name(tmp_path: Path) -> None:

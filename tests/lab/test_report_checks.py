@@ -133,11 +133,8 @@ def compare_logs(*logs: dict[int, str], skip_slots: tuple[int, ...] = ()) -> Scr
     return script
 
 
-async def walk_through_outage(experiment: Any, patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(experiment, "start", returning(None))
-    patch.setattr(experiment, "inject", returning(None))
-    patch.setattr(auction, "_run_client", returning("not applied: the connection failed"))
-    await auction.run_walkthrough(experiment)
+async def walk_through_wrong_answer(experiment: Any, patch: pytest.MonkeyPatch) -> None:
+    auction.Walkthrough(experiment)._report("the bid fails", "success: 50 is the highest bid", "is not above")
 
 
 def run_auction(exit_code: int = 0, **overrides: Any) -> Script:
@@ -197,7 +194,7 @@ CASES: list[tuple[list[str], str, Script]] = [
     ([LOGS_AGREE], "violation", compare_logs(*[{0: "a", 2: "c"}] * 3)),
     ([LOGS_AGREE], "violation", compare_logs({}, {}, {})),
     (["skipped slots contain no-ops"], "violation", compare_logs(LOG, LOG, LOG, skip_slots=(1,))),
-    ([f"{number:>2} {step[0]}" for number, step in enumerate(auction.STEPS, 1)], "violation", walk_through_outage),
+    ([" 1 the bid fails"], "violation", walk_through_wrong_answer),
     ([ONE_WINNER], "violation", run_auction(findings=["a bid was lost"])),
     ([ONE_WINNER], "violation", run_auction(ended=999)),
     ([ONE_WINNER], "violation", run_auction(exit_code=1)),

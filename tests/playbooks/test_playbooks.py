@@ -118,9 +118,11 @@ def test_role_variables_match_config_schema() -> None:
     shared = load_module(ANSIBLE / "filter_plugins/paxos.py").SHARED_KEYS
     tuning = "alpha", "read_mode", "snapshot_interval_slots", "failure_detector", "timeouts", "multipaxos", "epaxos"
     local = "http_anonymous_read", "grafana_url", "tls_extra_names", "bench_metrics_port", "tunnel"
-    assert {*shared, *tuning, *local} == section_keys(ClusterFile).keys()
+    assert {*shared, *tuning, *local, "auction"} == section_keys(ClusterFile).keys()
     for key_path, key in iter_keys(ClusterFile):
         name, _, subkey = key_path.partition(".")
+        if name == "auction":  # It serves the assignments, whose servers share one host.
+            continue
         if key.is_required or name in ("nodes[]", "bench_metrics_port", "tunnel"):  # Only clients get the last two.
             continue
         assert f"\n{name}: {{{{ cluster_{name} " in template

@@ -39,8 +39,8 @@ REVIEWED = {
     "follows a check of the outlet": """ApplicationMetrics.refresh EtcdApi.on_tick StateHasher.get
         SubscriptionManager._build_frame SubscriptionManager.can_subscribe""",
     "shows commands, but not their effects": """list_log _iter_runs TraceFormatter.on_applied TraceFormatter.on_send
-        TraceStream.__init__ TraceStream.stop""",
-    "reports positions and sizes": "_refresh_components describe_status",
+        TraceStream.__init__ TraceStream.stop ChatLog._describe""",
+    "reports positions and sizes": "_is_new _refresh_components describe_status",
     "has an unrelated attribute of the same name": """Lifecycle.advance Lifecycle.fail Lifecycle.is_terminating
         LocalNode.check_client ProtocolSampler.sample Recording.pack""",
 }

@@ -5,25 +5,29 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from rich.console import Console
 
 from paxos_twisted.cli.command_line import DurationType
+from paxos_twisted.common.click_support import FractionRange
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.config.render import convert_for_file
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab.commands.runner import (
     experiment_options,
     keep_option,
     make_step_reporter,
     report_and_exit,
+    report_options,
     require_processes,
     run_and_exit,
     run_experiment,
 )
 from paxos_twisted_lab.experiment import Experiment, Reporter
 from paxos_twisted_lab.local.cluster import LocalCluster
+from paxos_twisted_lab.local.load_factor import load_factor
 from paxos_twisted_lab.report.model import Report
 
 if TYPE_CHECKING:
@@ -34,12 +38,11 @@ else:
     chats = LazyModule("paxos_twisted_lab.experiments.chat")
 
 # These experiments kill the leader, so they exclude EPaxos. Use `paxoscluster soak` to test that engine.
-_engine_option = click.option(
-    "--engine",
-    type=click.Choice([name for name in ENGINES if name != "epaxos"]),
-    default="multipaxos",
-    show_default=True,
-)
+_LEADER_ENGINES: Final = click.Choice([name for name in ENGINES if name != "epaxos"])
+
+WALKTHROUGH_DURATION_S: Final = 15
+"""The length of the auction in `auction-steps`. The ten steps before its end take about two seconds."""
+
 _messages_option = click.option(
     "-n",
     "--messages",
@@ -79,13 +82,13 @@ def run_chat(
 @click.option(
     "--kills", type=click.IntRange(0, 4), default=0, show_default=True, help="Number of times to kill the leader."
 )
-@click.option("--loss", type=click.FloatRange(0, 0.5), default=0.0, help="Fraction of messages to drop, such as 0.05.")
+@click.option("--loss", type=FractionRange(0, 0.5), default=0.0, help="Fraction of messages to drop, such as 0.05.")
 @click.option("--timeout", type=DurationType(), help="Client read timeout, such as 400ms.")
 @click.option("--skip-slots", help="Slots that the first leader skips before it is killed, such as 4,7.")
 @click.option(
     "--config", "config", type=click.Path(dir_okay=False, path_type=Path), help="Write the configuration to this file."
 )
-@_engine_option
+@click.option("--engine", type=_LEADER_ENGINES, default="multipaxos", show_default=True)
 @_chat_backend_option
 @experiment_options
 def chat(
@@ -108,7 +111,7 @@ def chat(
     console = Console(markup=False, highlight=False, quiet=output == "json")
     result = run_chat("Chat", make_step_reporter(console), skip_slots=skips, read_timeout_s=timeout, **options)
     if config is not None:
-        config.write_text(result.settings, encoding="utf-8")
+        config.write_text(convert_for_file(result.settings, config), encoding="utf-8")
     report_and_exit(result, console, report, output, is_brief=True)
 
 
@@ -171,13 +174,20 @@ def _parse_slots(text: str | None) -> tuple[int, ...]:
     show_default=True,
     help="Delay before replying to each bid, in milliseconds.",
 )
-@_engine_option
+@click.option(
+    "--engine",
+    type=_LEADER_ENGINES,
+    help="Use this engine with a quorum. Default: primary-backup without one, as in the assignment.",
+)
 @_auction_backend_option
 @experiment_options
-def auction(bidders: int, seconds: float, kills: int, interval: int, reply_delay: int, **options: Any) -> None:
-    """Run an auction while killing the leader.
+def auction(
+    bidders: int, seconds: float, kills: int, interval: int, reply_delay: int, engine: str | None, **options: Any
+) -> None:
+    """Run the auction with standby servers while killing the leader.
 
-    Checks that no acknowledged bid is lost and that there is exactly one winner.
+    By default, two of three servers crash, and the survivor finishes the auction. If there are more kills than the
+    cluster tolerates, each server is restarted. Checks that no acknowledged bid is lost and that there is one winner.
     """
 
     def prepare(cluster: LocalCluster) -> None:
@@ -186,14 +196,27 @@ def auction(bidders: int, seconds: float, kills: int, interval: int, reply_delay
     async def script(experiment: Experiment) -> None:
         await auctions.auction(experiment, bidders, seconds, kills, interval)
 
+    options |= {"engine": engine} if engine else {"profile": "lab", "auction_duration_ms": round(seconds * 1000)}
     run_and_exit("auction", "Auction with leader crashes", script, prepare=prepare, application="auction", **options)
 
 
 @click.command("auction-steps")
-@_engine_option
+@click.option(
+    "--seconds",
+    type=click.FloatRange(1, 3600),
+    help=f"Duration of the auction. Default: {WALKTHROUGH_DURATION_S}, or more on a busy host.",
+)
 @_auction_backend_option
-@experiment_options
-def auction_steps(**options: Any) -> None:
-    """Run the twelve steps of the auction assignment."""
-    title = "Auction assignment walkthrough"
-    run_and_exit("auction-steps", title, auctions.run_walkthrough, application="auction", **options)
+@report_options
+def auction_steps(seconds: float | None, **options: Any) -> None:
+    """Run the twelve steps of the auction with a leader queue, on two servers."""
+    run_and_exit(
+        "auction-steps",
+        "Auction assignment walkthrough",
+        lambda experiment: auctions.Walkthrough(experiment).run(),
+        application="auction",
+        profile="lab",
+        nodes=2,
+        auction_duration_ms=round(1000 * (seconds or WALKTHROUGH_DURATION_S * load_factor())),
+        **options,
+    )

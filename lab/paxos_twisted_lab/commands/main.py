@@ -19,7 +19,7 @@ from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES, is_availab
 from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.click_group import ProgramGroup
-from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail
+from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail, new_engine_option
 from paxos_twisted.cli.tables import render_cluster_status
 from paxos_twisted.cli.watch import TraceMerger, TracePrinter
 from paxos_twisted.common.principal import OPERATOR
@@ -29,7 +29,7 @@ from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
-from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.config.render import ServiceKeys, choose_engine
 from paxos_twisted.security.identity import IdentityError
 from paxos_twisted_lab.commands.command_line import directory_option, f_option
 from paxos_twisted_lab.local.cluster import (
@@ -49,10 +49,13 @@ REFRESH_INTERVAL_S: Final = 0.25
 
 COMMANDS_BY_MODULE: Final = {
     "app_experiments": {
-        "auction": "Run an auction while killing the leader.",
-        "auction-steps": "Run the twelve steps of the auction assignment.",
+        "auction": "Run the auction with standby servers while killing the leader.",
+        "auction-steps": "Run the twelve steps of the auction with a leader queue, on two servers.",
         "chat": "Run a chat workload and compare the nodes' logs.",
         "chat-tests": "Run the five experiments of the chat assignment.",
+    },
+    "auction_server": {
+        "auction-server": "Run one more server of the auction assignments.",
     },
     "ui": {
         "ui": "Serve a web UI for observing and testing the cluster.",
@@ -79,14 +82,23 @@ OPTION_ALIASES: Final = {
     "-timeout": OptionAlias("--timeout", unit="s"),
     "-skip_slots": OptionAlias("--skip-slots"),
     "-client_n": OptionAlias("--clients"),
+    "-port": OptionAlias("--port"),
 }
-"""Option aliases that match the spelling in the chat assignment."""
+"""Option aliases that match the spelling in the chat and auction assignments."""
 
 
 @click.group(
     cls=ProgramGroup,
     program="paxoscluster",
     lazy_commands=LAZY_COMMANDS,
+    hints={
+        "start|create|run": "To start a cluster, run: paxoscluster up",
+        "stop|destroy": "To stop a cluster, run: paxoscluster down",
+        "partition|heal|fault": 'To isolate node 3, run: paxosctl fault 3 set "3<->* partition". To heal it, run: '
+        "paxosctl fault 3 clear",
+        "leader|log|verify|watch|events|metrics|member": "Did you mean: paxosctl {}",
+        "--nodes|--size|--servers|--replicas": "A new cluster has 2f+1 nodes: -f 1 gives three, and -f 2 gives five.",
+    },
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES_HELP,
 )
@@ -128,7 +140,7 @@ def main() -> None:
 @cli.command()
 @f_option
 @directory_option
-@click.option("--engine", type=click.Choice(list(ENGINES)), default="multipaxos", show_default=True)
+@new_engine_option
 @application_option
 @click.option("--profile", type=click.Choice(["default", "lab"]), default="default", show_default=True)
 @click.option(
@@ -157,7 +169,7 @@ def up(directory: Path, roles_file: Path | None, fresh: bool, detach: bool, show
     directory = _choose_directory(directory, options)
     if roles_file is not None:
         config_path = directory / CONFIG_FILE
-        _check_roles(roles_file, load(config_path).shared.engine if has_cluster(directory) else options["engine"])
+        _check_roles(roles_file, load(config_path).shared.engine if has_cluster(directory) else _choose_engine(options))
     cluster = _open_or_create(directory, die_with_parent=not detach, **options)
     if fresh:
         cluster.erase()
@@ -178,6 +190,11 @@ def up(directory: Path, roles_file: Path | None, fresh: bool, detach: bool, show
         return
     with cluster:
         _supervise(cluster, directory, console, show_trace=show_trace)
+
+
+def _choose_engine(options: Mapping[str, Any]) -> str:
+    keys = ServiceKeys(engine=options["engine"], application=options["application"], profile=options["profile"])
+    return choose_engine(keys)
 
 
 def _check_roles(roles_file: Path, engine: str) -> None:
@@ -218,9 +235,8 @@ def _choose_directory(directory: Path, options: Mapping[str, Any]) -> Path:
     )
     if is_explicit or not has_cluster(directory) or _matches_options(load(directory / CONFIG_FILE), options):
         return directory
-    defaults = {option.name: option.default for option in up.params}
-    labels = {"engine": options["engine"], "profile": options["profile"], "f": f"{2 * options['f'] + 1}-nodes"}
-    suffixes = [label for name, label in labels.items() if options[name] != defaults[name]]
+    labels = options["engine"], options["profile"], f"{2 * options['f'] + 1}-nodes"
+    suffixes = [label for label in labels if label not in (None, "multipaxos", "default", "3-nodes")]
     return directory.with_name("-".join([options["application"], *suffixes]))
 
 

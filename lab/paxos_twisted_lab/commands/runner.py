@@ -53,7 +53,12 @@ keep_option: Final = click.option(
 
 
 def experiment_options(command: Command) -> Command:
-    """Add the options that are common to the experiment commands."""
+    """Add the options that are common to the experiments that can run on a cluster of any size."""
+    return f_option(report_options(command))
+
+
+def report_options(command: Command) -> Command:
+    """Add the options that are common to all experiment commands."""
     for option in (
         click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True),
         click.option(
@@ -63,7 +68,6 @@ def experiment_options(command: Command) -> Command:
         ),
         keep_option,
         click.option("--seed", type=int, envvar="PAXOS_SEED", help="Random seed for faults and requests."),
-        f_option,
     ):
         command = option(command)
     return command
@@ -189,7 +193,7 @@ def open_backend(
     *,
     backend: str = PROCESSES,
     inventory: Path | None = None,
-    f: int,
+    f: int = 1,
     **options: Any,
 ) -> Iterator[Backend]:
     """Yield a backend for an inventory, a simulation or a new local cluster, and clean it up afterward."""

@@ -3,6 +3,7 @@
 import subprocess
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
@@ -21,6 +22,8 @@ class ClientProcess:
     def __init__(self, program: str, arguments: Sequence[str], config: Path, output: Path) -> None:
         """Start a client such as "chatclient", with stdout in `output` and stderr in `output` plus ".err".
 
+        Its standard input stays open for `send_line`.
+
         Raises:
             OSError: The process could not be started.
         """
@@ -30,7 +33,8 @@ class ClientProcess:
         with output.open("wb") as out, self.errors.open("wb") as err:
             self._process = subprocess.Popen(
                 [*make_python_command(), "-c", script, *arguments, "--config", str(config)],
-                stdin=subprocess.DEVNULL,
+                stdin=subprocess.PIPE,
+                bufsize=0,
                 stdout=out,
                 stderr=err,
             )
@@ -41,9 +45,14 @@ class ClientProcess:
     def __exit__(
         self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if self._process.poll() is None:
+        with self._process:  # This closes the pipe and waits.
             self._process.kill()
-            self._process.wait()
+
+    def send_line(self, line: str) -> None:
+        """Type a line. It is discarded if the client has exited."""
+        assert self._process.stdin is not None
+        with suppress(BrokenPipeError):
+            self._process.stdin.write(f"{line}\n".encode())
 
     @property
     def is_running(self) -> bool:
@@ -64,18 +73,22 @@ class ClientProcess:
             self._process.kill()
             self._process.wait()
 
+    def text_lines(self) -> list[str]:
+        """Return the complete, non-blank lines that the client has written to stdout."""
+        complete_lines = self.output.read_bytes().split(b"\n")[:-1]
+        return [line.decode() for line in complete_lines if line.strip()]
+
     def lines(self) -> list[dict[str, Any]]:
         """Parse the complete JSON lines that the client has written to stdout."""
-        complete_lines = self.output.read_bytes().split(b"\n")[:-1]
-        return [msgspec.json.decode(line, type=dict[str, Any]) for line in complete_lines if line.strip()]
+        return [msgspec.json.decode(line, type=dict[str, Any]) for line in self.text_lines()]
 
     def wait_lines(self, count: int, timeout_s: float) -> bool:
         """Wait for `count` lines of output. Return False if the client exits or the timeout expires first."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
-            if len(self.lines()) >= count:
+            if len(self.text_lines()) >= count:
                 return True
             if not self.is_running:
                 break
             time.sleep(0.02)
-        return len(self.lines()) >= count
+        return len(self.text_lines()) >= count

@@ -35,7 +35,7 @@ from paxos_twisted.common.ownership import check_not_planted
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import load, make_config
-from paxos_twisted.config.render import ETCD_PORT_OFFSET, HTTP_PORT_OFFSET, ServiceKeys
+from paxos_twisted.config.render import ETCD_PORT_OFFSET, HTTP_PORT_OFFSET, ServiceKeys, is_lab_auction
 from paxos_twisted.security.identity import CERT_DIR_NAME as CERTS
 from paxos_twisted.storage.directory import bootstrap
 from paxos_twisted.storage.directory import create as create_data_directory
@@ -119,7 +119,7 @@ class LocalCluster:
             nodes: The number of nodes, which overrides `f`.
             extra_config: YAML to append to the configuration.
             die_with_parent: Whether the nodes are killed when this process exits.
-            **keys: The engine, application and profile.
+            **keys: The engine, application and profile, and the settings of a lab auction.
 
         Raises:
             ClusterError: The directory already contains a cluster or is not writable.
@@ -131,6 +131,8 @@ class LocalCluster:
         path = root / CONFIG_FILE
         if has_cluster(root):
             raise ClusterError(f"cannot create a cluster: {path} already exists")
+        if is_lab_auction(keys) and "service_port" not in keys:
+            keys["service_port"] = base_port if base_port and are_free([base_port]) else allocate_ports(1)[0]
         text = make_config(
             f,
             cluster=name,

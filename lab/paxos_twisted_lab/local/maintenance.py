@@ -57,7 +57,7 @@ def remove_members(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
     config["nodes"] = [entry for entry in config["nodes"] if entry["id"] not in nodes]
     path = cluster.directory / "without.yml"
     path.write_text(yaml.safe_dump(config), encoding="utf-8")
-    _reconfigure(path, "member", "apply")
+    reconfigure(path, "member", "apply")
 
 
 def decommission(cluster: LocalCluster, nodes: Collection[NodeId]) -> None:
@@ -108,7 +108,7 @@ def add_members(cluster: LocalCluster) -> None:
         ClusterError: A node did not respond or was not added.
     """
     storage_ids = wait_responsive(cluster)
-    output = _reconfigure(cluster.config_path, "member", "apply")
+    output = reconfigure(cluster.config_path, "member", "apply")
     if missing := [node for node, storage_id in storage_ids.items() if storage_id not in output]:
         # A node that is unreachable during the change keeps its old membership entry.
         raise ClusterError(f"node {missing[0]} was not added")
@@ -120,7 +120,7 @@ def finalize_upgrade(cluster: LocalCluster) -> None:
     Raises:
         ClusterError: The command failed.
     """
-    _reconfigure(cluster.config_path, "upgrade", "finalize")
+    reconfigure(cluster.config_path, "upgrade", "finalize")
 
 
 def wait_upgraded(cluster: LocalCluster) -> None:
@@ -139,7 +139,8 @@ def wait_upgraded(cluster: LocalCluster) -> None:
     cluster.wait_until(is_done, OPERATION_TIMEOUT_S, "a node still uses the old format")
 
 
-def _reconfigure(config: Path, *command: str) -> str:
+def reconfigure(config: Path, *command: str) -> str:
+    """Run a `paxosctl` command that starts a new epoch, and return its JSON output."""
     return paxosctl(config, "--output=json", *command, f"--wait={OPERATION_TIMEOUT_S / 2 * load_factor():.0f}s")
 
 

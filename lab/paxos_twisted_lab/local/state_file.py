@@ -43,9 +43,7 @@ def update_state(directory: Path) -> Iterator[ClusterState]:
     Raises:
         OSError: The file could not be written. Its previous contents are preserved.
     """
-    lock = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with lock_file(directory / LOCK_FILE):
         state = read_state(directory)
         yield state
         temp_path = directory / f"{PROCESSES_FILENAME}.new"
@@ -54,5 +52,14 @@ def update_state(directory: Path) -> Iterator[ClusterState]:
         except OSError as error:  # Errors from a write, such as ENOSPC, do not include the path.
             raise OSError(error.errno, error.strerror, str(temp_path)) from error
         temp_path.replace(directory / PROCESSES_FILENAME)
+
+
+@contextmanager
+def lock_file(path: Path) -> Iterator[None]:
+    """Wait for an exclusive lock on a file, which is created if necessary."""
+    lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
     finally:
         os.close(lock)

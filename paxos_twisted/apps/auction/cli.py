@@ -13,8 +13,10 @@ from paxos_twisted.apps.auction.limits import (
     AUCTION_BIDDER_CHARACTERS_MAX,
     AUCTION_DURATION_MS_MAX,
     AUCTION_NAME_CHARACTERS_MAX,
+    DEFAULT_DURATION_MS,
 )
 from paxos_twisted.apps.auction.operations import (
+    DEFAULT_AUCTION,
     AuctionOp,
     AuctionResult,
     Auctions,
@@ -25,7 +27,7 @@ from paxos_twisted.apps.auction.operations import (
     Status,
     explain_failed_bid,
 )
-from paxos_twisted.apps.auction.state_machine import DEFAULT_DURATION_MS, AuctionList, AuctionStatus, BidResult
+from paxos_twisted.apps.auction.state_machine import AuctionList, AuctionStatus, BidResult
 from paxos_twisted.apps.cli import (
     AppCli,
     BenchOption,
@@ -38,9 +40,6 @@ from paxos_twisted.apps.cli import (
 from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.sanitize import escape_control_chars
-
-DEFAULT_AUCTION: Final = "auction"
-"""The auction used when none is specified. The course assignments have only one auction."""
 
 INTEGER_MAX: Final = 2**63 - 1
 """The largest integer in the wire format. The state machine enforces its own, lower limit."""

@@ -21,3 +21,6 @@ AUCTIONS_LISTED_MAX: Final = 200
 
 AUCTIONS_MEASURED_MAX: Final = 10_000
 """Maximum number of auctions scanned for metrics, which bounds how long a scrape blocks the reactor."""
+
+DEFAULT_DURATION_MS: Final = 45_000
+"""The length of an auction in the assignment."""

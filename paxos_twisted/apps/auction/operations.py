@@ -1,10 +1,13 @@
 """The auction's operations and results, as command lines, histories and the checker represent them."""
 
-from typing import Any
+from typing import Any, Final
 
 from paxos_twisted.api import Declined, get_operation_type
 from paxos_twisted.apps.auction.limits import AUCTION_BID_MAX
 from paxos_twisted.apps.auction.state_machine import AuctionHouse, AuctionList, AuctionStatus, BidResult
+
+DEFAULT_AUCTION: Final = "auction"
+"""The auction used when none is specified. The course assignments have only one auction."""
 
 Start: Any = get_operation_type(AuctionHouse, AuctionHouse.start)
 Bid: Any = get_operation_type(AuctionHouse, AuctionHouse.bid)

@@ -34,6 +34,7 @@ from paxos_twisted.apps.auction.limits import (
     AUCTION_NAME_CHARACTERS_MAX,
     AUCTIONS_LISTED_MAX,
     AUCTIONS_MEASURED_MAX,
+    DEFAULT_DURATION_MS,
 )
 
 AuctionName = Annotated[str, Meta(min_length=1, max_length=AUCTION_NAME_CHARACTERS_MAX)]
@@ -41,8 +42,6 @@ Bidder = Annotated[str, Meta(max_length=AUCTION_BIDDER_CHARACTERS_MAX)]
 Duration = Annotated[int, Meta(ge=0, le=AUCTION_DURATION_MS_MAX)]
 Outcome = Literal["success", "fail", "exception"]
 EventKind = Literal["started", "bid", "closed"]
-
-DEFAULT_DURATION_MS = 45_000
 
 
 class BidResult(Message):

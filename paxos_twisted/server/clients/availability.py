@@ -20,6 +20,7 @@ class DrainCause(Label):
     STOPPING = "stopping"
     RECONFIGURING = "reconfiguring"
     CLUSTER_CONFLICT = "cluster-conflict"
+    OPENING_AUCTION = "opening-auction"
 
 
 @dataclass(slots=True)
@@ -58,6 +59,8 @@ class Availability:
         """The explanation that clients receive while the node is draining."""
         if self.cluster_conflict:
             return f"node {self.node} is not serving: {self.cluster_conflict}"
+        if self.drain_causes == {DrainCause.OPENING_AUCTION}:
+            return f"node {self.node} is waiting for a leader to open the auction"
         activity = "stopping" if DrainCause.STOPPING in self.drain_causes else "changing its membership"
         return f"node {self.node} is {activity}; try another node"
 
