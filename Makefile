@@ -201,7 +201,7 @@ generate: $(DEV) $(VENV)/.protoc ## regenerate the protobuf stubs, reference pag
 	@cd webui; if npm ci --silent --engine-strict --prefer-offline --ignore-scripts --no-audit; then npm run --silent build; \
 	  else echo "Skipped the web UI, because npm ci failed in webui/. This matters only if you changed that directory." >&2; fi
 
-golden: $(DEV) ## regenerate tests/golden: help text, program output and the cache of mutant seeds
+golden: $(DEV) ## regenerate tests/golden: help text, program output, and the caches of mutant seeds and counterexamples
 	@$(BIN)/python -m tests.golden
 
 soak: $(READY) ## kill, pause and restart real nodes under load (make soak ROUNDS=1000 ENGINE=epaxos)

@@ -102,6 +102,7 @@ def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
     """Pack a recording of only the selected lines and the failing slot, with idle periods shortened."""
     mutant, violation, lines, recorder = counterexample
     recording = copy(recorder.get_recording())
+    recording.timers = []  # A counterexample advances in steps, not in milliseconds.
     if violation.invariant == "linearizability":
         recording.end_ms = lines[-1].time_ms
     end_ms = recording.end_ms

@@ -13,6 +13,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -36,7 +37,7 @@ RUNS_MAX: Final = 40
 EXTRA_RUNS: Final = 4
 """The number of further seeds to try after the first failure. The shortest failing run is then shrunk."""
 
-FIRST_SEEDS: Final = {"any-vrnd": 252, "phase1-minority": 49}
+FIRST_SEEDS: Final = {"any-vrnd": 267, "phase1-minority": 49}
 """Starting seeds that are known to give a simple counterexample, by mutant. The default is 0."""
 
 RUN_DURATION_MS: Final = 900
@@ -78,15 +79,15 @@ A message is (source, destination, type, occurrence). A crash after a proposal i
 power loss after a message is ("power", *message key).
 """
 
-SHRUNK_CASES: Final[Mapping[str, tuple[int, frozenset[EventKey]]]] = {
-    "any-vrnd": (252, frozenset({
-        (1, 2, "Accept", 2), (2, 1, "CatchUpRequest", 1), (2, 1, "Learn", 1), (2, 1, "PreVote", 2),
-        (2, 1, "Prepare", 2),
-    })),
-}  # fmt: skip
-"""The seed and excluded events from `find_minimal_case`, for core rules whose search is too slow for the web UI.
+SHRUNK_CASES_FILE: Final = Path(__file__).with_name("shrunk_cases.json")
 
-A case that no longer fails is ignored.
+SHRUNK_CASES: Final[Mapping[str, tuple[int, frozenset[EventKey]]]] = msgspec.json.decode(
+    SHRUNK_CASES_FILE.read_bytes(), type=dict[str, tuple[int, frozenset[EventKey]]]
+)
+"""The seed and the excluded events of each core rule's counterexample, so that the web UI need not search for it.
+
+A change of the protocol's timing can make a case pass. It is then ignored, and a test fails until `make golden` has
+replaced it.
 """
 
 

@@ -56,6 +56,14 @@ def test_only_successful_searches_are_cached() -> None:
     assert (len(gallery.searches), bytes(gallery.sent[-1]["entry"])) == (2, b"{}")
 
 
+@pytest.mark.parametrize("name", CORE_RULES)
+def test_stored_counterexample_still_violates_agreement(name: str) -> None:
+    seed, excluded = shrink.SHRUNK_CASES[name]
+    violation = shrink.run_small_cluster(MUTANTS[name], seed, excluded).violation
+    assert violation is not None, "run: make golden"
+    assert violation.invariant == "agreement"
+
+
 def test_shrunk_case_is_used_only_while_it_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     """The cases are a cache, so a change of timing only makes the search slower."""
     failing, passing = shrink.ShrinkResult(Violation.from_exception(ValueError()), ()), shrink.ShrinkResult(None, ())
