@@ -335,6 +335,7 @@ def capture_recording() -> None:
 def capture_lesson() -> None:
     """Capture a lesson after its first three tasks."""
     with running_ui() as url, open_page(f"{url}/lessons/04-two-phases") as page:
+        click(page, ".introduction button")
         for completed in range(1, 4):
             click(page, ".game li button")  # Show the solution.
             page.wait(f"document.querySelectorAll('li.done').length === {completed}")

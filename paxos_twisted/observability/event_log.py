@@ -52,7 +52,7 @@ def to_node_event(event: engine_events.Event) -> NodeEvent | None:
         case engine_events.Joined():
             return NodeEvent(0, "joined")
         case engine_events.PeerRejected():
-            return NodeEvent(0, "peer_fenced", event.node)
+            return NodeEvent(0, "peer_fenced", event.node, cause=event.reason)
         case engine_events.NodeFenced():
             return NodeEvent(0, "fenced")
     return None

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos_twisted.common.types import Label, NodeId, Role
+from paxos_twisted.common.types import NO_NODE, Label, NodeId, Role
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.observability.instance_recorder import InstanceChange
@@ -74,6 +74,17 @@ class RecordedState(msgspec.Struct, array_like=True):
     applied: int
 
 
+class RecordedTimer(msgspec.Struct, array_like=True):
+    """The next timer of a node's failure detector to expire. It keeps running until the node's next entry."""
+
+    time_ms: int
+    node: int
+    peer: int = NO_NODE
+    """The peer that has been silent for longest without being suspected, or `NO_NODE` if no timer is running."""
+    silence_ms: int = 0
+    timeout_ms: int = 0
+
+
 class RecordedEvent(msgspec.Struct, omit_defaults=True):
     """An entry in the event list. The player highlights the kinds "fault" and "recovery"."""
 
@@ -109,6 +120,8 @@ class Recording(msgspec.Struct):
     messages: list[RecordedMessage] = []
     votes: list[RecordedVote] = []
     states: list[RecordedState] = []
+    timers: list[RecordedTimer] = []
+    """Only simulations record these."""
     events: list[RecordedEvent] = []
     calls: list[RecordedCall] = []
     links: list[tuple[int, int, int, bool]] = []
@@ -177,6 +190,7 @@ class Recording(msgspec.Struct):
                 *_transpose([(vote.node, vote.slot, vote.count, vote.rnd) for vote in self.votes], 4),
             ],
             "states": [msgspec.structs.replace(state, role=roles.index(state.role)) for state in self.states],
+            "timers": self.timers,
             "instances": self.instances,
             "protocol": self.protocol,
             "values": self.values,

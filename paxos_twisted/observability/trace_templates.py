@@ -177,11 +177,11 @@ EVENT_TEMPLATES: Final = {
     "filled": "has decided all slots recovered in phase 1",
     "first_commit": "commits its first client command",
     "stepped_down": "steps down as leader of round {rnd} ({cause})",
-    "view_asked": "requests view {rnd} as primary",
+    "view_asked": "requests a new view with itself as primary",
     "view": "enters view {rnd} with node {peer} as primary",
     "joined": "joins the cluster, confirmed by all peers",
     "reconfigured": "enters the next epoch after a reconfiguration",
-    "peer_fenced": "rejects node {peer}, which has lost durable state",
+    "peer_fenced": "rejects a peer: {cause}",
     "fenced": "is fenced and stops voting",
     "diverged": "detects a STATE MISMATCH with node {peer}",
 }

@@ -141,7 +141,7 @@ function Landing() {
       <h1>{index.value.find((entry) => entry.name === name)?.rule ?? "Gallery"}</h1>
       <p role="status">
         {errorMessage.value ||
-          "Searching for a short run that fails without this rule. This usually takes under ten seconds …"}
+          "Searching for a short run that fails without this rule. This usually takes seconds, but can take minutes …"}
       </p>
       <a href={link("gallery")}>All rules</a>
     </section>

@@ -1,6 +1,7 @@
 // The help panel, which explains the diagrams.
 import { signal } from "@preact/signals";
 import type { RecordingData } from "./recording";
+import { isIntroduced } from "./terms";
 
 export const isHelpOpen = signal(false);
 
@@ -12,6 +13,10 @@ export function toggleHelp(): void {
 const CLIENTS = [
   "Small squares",
   "Clients. A filled square is idle, a hollow one is waiting for a reply, and a red one has waited longer than usual.",
+] as const;
+const RINGS = [
+  "Rings",
+  "In a simulation, the ring around a node is its failure detector's timer for the node that has been silent for longest. Each heartbeat restarts it. When the ring closes, that node is suspected.",
 ] as const;
 const LINES = [
   "Lines between the nodes",
@@ -25,12 +30,13 @@ const KEYS = [
 const MULTI_PAXOS_HELP = [
   [
     "Circles",
-    "Each circle is a replica that acts as proposer, acceptor and learner. The filled circle is the leader; the others are followers. Click a node to inspect its variables.",
+    "Each circle is a node. The filled circle is the leader; the others are followers. Click a node to inspect its variables as proposer, acceptor and learner.",
   ],
   [
     "Quorums",
     "The panel below the messages fills a circle for each promise or vote. It lists the last vote (vrnd and vval) in each promise, and the value that the leader must therefore propose.",
   ],
+  RINGS,
   CLIENTS,
   LINES,
   [
@@ -43,7 +49,7 @@ const MULTI_PAXOS_HELP = [
   ],
   [
     "Rows of boxes",
-    "The replicated log, with one command per slot. A slot is decided once a quorum (a majority) has voted for the same value in one round.",
+    "The log of each node. Each box is a slot with one command. A slot is decided once a quorum (a majority) has voted for the same value in one round.",
   ],
   [
     "Rounds",
@@ -56,6 +62,7 @@ const PRIMARY_BACKUP_HELP = [
     "Circles",
     "Each circle is a replica. The filled circle is the primary; the others are backups. Click a node to inspect its view and log.",
   ],
+  RINGS,
   CLIENTS,
   LINES,
   [
@@ -71,6 +78,7 @@ const PRIMARY_BACKUP_HELP = [
 ] as const;
 const EPAXOS_HELP = [
   ["Circles", "Each circle is a replica. There is no distinguished leader: every filled circle serves clients."],
+  RINGS,
   CLIENTS,
   LINES,
   [
@@ -101,12 +109,21 @@ export function Help({ data }: { data: RecordingData }) {
       </button>
       <h2>How to read the diagrams</h2>
       <dl>
-        {entries.map(([term, text]) => (
-          <>
-            <dt>{term}</dt>
-            <dd>{text}</dd>
-          </>
-        ))}
+        {entries.map(
+          ([term, text]) =>
+            isIntroduced(term) &&
+            isIntroduced(text.split(". ")[0]!) && (
+              <>
+                <dt>{term}</dt>
+                <dd>
+                  {text
+                    .split(/(?<=\.) /)
+                    .filter(isIntroduced)
+                    .join(" ")}
+                </dd>
+              </>
+            ),
+        )}
       </dl>
     </section>
   );

@@ -4,19 +4,22 @@ import { useEffect, useRef } from "preact/hooks";
 import type { SlotValue } from "./protocol";
 import type { Recording } from "./recording";
 import { inspectedNode, recording, t } from "./state";
+import { isIntroduced } from "./terms";
 import { describeRole } from "./topology";
 
 const RECENT_SLOTS = 4;
 
+const canInspect = (rec: Recording) => rec.hasProtocolState && isIntroduced("crnd rnd vrnd vval adu");
+
 export function toggleInspector(node: number): void {
-  if (recording.value!.hasProtocolState || recording.value!.data.leaderless)
+  if (canInspect(recording.value!) || recording.value!.data.leaderless)
     inspectedNode.value = inspectedNode.value === node ? null : node;
 }
 
 /** The keyboard equivalent of clicking a node. */
 export function InspectButtons() {
   const rec = recording.value!;
-  if (!rec.hasProtocolState) return null;
+  if (!canInspect(rec)) return null;
   return (
     <div class="inspect" role="group" aria-label="Node inspector">
       Inspect

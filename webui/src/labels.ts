@@ -1,6 +1,7 @@
 // Labels for the messages of the sequence diagram, placed wherever they do not overlap.
 import { palette } from "./colors";
 import { getInstanceName, type Message } from "./recording";
+import { isIntroduced } from "./terms";
 
 export interface MessageLine {
   message: Message;
@@ -24,6 +25,7 @@ function labelsFor(message: Message): string[] {
       rnd,
     } = message,
     instance = getInstanceName(message);
+  if (!isIntroduced(name)) return [];
   if (instance) return [`${name} ${instance}`, name];
   return family === "phase 1" && rnd >= 0 ? [`${name} ${rnd}`, name] : [name];
 }

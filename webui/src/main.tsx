@@ -46,6 +46,7 @@ import {
   showCounterexample,
   showLive,
 } from "./state";
+import { isIntroduced, simplify } from "./terms";
 import { drawTimeline } from "./timeline";
 
 const themeVersion = signal(0);
@@ -107,6 +108,9 @@ function routeViews(): void {
 
 type Draw = (ctx: CanvasRenderingContext2D, w: number, h: number) => void;
 
+/** Return the factor by which the style sheet enlarges the page. The canvases draw in unscaled pixels. */
+const getScale = () => parseFloat(getComputedStyle(document.documentElement).fontSize) / 16;
+
 /** A canvas that redraws whenever a signal read by its draw function changes. */
 function Canvas(props: {
   name: string;
@@ -131,8 +135,9 @@ function Canvas(props: {
       if (!w || !recording.value) return; // The recording is cleared just before the canvases unmount.
       if (canvas.width !== Math.round(w * ratio)) canvas.width = Math.round(w * ratio);
       if (canvas.height !== Math.round(h * ratio)) canvas.height = Math.round(h * ratio);
-      ctx.setTransform(ratio, 0, 0, ratio, 0, 0);
-      props.draw(ctx, w, h);
+      const scale = getScale();
+      ctx.setTransform(ratio * scale, 0, 0, ratio * scale, 0, 0);
+      props.draw(ctx, w / scale, h / scale);
     });
     return () => {
       stop();
@@ -141,8 +146,9 @@ function Canvas(props: {
   }, []);
   const onPointer = (event: PointerEvent, drag: boolean) => {
     if (drag && !event.buttons) return;
-    const box = ref.current!.getBoundingClientRect();
-    props.onPoint?.(event.clientX - box.left, event.clientY - box.top, box.width, drag);
+    const box = ref.current!.getBoundingClientRect(),
+      scale = getScale();
+    props.onPoint?.((event.clientX - box.left) / scale, (event.clientY - box.top) / scale, box.width / scale, drag);
   };
   return (
     <canvas
@@ -305,6 +311,9 @@ function Headline() {
   );
 }
 
+/** Return whether a message may be named and described. In a lesson, that needs its terms to be introduced. */
+const canDescribe = (message: Message) => isIntroduced(message.kind[0]) && !!simplify(describeMessage(message));
+
 /** A caption for the latest message. Phase 2 messages are shown only when playback is paused or very slow. */
 function Subtitle() {
   const rec = recording.value!,
@@ -316,6 +325,7 @@ function Subtitle() {
     if (
       message.isLost ||
       family === "heartbeat" ||
+      !canDescribe(message) ||
       hiddenFamilies.value.has(family) ||
       (REPLICATION_FAMILIES.includes(family) && !isSlow)
     )
@@ -327,7 +337,7 @@ function Subtitle() {
     <p class="subtitle">
       <button onClick={() => selectMessage(latest)}>
         <b class={`n${latest.src}`}>Node {latest.src}</b> to {rec.name(latest.dst)}: {latest.kind[0]} (
-        {describeMessage(latest)})
+        {simplify(describeMessage(latest))})
       </button>
     </p>
   );
@@ -390,7 +400,10 @@ function Filters() {
     next.delete(family) || next.add(family);
     hiddenFamilies.value = next;
   };
-  const families = (recording.value!.data.leaderless ? EPAXOS_FAMILIES : FAMILIES).filter(hasFamily);
+  const families = (recording.value!.data.leaderless ? EPAXOS_FAMILIES : FAMILIES)
+    .filter(hasFamily)
+    .filter(isIntroduced);
+  if (!families.length) return <div />; // Keeps its row of the grid.
   return (
     <div class="filters" role="group" aria-label="Message filters">
       <span>Show</span>
@@ -414,7 +427,9 @@ function EventList() {
   currentEventKey.value;
   const rec = recording.value!,
     now = t.peek(),
-    events = rec.data.events.filter((event) => rec.data.live || event.t >= (rec.data.from ?? rec.data.start));
+    events = rec.data.events.filter(
+      (event) => (rec.data.live || event.t >= (rec.data.from ?? rec.data.start)) && simplify(event.text),
+    );
   const current = events.findLastIndex((event) => event.t <= now);
   const list = useRef<HTMLOListElement>(null);
   useEffect(() => {
@@ -437,7 +452,7 @@ function EventList() {
               }}
             >
               <time>{rec.data.rule ? i + 1 : formatEventTime(rec, event)}</time>
-              <span>{curlQuotes(event.text)}</span>
+              <span>{curlQuotes(simplify(event.text))}</span>
             </button>
           </li>
         ))}
@@ -448,16 +463,18 @@ function EventList() {
 
 function MessageDetails() {
   const message = selected.value!,
-    all = [...causallyRelated.value!].sort((a, b) => a.t - b.t),
-    first = all[0]!.t;
+    all = [...causallyRelated.value!].filter(canDescribe).sort((a, b) => a.t - b.t),
+    first = all[0]?.t ?? 0;
   return (
     <div class="message">
       <button class="close" onClick={() => (selected.value = null)}>
         Back to events
       </button>
-      <h2>{message.kind[0]}</h2>
-      <blockquote>{describeMessage(message)}</blockquote>
-      <h3>Causes and effects</h3>
+      <h2>{canDescribe(message) ? message.kind[0] : "A message"}</h2>
+      <blockquote>
+        {canDescribe(message) ? simplify(describeMessage(message)) : "A later lesson explains it."}
+      </blockquote>
+      {all.length > 0 && <h3>Causes and effects</h3>}
       <ol>
         {all.slice(0, 24).map((other) => (
           <li class={other === message ? "current" : ""}>
@@ -467,7 +484,7 @@ function MessageDetails() {
                 <b class={other.src >= FIRST_CLIENT_ID ? "" : `n${other.src}`}>{recording.value!.name(other.src)}</b> to{" "}
                 {recording.value!.name(other.dst)}
                 <br />
-                {describeMessage(other)}
+                {simplify(describeMessage(other))}
               </span>
             </button>
           </li>
@@ -566,6 +583,9 @@ const progressPercent = computed(() => {
 let dots: ReturnType<typeof drawTopology> = [],
   arrows: ReturnType<typeof drawSequenceDiagram> = []; // Click targets from the last draw.
 
+const describeCluster = ({ nodes, engine, application }: RecordingData) =>
+  [`${nodes.length} nodes`, ENGINES[engine] ?? engine, application].filter(isIntroduced).join(", ");
+
 function Page() {
   const rec = recording.value;
   const view = views.length ? VIEWS[currentView()]! : null;
@@ -603,8 +623,7 @@ function Page() {
           Help
         </button>
         <span>
-          {rec.data.rule ? "Production engine with one rule disabled" : rec.data.title} · {rec.data.nodes.length} nodes,{" "}
-          {ENGINES[rec.data.engine] ?? rec.data.engine}, {rec.data.application} ·{" "}
+          {rec.data.rule ? "Production engine with one rule disabled" : rec.data.title} · {describeCluster(rec.data)} ·{" "}
           {live.value ? (isFollowingLive.value ? "live" : "replay") : rec.data.live ? "recorded" : "simulated"}
         </span>
       </nav>
@@ -700,8 +719,8 @@ function Page() {
             <p class="legend" hidden={!!rec.data.proposals}>
               <i class="empty" />
               empty <i class="voted" />
-              accepted <i class="decided" />
-              decided. A slot has the color of its proposer.
+              voted <i class="decided" />
+              decided. A box has the color of the node that proposed it.
             </p>
           )}
         </section>

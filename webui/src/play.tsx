@@ -1,8 +1,10 @@
 // The lesson and game views. The simulation runs on the server (see game.py).
 import { signal } from "@preact/signals";
+import { useEffect, useRef } from "preact/hooks";
 import { Recording, curlQuotes, type RecordingData } from "./recording";
 import type { View } from "./view";
 import { connect, link, route } from "./server";
+import { simplify } from "./terms";
 import { describeRole } from "./topology";
 import { reducedMotion, selected, recording, seek, playing, speed, t } from "./state";
 
@@ -24,6 +26,7 @@ const ACTION_LABELS: Record<string, string> = {
   deliver: "Deliver",
   drop: "Drop",
   request: "Send request",
+  prepare: "Start phase 1",
   kill: "Kill",
   restart: "Restart",
   pause: "Pause",
@@ -43,6 +46,7 @@ const choices = signal<[name: string, title: string][]>([]);
 const lessonState = signal<LessonState | null>(null);
 const previouslyCompleted = signal(0); // Hides a task's explanation until its animation has finished.
 const errorMessage = signal("");
+const introduction = signal<LessonState | null>(null); // A lesson that defines its terms before it shows a diagram.
 let server: ReturnType<typeof connect> | null = null;
 
 function send(message: object): void {
@@ -59,7 +63,7 @@ function solve(): void {
 }
 
 function open(view: string, name?: string): () => void {
-  lessonState.value = null;
+  lessonState.value = introduction.value = null;
   errorMessage.value = "";
   choices.value = [];
   server = connect(view, (message) => {
@@ -68,7 +72,8 @@ function open(view: string, name?: string): () => void {
     else if (message.lessons) {
       choices.value = message.lessons;
       if (name) server!.send({ start: name });
-    } else show(message);
+    } else if (!lessonState.value && Object.keys(message.terms).length) introduction.value = message;
+    else show(message);
   });
   return () => {
     server!.close();
@@ -89,12 +94,52 @@ function show(message: LessonState): void {
   if (reducedMotion.matches) t.value = updated.data.end;
   speed.value = Math.max(20, (updated.data.end - t.value) / ANIMATION_SECONDS);
   seek(t.value, t.value < updated.data.end);
-  requestAnimationFrame(() => {
-    if (document.activeElement === document.body) document.querySelector<HTMLElement>(".game li button")?.focus();
-  });
+}
+
+/**
+ * Move the keyboard focus from a pressed button to its group of controls, from where Tab leads to the first button.
+ *
+ * Most buttons disappear or change their meaning once they are pressed. The focus would then be lost, or a second
+ * Enter would perform an action that the player has not chosen.
+ */
+function keepFocus(event: MouseEvent): void {
+  const button = (event.target as Element).closest("button");
+  if (button?.matches(":focus-visible")) button.closest<HTMLElement>("[tabindex='-1']")?.focus({ preventScroll: true });
+}
+
+function Terms({ terms }: { terms: LessonState["terms"] }) {
+  return (
+    <dl class="terms">
+      {Object.entries(terms).map(([name, definition]) => (
+        <div>
+          <dt>{name}</dt>
+          <dd>{definition}</dd>
+        </div>
+      ))}
+    </dl>
+  );
+}
+
+function Introduction({ lesson }: { lesson: LessonState }) {
+  const start = useRef<HTMLButtonElement>(null);
+  useEffect(() => start.current!.focus({ preventScroll: true }), [lesson]);
+  return (
+    <section class="introduction">
+      <h1>{lesson.title}</h1>
+      {lesson.text.map((paragraph) => (
+        <p>{paragraph}</p>
+      ))}
+      <h2>New terms</h2>
+      <Terms terms={lesson.terms} />
+      <button ref={start} onClick={() => show(lesson)}>
+        Start
+      </button>
+    </section>
+  );
 }
 
 function Landing(props: { view: string; title: string; text: string }) {
+  if (introduction.value) return <Introduction lesson={introduction.value} />;
   return (
     <section class="choices">
       <h1>{props.title}</h1>
@@ -120,10 +165,16 @@ function Landing(props: { view: string; title: string; text: string }) {
 
 function Tasks(props: { completed: number; next: string | null }) {
   const { completed } = props,
-    { tasks, is_off_track } = lessonState.value!;
+    { tasks, is_off_track } = lessonState.value!,
+    list = useRef<HTMLOListElement>(null);
+  useEffect(() => {
+    // The Start button has gone, and the player may have scrolled down to a control.
+    if (document.activeElement === document.body) list.current!.focus({ preventScroll: true });
+    list.current!.querySelector("li:has(span)")?.scrollIntoView({ block: "nearest" });
+  }, [completed]);
   return (
     <>
-      <ol class="tasks" aria-live="polite">
+      <ol class="tasks" aria-label="Tasks" aria-live="polite" tabIndex={-1} ref={list}>
         {tasks.slice(0, completed + 1).map(([instruction, explanation], i) => (
           <li class={i < completed ? "done" : ""}>
             <b>{instruction}</b>
@@ -151,17 +202,12 @@ function Tasks(props: { completed: number; next: string | null }) {
 
 /** The lesson's terms and sources. The definitions unfold as a summary when the lesson is complete. */
 function Background({ isOpen }: { isOpen: boolean }) {
-  const { terms, references } = lessonState.value!,
-    names = Object.keys(terms);
-  if (!names.length && !references.length) return null;
+  const { terms, references } = lessonState.value!;
+  if (!Object.keys(terms).length && !references.length) return null;
   return (
     <details class="background" open={isOpen}>
       <summary>Terms and further reading</summary>
-      {names.map((name) => (
-        <p>
-          <dfn>{name}</dfn>: {terms[name]}
-        </p>
-      ))}
+      <Terms terms={terms} />
       {references.map((reference) => (
         <cite>{reference}</cite>
       ))}
@@ -185,9 +231,9 @@ function Sidebar(props: { view: string }) {
   const index = choices.value.findIndex(([name]) => name === route.value[2]),
     next = choices.value[index + 1];
   return (
-    <div class="game">
+    <div class="game" tabIndex={-1} onClick={keepFocus}>
       <h2>{title}</h2>
-      {!completed && text.map((paragraph) => <p>{paragraph}</p>)}
+      {!completed && !introduction.value && text.map((paragraph) => <p>{paragraph}</p>)}
       {violation && !playing.value && (
         <p class="fault" role="alert">
           <b>{rec.data.held ? "You won." : "An invariant is violated."}</b> {violation}
@@ -203,7 +249,7 @@ function Sidebar(props: { view: string }) {
       {!violation && (
         <>
           <h3>Nodes</h3>
-          <ol>
+          <ol aria-label="Nodes" tabIndex={-1}>
             {node_actions.map(([node, actions]) => (
               <li key={`node ${node}`}>
                 <span>
@@ -226,7 +272,7 @@ function Sidebar(props: { view: string }) {
             </button>
           ))}
           {rec.data.held && <h3>{held.length ? "Messages in flight" : "No messages in flight"}</h3>}
-          <ol>
+          <ol aria-label="Messages in flight" tabIndex={-1}>
             {held.map(([id, src, dst, kind, description]) => (
               <li key={id}>
                 <span>
@@ -248,7 +294,7 @@ function Sidebar(props: { view: string }) {
       )}
       {completed < tasks.length && <Background isOpen={false} />}
       <p class="visually-hidden" role="status">
-        {playing.value ? "" : rec.data.events.findLast((event) => event.t >= rec.data.from!)?.text}
+        {playing.value ? "" : simplify(rec.data.events.findLast((event) => event.t >= rec.data.from!)?.text ?? "")}
       </p>
       <button class="more" onClick={() => send({ start: route.value[2] })}>
         Reset

@@ -4,6 +4,7 @@ import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import type { BackupState, Phase1State } from "./protocol";
 import { inspectedNode, recording, t } from "./state";
+import { isIntroduced } from "./terms";
 
 /** One circle per node, filled if the node is counted. */
 function Tally(props: { title: string; nodes: number[]; counted: number[]; children: ComponentChildren }) {
@@ -48,7 +49,7 @@ function ReportedVotes({ node, phase1 }: { node: number; phase1: Phase1State }) 
     conclusion = (
       <>
         <b>
-          Node {node} must fill slot {slot} with a no-op.
+          Node {node} must fill slot {slot} with {isIntroduced("no-op") ? "a no-op" : "an empty command"}.
         </b>{" "}
         No acceptor in this quorum voted there, so no value was chosen, and the gap would block later slots.
       </>
@@ -197,7 +198,7 @@ function Views() {
 
 export function Quorums() {
   const rec = recording.value!;
-  if (!rec.hasProtocolState) return null;
+  if (!rec.hasProtocolState || !isIntroduced("phase 1")) return null;
   const isPaxos = rec.data.engine === "multipaxos";
   return (
     <section class="quorums" aria-label={isPaxos ? "Quorums" : "Views"}>

@@ -66,6 +66,7 @@ export interface RecordingData {
   votes: number[][];
   states: number[][];
   protocol: [t: number, node: number, state: ProtocolState][];
+  timers: [t: number, node: number, peer: number, silenceMs: number, timeoutMs: number][];
   values: string[];
   events: Event[];
   instances: InstanceChange[];
@@ -79,6 +80,8 @@ export interface RecordingData {
   proposals?: [slot: number, rnd: number, value: string][];
   /** Games only: the time of the player's latest action. */
   from?: number;
+  /** Lessons only: a regular expression for the terms that have not been introduced yet. */
+  later_terms?: string;
   /** Manual delivery only: the messages that await the player. */
   held?: [id: number, src: number, dst: number, kind: string, template: string][];
   /** Real clusters only: the URL at which to poll each node. */
@@ -102,6 +105,13 @@ export interface State {
   role: string;
   leader: number;
   rnd: number;
+}
+/** A failure detector's timer for one peer. */
+export interface Timer {
+  t: number;
+  peer: number;
+  silenceMs: number;
+  timeoutMs: number;
 }
 export interface Event {
   t: number;
@@ -193,6 +203,7 @@ export class Recording {
   private readonly byClient: Call[][] = [];
   private readonly states = new Map<number, State[]>(); // The role changes of each node.
   private readonly protocol = new Map<string, { t: number; state: ProtocolState }[]>(); // Keyed by "type node".
+  private readonly timers = new Map<number, Timer[]>();
   private readonly progress = new Map<number, { t: number; adu: number }[]>();
   private readonly links = new Map<string, { t: number; canReceive: boolean }[]>(); // Keyed by "node peer".
 
@@ -222,6 +233,7 @@ export class Recording {
       this.votes.set(node, []);
       this.states.set(node, []);
       this.progress.set(node, []);
+      this.timers.set(node, []);
     }
     const [deltas, nodes, slots, counts, rounds] = data.votes as [number[], number[], number[], number[], number[]];
     prefixSums(deltas).forEach((t, i) => this.vote(nodes[i]!, t, slots[i]!, counts[i]!, rounds[i]!));
@@ -230,6 +242,8 @@ export class Recording {
       this.setAdu(node, t, adu);
     }
     for (const [t, node, state] of data.protocol) this.setProtocolState(node, t, state);
+    for (const [t, node, peer, silenceMs, timeoutMs] of data.timers)
+      this.timers.get(node)!.push({ t, peer, silenceMs, timeoutMs });
     for (const [t, node, peer, canReceive] of data.links) this.link(node, peer, t, canReceive);
     for (const call of data.calls) this.call(call);
     this.updateSlowThreshold();
@@ -339,6 +353,14 @@ export class Recording {
     )
       return undefined;
     return sample?.state as Extract<ProtocolState, { type: T }> | undefined;
+  }
+
+  /** Return the timer of a node's failure detector that will expire next. Only simulations record it. */
+  timer(node: number, t: number): Timer | undefined {
+    const history = this.timers.get(node) ?? [],
+      sample = history[lastIndexAt(history, t)];
+    if (!sample?.timeoutMs) return undefined;
+    return { ...sample, t, silenceMs: Math.min(sample.timeoutMs, sample.silenceMs + t - sample.t) };
   }
 
   /** Return true unless the link from the peer to the node is known to be down. */

@@ -1,6 +1,7 @@
 // The timeline: an overview of reply throughput, leadership and faults across the whole recording.
 import type { Recording } from "./recording";
 import { palette } from "./colors";
+import { simplify } from "./terms";
 
 const FONT = "'Inter Variable', system-ui, sans-serif";
 
@@ -65,7 +66,7 @@ export function drawTimeline(
       ctx.moveTo(position, 16);
       ctx.lineTo(position, base + 10);
       ctx.stroke();
-      const text = event.text.replace(/\.$/, ""),
+      const text = simplify(event.text).replace(/\.$/, ""),
         width = ctx.measureText(text).width,
         start = Math.min(position, w - width);
       if (start < labelEnd) continue; // Skip a label that would overlap the previous one.

@@ -1,6 +1,7 @@
 // The topology view: nodes in a ring, clients in the center, and messages in flight between them.
-import { FIRST_CLIENT_ID, isUnavailable, type Recording, type Message } from "./recording";
+import { FIRST_CLIENT_ID, isUnavailable, type Recording, type Message, type Timer } from "./recording";
 import { palette } from "./colors";
+import { isIntroduced, simplify } from "./terms";
 
 const ROLE_DESCRIPTIONS: Record<string, string> = {
   down: "is down",
@@ -18,7 +19,7 @@ export function describeRole(recording: Recording, node: number, t: number): str
     leader = recording.leader(t);
   if (recording.isPartitioned(node, t) && (role !== "leader" || leaderless || node === leader)) return "is partitioned";
   if (role === "leader" && (leaderless || node === leader)) return leaderless ? "serves" : "leads";
-  return ROLE_DESCRIPTIONS[role] ?? (leader && !leaderless ? "follows" : "waits");
+  return simplify(ROLE_DESCRIPTIONS[role] ?? (leader && !leaderless ? "follows" : "")) || "waits";
 }
 
 /** A clickable message or node. */
@@ -31,6 +32,25 @@ interface Hit {
 
 type Point = [x: number, y: number];
 const FONT = "'Inter Variable', system-ui, sans-serif";
+
+const OVERDUE_FRACTION = 0.4; // Heartbeats restart a timer before it gets this far.
+
+/** Draw a node's failure detector as a ring that closes at the timeout, and return a caption if it is overdue. */
+function drawTimer(ctx: CanvasRenderingContext2D, timer: Timer, [x, y]: Point, radius: number): string {
+  const colors = palette(),
+    fraction = timer.silenceMs / timer.timeoutMs,
+    isOverdue = fraction > OVERDUE_FRACTION;
+  ctx.lineWidth = 3;
+  ctx.strokeStyle = colors.line;
+  ctx.beginPath();
+  ctx.arc(x, y, radius, 0, 2 * Math.PI);
+  ctx.stroke();
+  ctx.strokeStyle = isOverdue ? colors.fault : colors.faintText;
+  ctx.beginPath();
+  ctx.arc(x, y, radius, -Math.PI / 2, (fraction - 0.25) * 2 * Math.PI);
+  ctx.stroke();
+  return isOverdue ? `${Math.round(timer.silenceMs)} ms without node ${timer.peer}` : "";
+}
 
 export function drawTopology(
   ctx: CanvasRenderingContext2D,
@@ -50,7 +70,7 @@ export function drawTopology(
     isTriangle = nodes.length === 3;
   const ring = Math.min(
       (w / 2 - Math.max(r + 6, 54)) / (isTriangle ? 0.87 : 1),
-      (h / 2 - r - 22) / (isTriangle ? 0.78 : 1),
+      (h / 2 - r - 25) / (isTriangle ? 0.78 : 1),
     ),
     cx = w / 2,
     cy = h / 2 + (isTriangle ? ring * 0.22 : 0);
@@ -185,10 +205,13 @@ export function drawTopology(
     ctx.stroke();
     ctx.setLineDash([]);
     hits.push({ target: node, x, y, radius: r });
+    const timer = isIntroduced("failure detector") ? recording.timer(node, t) : undefined,
+      timerCaption = timer ? drawTimer(ctx, timer, [x, y], r + 5) : "";
     if (node === inspectedNode) {
       ctx.lineWidth = 1;
+      ctx.strokeStyle = color;
       ctx.beginPath();
-      ctx.arc(x, y, r + 4.5, 0, 7);
+      ctx.arc(x, y, r + 9, 0, 7);
       ctx.stroke();
     }
     ctx.fillStyle = isFilled ? colors.card : down ? colors.fault : color;
@@ -196,7 +219,8 @@ export function drawTopology(
     ctx.textAlign = "center";
     ctx.textBaseline = "middle";
     const isBackup = recording.data.engine === "primary-backup",
-      rnd = (isBackup ? state.rnd : recording.protocolState("paxos", node, t)?.rnd) ?? -1;
+      promised = isIntroduced("rnd") ? recording.protocolState("paxos", node, t)?.rnd : undefined,
+      rnd = (isBackup ? state.rnd : promised) ?? -1;
     ctx.fillText(`${node}`, x, rnd < 0 ? y + 1 : y - r * 0.2);
     if (rnd >= 0) {
       ctx.font = `500 10px ${FONT}`;
@@ -204,13 +228,14 @@ export function drawTopology(
       ctx.fillText(`${isBackup ? "view" : "rnd"} ${rnd}`, x, y + r * 0.36, r * 1.6);
     }
     ctx.font = `500 12px ${FONT}`;
-    ctx.fillStyle = down || recording.isPartitioned(node, t) ? colors.fault : colors.mutedText;
+    ctx.fillStyle = down || timerCaption || recording.isPartitioned(node, t) ? colors.fault : colors.mutedText;
     const activity = describeRole(recording, node, t),
-      caption = activity === "leads" && w >= 320 ? `leads in ${isBackup ? "view" : "round"} ${state.rnd}` : activity;
+      period = activity === "leads" && w >= 320 ? ` in ${isBackup ? "view" : "round"} ${state.rnd}` : "",
+      caption = timerCaption || simplify(activity + period);
     const half = ctx.measureText(caption).width / 2;
     const text = {
       x: Math.max(half + 1, Math.min(w - half - 1, x)),
-      y: y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 14 : r + 16),
+      y: y + (y < cy - (w < 320 ? ring / 2 : 10) ? -r - 16 : r + 18),
       half,
     };
     texts.push(text);
@@ -226,6 +251,7 @@ export function drawTopology(
       const [src, dst, kind] = key.split(" "),
         [from, to] = [positions.get(Number(src))!, positions.get(Number(dst))!],
         right = x >= cx;
+      if (!isIntroduced(kind!)) continue;
       const isFlat = Math.abs(from[1] - to[1]) < 20; // On horizontal links, put the label above or below.
       const half = ctx.measureText(kind!).width / 2,
         label = {

@@ -15,7 +15,7 @@ from paxos_twisted_lab.simulator.message_trace import Tracer
 from paxos_twisted_lab.simulator.model import ReferenceModel
 from paxos_twisted_lab.simulator.network import Host, SimNetwork
 from paxos_twisted_lab.simulator.recorder import Recorder
-from paxos_twisted_lab.simulator.scheduler import Scheduler, VirtualClock
+from paxos_twisted_lab.simulator.scheduler import ObservedScheduler, Scheduler, VirtualClock
 from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import Trace
 from paxos_twisted_lab.simulator.tuning import Tuning
@@ -32,7 +32,8 @@ class SimEnvironment:
     def __init__(self, seed: int | str, spec: ClusterSpec, trace: Trace | None = None) -> None:
         self.seed = seed
         self.spec = spec
-        self.scheduler = Scheduler()
+        recording = None if trace is None else trace.recording
+        self.scheduler = Scheduler() if recording is None else ObservedScheduler()
         self.clock = VirtualClock(self.scheduler)
         """The reactor clock that simulated clients use."""
         self.tracer = Tracer(spec, self.scheduler, trace)
@@ -45,8 +46,9 @@ class SimEnvironment:
         self.hosts: dict[NodeId, Any] = {}
         """The hosts on the network."""
         self.recorder = None
-        if trace is not None and trace.recording is not None:
-            self.recorder = Recorder(trace.recording, spec, self.scheduler, self.hosts, self.history, self.membership)
+        if recording is not None:
+            assert isinstance(self.scheduler, ObservedScheduler)
+            self.recorder = Recorder(recording, spec, self.scheduler, self.hosts, self.history, self.membership)
             self.tracer.trace_messages(self.recorder.on_line)
         self.network = SimNetwork(
             self.scheduler,

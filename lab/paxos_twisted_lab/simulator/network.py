@@ -316,8 +316,6 @@ class SimNetwork:
     def on_stopped(self, node: NodeId) -> None:
         """Close a stopped node's links. Peers notice promptly only if its host still has power."""
         is_powered = self.hosts[node].is_powered
-        if self.recorder is not None:
-            self.recorder.sample_states()
         for (src, dst), link in self.links.items():
             if src == node:
                 link.close()

@@ -538,7 +538,7 @@ class SimNode:
                 self._is_turn_end_scheduled = True
                 self._call_later(int(roll * 1.2), self._end_scheduled_turn)
         if self._env.recorder is not None:
-            self._env.recorder.sample_protocol(self.node)
+            self._env.recorder.sample_protocol(self.node)  # A proposer keeps its promises only until it has a quorum.
 
     def _end_scheduled_turn(self) -> None:
         if self.is_paused:

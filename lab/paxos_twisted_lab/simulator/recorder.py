@@ -1,4 +1,9 @@
-"""Recording of simulation runs for replay in the web UI."""
+"""Recording of simulation runs for replay in the web UI.
+
+A node's state can change in many places: on a message, a timer, a write or a fault. Sampling it in each of them would
+miss some, and the UI would then show a stale state until something else happens. The recorder therefore samples all
+nodes whenever virtual time is about to advance, and once more when the recording is read.
+"""
 
 from bisect import insort
 from collections import defaultdict
@@ -10,6 +15,7 @@ import msgspec
 
 from paxos_twisted.checker.history import History
 from paxos_twisted.common.types import NO_NODE, ClientId, NodeId, Role, Slot
+from paxos_twisted.consensus.base_replica import BaseReplica
 from paxos_twisted.consensus.engine import Engine
 from paxos_twisted.consensus.epaxos.instance import Instance
 from paxos_twisted.consensus.epaxos.replica import EPaxos
@@ -25,6 +31,7 @@ from paxos_twisted.observability.recording import (
     RecordedEvent,
     RecordedMessage,
     RecordedState,
+    RecordedTimer,
     RecordedVote,
     Recording,
     get_role,
@@ -37,13 +44,15 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
 from paxos_twisted_lab.simulator.membership import MembershipTracker
-from paxos_twisted_lab.simulator.scheduler import Scheduler
+from paxos_twisted_lab.simulator.scheduler import ObservedScheduler
 from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import RecordingOptions
 from paxos_twisted_lab.simulator.trace_filter import RECOVERIES
 
 HIDDEN_KINDS: Final = (DECIDED, READ, "link_up", "link_lost", "joined")
 """Trace line kinds that are left out of the event list, because the diagrams already show them."""
+
+_INACTIVE_ROLES: Final = (ProcessState.DOWN, ProcessState.PAUSED, Role.FENCED)
 
 
 def get_event_kind(line: TraceLine) -> str:
@@ -75,7 +84,7 @@ class Recorder:
         self,
         options: RecordingOptions,
         spec: ClusterSpec,
-        scheduler: Scheduler,
+        scheduler: ObservedScheduler,
         hosts: Mapping[NodeId, RecordedHost],
         history: History[Any, Any],
         membership: MembershipTracker,
@@ -89,14 +98,16 @@ class Recorder:
         self._history = history
         self._membership = membership
         self._recording = Recording(options.title, spec.engine, spec.workload.name, spec.ids, 0)
-        self._refused_links: set[tuple[int, int]] = set()
+        self._failed_attempts: set[tuple[int, str]] = set()
         self._pending_text = ""  # Description of the message that is being sent.
         # Maps (node, type, slot) to the index of the latest message received.
         self._last_received: dict[tuple[int, type, int], int] = {}
         self._states: dict[int, RecordedState] = {}
         self._samplers: dict[int, ProtocolSampler] = defaultdict(lambda: ProtocolSampler(self._index_value))
         self._value_indexes: dict[tuple[bytes, int], int] = {}
+        self._timer_keys: dict[int, tuple[int, int, int] | None] = {}
         self._decoding_state = ReplicatedState(spec.workload.make_application(), 1)
+        scheduler.before_advance = self._sample_nodes
 
     @property
     def _now(self) -> int:
@@ -111,16 +122,15 @@ class Recorder:
             self._recording.events.append(
                 RecordedEvent(self._now, line.node, get_event_kind(line), f"Node {line.node} {line.text}.")
             )
-            self.sample_states()
 
     def _is_repeat(self, line: TraceLine) -> bool:
-        """Return whether the line repeats a refused connection attempt since the last fault."""
+        """Return whether the line repeats the failure of a connection attempt since the last fault."""
         if line.kind == FAULT:
-            self._refused_links.clear()
-        elif line.kind == "link_refused":
-            if (line.node, line.peer) in self._refused_links:
+            self._failed_attempts.clear()
+        elif line.kind in ("link_refused", "peer_fenced"):
+            if (line.node, line.text) in self._failed_attempts:
                 return True
-            self._refused_links.add((line.node, line.peer))
+            self._failed_attempts.add((line.node, line.text))
         return False
 
     # Network
@@ -155,7 +165,6 @@ class Recorder:
                 max(causes, default=-1),
             )
         )
-        self.sample_states()
         return tagged
 
     def pop_message(self) -> RecordedMessage:
@@ -205,25 +214,42 @@ class Recorder:
                 self._recording.votes.append(
                     RecordedVote(self._now, node, record.slot, record.count, record.header.rnd)
                 )
-        self.sample_states()
 
-    def sample_states(self) -> None:
-        """Record the state of each node whose role or progress has changed."""
+    def _sample_nodes(self) -> None:
         for node, host in self._hosts.items():
-            engine, state = host.engine, host.state
-            if engine is not None and state is not None:
-                is_fenced = host.driver is not None and host.driver.status.metadata.fence_reason
-                role = ProcessState.PAUSED if host.is_paused else Role.FENCED if is_fenced else get_role(engine, node)
-                current = RecordedState(self._now, node, role, engine.leader, engine.round, engine.adu, state.applied)
-            else:
-                current = RecordedState(self._now, node, ProcessState.DOWN, NO_NODE, -1, -1, -1)
-            previous = self._states.get(node)
-            if previous is None or (previous.role, previous.leader, previous.rnd, previous.adu, previous.applied) != (
-                current.role, current.leader, current.rnd, current.adu, current.applied,
-            ):  # fmt: skip
-                self._states[node] = current
-                self._recording.states.append(current)
-                self.sample_protocol(node)
+            self._sample_state(node, host)
+            self._sample_timer(node, host)
+            self.sample_protocol(node)
+
+    def _sample_state(self, node: NodeId, host: RecordedHost) -> None:
+        """Record a node's role and progress if they have changed."""
+        engine, state = host.engine, host.state
+        if engine is not None and state is not None:
+            is_fenced = host.driver is not None and host.driver.status.metadata.fence_reason
+            role = ProcessState.PAUSED if host.is_paused else Role.FENCED if is_fenced else get_role(engine, node)
+            current = RecordedState(self._now, node, role, engine.leader, engine.round, engine.adu, state.applied)
+        else:
+            current = RecordedState(self._now, node, ProcessState.DOWN, NO_NODE, -1, -1, -1)
+        previous = self._states.get(node)
+        if previous is None or msgspec.structs.replace(previous, time_ms=self._now) != current:
+            self._states[node] = current
+            self._recording.states.append(current)
+
+    def _sample_timer(self, node: NodeId, host: RecordedHost) -> None:
+        """Record the timer of a node's failure detector that will expire next, if it has been restarted or stopped."""
+        engine = host.engine
+        timer = RecordedTimer(self._now, node)
+        key = None
+        if isinstance(engine, BaseReplica) and self._states[node].role not in _INACTIVE_ROLES:
+            detector = engine.failure_detector
+            if trusted := [peer for peer in detector.peers if peer not in detector.suspected]:
+                peer = max(trusted, key=lambda peer: detector.ms_since_reply(peer, engine.now_ms))
+                silence_ms = detector.ms_since_reply(peer, engine.now_ms)
+                timer = RecordedTimer(self._now, node, peer, silence_ms, detector.timeout_ms(peer))
+                key = peer, engine.now_ms - silence_ms, timer.timeout_ms
+        if key != self._timer_keys.get(node):
+            self._timer_keys[node] = key
+            self._recording.timers.append(timer)
 
     def sample_protocol(self, node: NodeId) -> None:
         """Record the protocol variables of a running node if they have changed."""
@@ -264,8 +290,7 @@ class Recorder:
 
     def get_recording(self) -> Recording:
         """Return the recording up to the current virtual time."""
-        for node in self._hosts:  # A violation can interrupt a node before its state is sampled.
-            self.sample_protocol(node)
+        self._sample_nodes()
         recording = self._recording
         recording.end_ms = self._now
         client_indexes: dict[int, int] = {}

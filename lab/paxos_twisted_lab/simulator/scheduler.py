@@ -87,6 +87,27 @@ class Scheduler:
         self.now_ms = max(self.now_ms, until_ms)
 
 
+class ObservedScheduler(Scheduler):
+    """A slower scheduler that lets an observer see the state at the end of every instant in which something ran."""
+
+    __slots__ = ("before_advance",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.before_advance: Action = lambda: None
+        """Called just before virtual time moves on."""
+
+    def step(self, until_ms: int) -> bool:
+        next_ms = min(self._heap[0][0], until_ms) if self._heap else until_ms
+        if next_ms > self.now_ms:
+            self.before_advance()
+        return super().step(until_ms)
+
+    def run(self, until_ms: int, events_max: int) -> None:
+        while self.events < events_max and self.step(until_ms):
+            pass
+
+
 def _pop_action(timer: Timer) -> Action | None:
     action, timer.action = timer.action, None
     return action

@@ -12,8 +12,9 @@ from msgspec import Meta
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.common.limits import NODES_MAX
-from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, Prepare, Promise
+from paxos_twisted.common.types import NodeId, Role
+from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest, Learn, Prepare, Promise
+from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.observability.recording import RecordedMessage, Recording
 from paxos_twisted.protocol.command import Command
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
@@ -26,6 +27,7 @@ from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant
 from paxos_twisted_lab.simulator.network import Link
 from paxos_twisted_lab.simulator.spec import ClusterSpec
 from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
+from paxos_twisted_lab.webui.manual_election import ManualElection
 
 EVENTS_MAX: Final = 30_000
 """The event limit of a game, enough for a few hundred actions. It bounds the recording sent after each action."""
@@ -69,6 +71,10 @@ class GameConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The number of background clients that send deposits continuously."""
     manual_delivery: bool = False
     """Whether the player delivers the Paxos messages."""
+    manual_elections: bool = False
+    """Whether the player starts phase 1. The nodes then send no heartbeats, and suspect nobody."""
+    broken_links: list[tuple[int, int]] = []
+    """The pairs of nodes that cannot reach each other."""
     client_failover: bool = True
     """Whether a client may retry on other nodes. If not, it can reach only the node that it first contacted."""
     settings: dict[str, Any] = {}
@@ -81,6 +87,11 @@ class GameConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(f"{self.engine} has no setting {min(unknown)!r}")
         if self.manual_delivery and self.engine != MultiPaxosAdapter.name:
             raise ValueError(f"manual_delivery requires the {MultiPaxosAdapter.name} engine")
+        if self.manual_elections and not self.manual_delivery:
+            raise ValueError("manual_elections requires manual_delivery")
+        for a, b in self.broken_links:
+            if a == b or not (1 <= a <= self.nodes and 1 <= b <= self.nodes):
+                raise ValueError(f"broken_links: there is no link between nodes {a} and {b}")
 
 
 class HeldMessage(NamedTuple):
@@ -100,7 +111,8 @@ class Game:
         """The held messages by ID, oldest first."""
         self.violation = ""
         """The description of the violation that ended the game, or ""."""
-        self.violated_slots: tuple[str, ...] = ()
+        self.disputed_slot: int | None = None
+        """The slot with two values, if that is the violation."""
         self._has_crashed = False
         self._held_count = 0
         self._partitioned: set[NodeId] = set()
@@ -118,8 +130,13 @@ class Game:
                 for client, node in zip(clients, self.cluster.ids, strict=False):
                     client.prefer_node(node)
             self.cluster.run(IDLE_MS)
+        for a, b in config.broken_links:
+            self.cluster.network.cut(NodeId(a), NodeId(b))
+            self.cluster.network.cut(NodeId(b), NodeId(a))
         if config.manual_delivery:
             self.cluster.network.intercept = self._intercept
+        if config.manual_elections:
+            self._disable_elections()
         self._start_ms = self.cluster.scheduler.now_ms - IDLE_MS
         self._initial_leader = self.cluster.leader()
 
@@ -127,6 +144,8 @@ class Game:
         settings = ADAPTERS[self.config.engine].settings
         if self.config.manual_delivery:  # Disable retransmission, pipelining and thrifty mode.
             settings = msgspec.structs.replace(settings, phase1_ms=NEVER_MS, phase2_ms=NEVER_MS, alpha=1, thrifty=False)
+        if self.config.manual_elections:
+            settings = msgspec.structs.replace(settings, delay_ms=NEVER_MS)
         workload = Workload("bank")
         workload.generate = lambda rand, profile, client: BankOp(
             DEPOSIT, self._accounts.get(client, ACCOUNT), 10 * (client + 1)
@@ -146,6 +165,20 @@ class Game:
         cluster.start()
         return cluster
 
+    def _disable_elections(self) -> None:
+        for host in self.cluster.nodes.values():
+            assert isinstance(host.engine, MultiPaxos)
+            host.engine.election = ManualElection(host.engine)
+        # A heartbeat would tell a proposer of its rival's round before the player delivers anything.
+        self.cluster.network.filter = lambda src, dst, message: None if isinstance(message, HeartbeatRequest) else 0
+
+    def _get_manual_election(self, node: NodeId) -> ManualElection | None:
+        """Return the policy of a node whose phase 1 the player can start now."""
+        engine = self.cluster.nodes[node].engine
+        if isinstance(engine, MultiPaxos) and isinstance(engine.election, ManualElection):
+            return engine.election if engine.role == Role.FOLLOWER else None
+        return None
+
     def _apply_mutant(self) -> AbstractContextManager[None]:
         return nullcontext() if self._mutant is None else apply_mutant(self._mutant)
 
@@ -161,7 +194,7 @@ class Game:
 
         The actions are::
 
-            request|kill|restart|pause|resume|partition|heal|wipe NODE
+            request|prepare|kill|restart|pause|resume|partition|heal|wipe NODE
             deliver|drop MESSAGE
             request all|independent|interfering
             wait
@@ -185,10 +218,12 @@ class Game:
                 self.dispatch(verb, target)
                 self._advance(STEP_MS if verb in ("deliver", "drop") else MESSAGE_WAIT_MS)
             except InvariantError as error:
-                invariant, self.violated_slots = error.violation.invariant, error.violation.slots
-                self.violation = (
-                    "A deposit was applied twice." if invariant == "exactly-once" else error.violation.summary
-                )
+                violation = error.violation
+                if violation.invariant == "exactly-once":
+                    self.violation = "A deposit was applied twice."
+                else:
+                    self.violation = violation.summary
+                    self.disputed_slot = int(violation.slots[0]) if violation.slots else None
                 self._record_event("violation", self.violation)
             except AssertionError as error:  # An engine's internal consistency check failed.
                 if self._mutant is None:
@@ -229,6 +264,10 @@ class Game:
                     "request",
                     f"{_format_client(client)} sends a deposit of {_get_deposit_amount(client)} to node {node}.",
                 )
+        elif verb == "prepare":
+            if (election := self._get_manual_election(self._resolve_node(target))) is None:
+                raise ValueError("Only a follower can start phase 1, and only with manual_elections.")
+            election.is_phase1_requested = True
         elif verb == "admit":
             epoch, end_ms = cluster.membership.epoch, cluster.scheduler.now_ms + REPLY_WAIT_MS
             cluster.operator.set_members(cluster.ids)
@@ -304,7 +343,7 @@ class Game:
     # Manual delivery
 
     def _intercept(self, link: Link, message: Any, payload: bytes) -> bool:
-        if not isinstance(message, HELD_MESSAGE_TYPES):
+        if link.cut is not None or not isinstance(message, HELD_MESSAGE_TYPES):  # A cut link loses the message anyway.
             return False
         self._held_count += 1
         self.held[self._held_count] = HeldMessage(link, payload, self._recorder.pop_message())
@@ -379,7 +418,8 @@ class Game:
             return ["restart"]
         if host.is_paused:
             return ["resume"]
-        return ["request", "kill", "pause", "heal" if node in self._partitioned else "partition", "wipe"]
+        prepare = ["prepare"] if self._get_manual_election(node) else []
+        return ["request", *prepare, "kill", "pause", "heal" if node in self._partitioned else "partition", "wipe"]
 
     def list_events(self) -> list[str]:
         """Return the names of the events so far that a lesson goal can refer to, oldest first."""

@@ -1,6 +1,7 @@
 """Interactive lessons, each defined by a YAML file with an introduction, a cluster and a list of tasks."""
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +21,7 @@ GAMES_DIR: Final = Path(__file__).with_name("games")
 CLUSTER_ACTIONS: Final = ("request all", "request independent", "request interfering", "wait", "admit")
 """The actions that do not apply to a particular node."""
 
-ACTIONS: Final = ("request", "kill", "pause", "partition", "wipe", *CLUSTER_ACTIONS)
+ACTIONS: Final = ("request", "prepare", "kill", "pause", "partition", "wipe", *CLUSTER_ACTIONS)
 """The actions that a lesson can enable. Restart, resume and heal are always available."""
 
 
@@ -77,7 +78,7 @@ class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     actions: list[str]
     """The enabled subset of `ACTIONS`."""
     terms: dict[str, str] = {}
-    """The terms that the lesson introduces, with their definitions."""
+    """The terms that the lesson introduces, with their definitions. A key may list several, separated by commas."""
     references: list[str] = []
     """Citations of the papers that cover the topic."""
     tasks: list[Task] = []
@@ -106,6 +107,22 @@ def load_lessons(directories: Iterable[Path]) -> dict[str, Lesson]:
             except (OSError, ValueError, yaml.YAMLError) as error:
                 raise ValueError(f"{file}: {error}") from error
     return lessons
+
+
+def make_later_terms_pattern(lessons: Mapping[str, Lesson], name: str) -> str:
+    """Return a regular expression for the terms that only the lessons after `name` introduce, or "" if there are none.
+
+    The screens are the same for every lesson, and the simulated nodes describe what they do in the protocol's own
+    words. The UI leaves out whatever matches this pattern, so that a student meets no term before its definition. The
+    pattern is valid in both Python and JavaScript.
+    """
+    position = list(lessons).index(name) + 1
+    terms = [{term for key in lesson.terms for term in key.split(", ")} for lesson in lessons.values()]
+    later_terms = set().union(*terms[position:]).difference(*terms[:position])
+    # A capital makes a term a name: Learn is a message, but "learn" is an ordinary word.
+    spellings = {spelling for term in later_terms for spelling in (term, term[0].upper() + term[1:])}
+    alternatives = "|".join(re.sub(r"[^\w -]", ".", spelling) for spelling in sorted(spellings))
+    return rf"\b(?:{alternatives})(?:s|es|d|ed|ing)?\b" if later_terms else ""
 
 
 class LessonAttempt:

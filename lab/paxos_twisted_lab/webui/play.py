@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from paxos_twisted_lab.webui.lessons import CLUSTER_ACTIONS, Lesson, LessonAttempt
+from paxos_twisted_lab.webui.lessons import CLUSTER_ACTIONS, Lesson, LessonAttempt, make_later_terms_pattern
 from paxos_twisted_lab.webui.server import Send, View, ViewSession
 
 GAMES_MAX: Final = 10
@@ -35,6 +35,7 @@ class LessonSession(ViewSession):
         """The sessions that have a game, from least to most recently active."""
         self._send = send
         self._attempt: LessonAttempt | None = None
+        self._later_terms = ""
         send({"lessons": [(name, lesson.title) for name, lesson in lessons.items()]})
 
     def on_message(self, message: Any) -> None:
@@ -46,6 +47,7 @@ class LessonSession(ViewSession):
                 if self not in self._sessions and len(self._sessions) >= GAMES_MAX:
                     next(iter(self._sessions)).close()
                 self._attempt = LessonAttempt(self._lessons[name])
+                self._later_terms = make_later_terms_pattern(self._lessons, name)
             case {"action": str(action)}:
                 self._require_attempt().perform(action)
             case {"redo": True}:
@@ -80,8 +82,9 @@ class LessonSession(ViewSession):
             recording |= {"held": held, "proposals": game.get_proposals()}
         if recording["leaderless"]:
             _name_instances_after_nodes(recording)
-        if slots := game.violated_slots:
-            recording["slot"] = int(slots[0])
+        recording["later_terms"] = self._later_terms
+        if game.disputed_slot is not None:
+            recording["slot"] = game.disputed_slot
         self._send(
             {
                 "recording": recording,

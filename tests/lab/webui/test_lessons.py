@@ -1,4 +1,4 @@
-"""Tests that every lesson and game is solvable, and that the unmodified engine stays safe."""
+"""Tests that every lesson and game is solvable and true, and that the unmodified engine stays safe."""
 
 import random
 import re
@@ -12,10 +12,21 @@ import pytest
 import yaml
 
 from paxos_twisted_lab.webui.game import Game, GameConfig
-from paxos_twisted_lab.webui.lessons import CLUSTER_ACTIONS, GAMES_DIR, LESSONS_DIR, Lesson, LessonAttempt, load_lessons
+from paxos_twisted_lab.webui.lessons import (
+    CLUSTER_ACTIONS,
+    GAMES_DIR,
+    LESSONS_DIR,
+    Lesson,
+    LessonAttempt,
+    load_lessons,
+    make_later_terms_pattern,
+)
 from paxos_twisted_lab.webui.play import GAMES_MAX, make_lesson_view
+from tests.lab.webui.lesson_facts import FACTS
+from tests.lab.webui.lesson_run import LessonRun
 
 TEACHING_GUIDE = Path(__file__).parents[3] / "docs/teaching.md"
+LESSONS = load_lessons([LESSONS_DIR])
 ALL_LESSONS = load_lessons([LESSONS_DIR, GAMES_DIR])
 
 
@@ -26,16 +37,70 @@ def load_documented_lesson() -> Lesson:
     return msgspec.convert(yaml.safe_load(match[1]), Lesson)
 
 
-@pytest.mark.parametrize(
-    "lesson",
-    [pytest.param(lesson, id=name) for name, lesson in (ALL_LESSONS | {"docs": load_documented_lesson()}).items()],
-)
-@pytest.mark.stage("checks")
-def test_solutions_complete_all_tasks(lesson: Lesson) -> None:
-    attempt = LessonAttempt(lesson)
-    for number, task in enumerate(lesson.tasks):
+def solve_all_tasks(attempt: LessonAttempt) -> None:
+    for number, task in enumerate(attempt.lesson.tasks):
         attempt.solve_task()
         assert attempt.completed == number + 1, f"{task.instruction!r} is not done"
+
+
+@pytest.mark.parametrize("name", ALL_LESSONS)
+def test_solutions_complete_all_tasks_as_the_text_describes(name: str) -> None:
+    solve_all_tasks(play(name, []))
+
+
+def test_documented_lesson_can_be_completed() -> None:
+    solve_all_tasks(LessonAttempt(load_documented_lesson()))
+
+
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({"text": ["Three servers keep an account."]}, "no longer says 'Any node may crash'"),
+        ({"text": [*ALL_LESSONS["01-quorum"].text, "Node 2 leads."]}, "nothing checks the sentence 'Node 2 leads.'"),
+        ({"cluster": GameConfig(nodes=5)}, "says 'Three servers', which is false"),
+    ],
+)
+def test_false_or_unchecked_sentence_is_detected(change: dict[str, Any], error: str) -> None:
+    with pytest.raises(AssertionError, match=error):
+        LessonRun(msgspec.structs.replace(ALL_LESSONS["01-quorum"], **change), FACTS["01-quorum"])
+
+
+@pytest.mark.parametrize("name", LESSONS)
+def test_lesson_uses_no_term_of_a_later_lesson(name: str) -> None:
+    lesson = LESSONS[name]
+    tasks = [text for task in lesson.tasks for text in (task.instruction, task.explanation)]
+    if pattern := make_later_terms_pattern(LESSONS, name):
+        assert not re.findall(pattern, " ".join([*lesson.text, *lesson.terms.values(), *tasks]))
+
+
+@pytest.mark.parametrize("name", LESSONS)
+def test_every_message_in_a_lesson_is_a_term(name: str) -> None:
+    """The UI hides a name only until a lesson defines it, so it would show an undefined name from the start."""
+    attempt = play(name, [])
+    solve_all_tasks(attempt)
+    terms = {
+        term[0].upper() + term[1:] for lesson in LESSONS.values() for key in lesson.terms for term in key.split(", ")
+    }
+    assert {
+        message.kind for message in attempt.recording.messages if message.sent_ms >= attempt.recording.start_ms
+    } <= terms
+
+
+def test_pause_is_recorded_when_it_happens() -> None:
+    recording = play("07-deposed-leader", ["pause leader"]).recording
+    (pause,) = (event for event in recording.events if event.kind == "fault")
+    assert [(state.time_ms, state.node) for state in recording.states if state.role == "paused"] == [
+        (pause.t, pause.node)
+    ]
+
+
+def test_recorded_timer_expires_when_the_peer_is_suspected() -> None:
+    recording = play("03-failover", ["pause 3"]).recording
+    suspicions = [event for event in recording.events if event.kind == "suspected"]
+    assert {event.node for event in suspicions} == {1, 2}
+    for event in suspicions:
+        timer = [timer for timer in recording.timers if (timer.node, timer.peer) == (event.node, 3)][-1]
+        assert event.t == pytest.approx(timer.time_ms - timer.silence_ms + timer.timeout_ms, abs=20)
 
 
 @pytest.mark.parametrize("name", [name for name, lesson in ALL_LESSONS.items() if lesson.rule])
@@ -49,7 +114,7 @@ def test_game_solution_fails_with_rule_enabled(name: str) -> None:
 
 
 def play(name: str, actions: list[str]) -> LessonAttempt:
-    attempt = LessonAttempt(ALL_LESSONS[name])
+    attempt = LessonRun(ALL_LESSONS[name], FACTS[name])
     for action in actions:
         attempt.perform(action)
     return attempt
@@ -64,7 +129,8 @@ def list_buttons(attempt: LessonAttempt) -> dict[str, set[str]]:
     roles[first].add("first")
     if len(leaders) > 1:
         roles[first].discard("leader")
-    for names in roles.values():
+    for node, names in roles.items():
+        names.add(str(node))
         if names.isdisjoint({"down", "paused"}):
             names.add("running")
     buttons = {action: {action} for action in attempt.lesson.actions if action in CLUSTER_ACTIONS}
@@ -80,9 +146,9 @@ def list_buttons(attempt: LessonAttempt) -> dict[str, set[str]]:
 
 
 @pytest.mark.stage("checks")
-@pytest.mark.parametrize("name", load_lessons([LESSONS_DIR]))
+@pytest.mark.parametrize("name", LESSONS)
 def test_every_button_at_every_step(name: str) -> None:
-    """A wrong button stops the lesson until the task is redone, and the lesson can be completed after a right one."""
+    """A wrong button stops the lesson until the task is redone, and after a right one its text is true to the end."""
     attempt, history = play(name, []), list[str]()
     for number, task in enumerate(attempt.lesson.tasks):
         steps = list(task.goal.actions)
@@ -138,7 +204,7 @@ def test_game_allows_any_action_and_can_still_be_solved(name: str) -> None:
 def test_epaxos_lesson_contrasts_two_commands_and_names_instances_after_nodes() -> None:
     outbox = list[Any]()
     session = make_lesson_view(ALL_LESSONS)(outbox.append)
-    for message in ({"start": "10-leaderless"}, {"solve": True}, {"solve": True}):
+    for message in ({"start": "11-leaderless"}, {"solve": True}, {"solve": True}):
         session.on_message(message)
     independent, interfering = ("\n".join(state["recording"]["texts"]) for state in outbox[-2:])
     assert set(re.findall(r"commits instance (.*), seq", independent)) == {"1.0, deps []", "5.0, deps []"}
@@ -147,18 +213,18 @@ def test_epaxos_lesson_contrasts_two_commands_and_names_instances_after_nodes() 
 
 
 def test_concurrent_deposits_start_at_the_same_time() -> None:
-    calls = play("10-leaderless", ["request all"]).recording.calls
+    calls = play("11-leaderless", ["request all"]).recording.calls
     assert len({call.started_ms for call in calls}) == 1
 
 
 def test_every_lesson_defines_terms_and_cites_a_paper() -> None:
-    for name, lesson in load_lessons([LESSONS_DIR]).items():
+    for name, lesson in LESSONS.items():
         assert lesson.terms, name
         assert re.search(r"\(\d{4}\)", " ".join(lesson.references)), name
 
 
 def test_recording_shows_fenced_and_partitioned_nodes() -> None:
-    disk, backup = LessonAttempt(ALL_LESSONS["08-stable-storage"]), LessonAttempt(ALL_LESSONS["09-split-brain"])
+    disk, backup = LessonAttempt(ALL_LESSONS["09-stable-storage"]), LessonAttempt(ALL_LESSONS["10-split-brain"])
     disk.solve_task()
     backup.solve_task()
     assert "fenced" in {state.node: state.role for state in disk.recording.states}.values()

@@ -63,7 +63,7 @@ def test_highest_of_conflicting_votes_is_picked(page: Browser, tmp_path: Path) -
 
 
 def test_each_recovered_slot_is_explained(page: Browser, tmp_path: Path) -> None:
-    replay(page, tmp_path, "07-log-gap", 2)
+    replay(page, tmp_path, "08-log-gap", 2)
     expect(page, ".conclusion", "must fill slot 0 with a no-op")
     page.run(
         "menu = document.querySelector('.reports select'); menu.value = 1; menu.dispatchEvent(new Event('change'))"
@@ -99,7 +99,7 @@ def test_labels_distinguish_pre_vote_from_phase_1(page: Browser, tmp_path: Path)
 
 
 def test_split_brain_shows_both_views(page: Browser, tmp_path: Path) -> None:
-    replay(page, tmp_path, "09-split-brain", 2)
+    replay(page, tmp_path, "10-split-brain", 2)
     expect(page, ".quorums", "primary 1, backups none", "primary 2, backups 3", "More than one node acts as primary.")
     page.run("document.querySelector('[aria-label=\"Inspect node 3\"]').click()")
     expect(page, ".inspector", "primary 2", "deposit 20")

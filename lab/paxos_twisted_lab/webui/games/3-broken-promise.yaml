@@ -12,8 +12,8 @@ tasks:
       Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
     goal: {event: violation}
     explanation: >-
-      The old leader's delayed Accept reached an acceptor that had already voted in a higher round. The acceptor voted
-      again, so both values had a quorum.
+      The old leader's delayed Accept reached an acceptor that had promised a higher round. The acceptor voted for it
+      anyway, so two values had a quorum.
     solution:
       - request leader
       - pause leader

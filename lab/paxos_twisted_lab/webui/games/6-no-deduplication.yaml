@@ -12,8 +12,7 @@ tasks:
       Violate exactly-once execution: get one deposit applied twice.
     goal: {event: violation}
     explanation: >-
-      The client retried after the leader crashed. Its deposit was already chosen, so it was decided in two slots and
-      applied twice.
+      The client retried after it had lost its leader. Its deposit was decided in two slots, and applied twice.
     solution:
       - request leader
       - deliver Accept

@@ -1,29 +1,30 @@
 title: Catching up
 text:
   - A node may be down for a second or a week while the others continue. What happens to its replica?
-  - >-
-    Each node stores the deposits in a replicated log, drawn as a row of boxes. Each box is a slot. An acceptor votes
-    for a deposit by writing it to a slot.
+  - From now on, the messages are labeled with their names.
 actions: [request, kill]
 terms:
-  slot: A position in the log. Each slot is a separate instance of consensus.
-  chosen: A value is chosen once a quorum has voted for it in the same round.
-  learner: The role that finds out which values are chosen.
-  adu: All decided up to. The last slot of the decided prefix of the log, which Raft calls the commit index.
+  command: Something that a client asks the nodes to do. Here, every command is a deposit.
+  slot: A position in the log, counted from 0. Each box is a slot, and holds one command.
+  Accept: The message in which the leader proposes a command for a slot.
+  Learn: The reply in which a node reports its vote. Some texts call it Accepted.
+  Decided: The message in which the leader announces that slots are decided.
+  CatchUpRequest, CatchUpReply: The messages with which a node fetches the decisions that it has missed.
+  election: The way in which the remaining nodes replace a leader.
 references:
   - Lamport, Paxos Made Simple (2001), sections 2.3 and 3.
 tasks:
   - instruction: Kill a follower, then send two requests.
     goal: {actions: [kill follower, request running, request running], down: 1, replies: 2}
     explanation: >-
-      A quorum voted for both deposits, so their slots are decided (the papers say that the values are chosen). The
-      crashed node missed both, and its log is empty.
+      A quorum voted for both deposits, so slots 0 and 1 are decided. The crashed node missed both, and its log is empty.
   - instruction: Restart the follower.
     goal: {actions: [restart down], down: 0, delivered: CatchUpReply}
     explanation: >-
-      In its role as a learner, the node requested the missing decisions from a peer. This is called catch-up.
+      The node sent a CatchUpRequest to another node, and received both decisions. It did not have to vote, because a
+      decision is final.
   - instruction: Kill the leader, then send a request to a remaining node.
     goal: {actions: [kill leader, request running], down: 1, replies: 1}
     explanation: >-
-      No deposit was lost. The new leader chose a higher round number, also called a ballot. A quorum, including the
-      restarted node, reported its votes and promised to reject lower rounds.
+      The other two nodes held an election, and form a quorum again. The balance is 60, so none of the deposits of 10, 20
+      and 30 was lost.

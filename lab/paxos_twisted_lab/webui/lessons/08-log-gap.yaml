@@ -1,15 +1,15 @@
 title: A gap in the log
 text:
   - >-
-    Replicas apply slots in order, but a Multi-Paxos leader pipelines proposals for up to alpha slots at once. What if
-    it crashes when only a later slot has reached another acceptor?
+    Replicas apply slots in order, but a leader need not wait for one slot before it proposes the next. What if it
+    crashes when only a later slot has reached another acceptor?
 cluster: {manual_delivery: true, settings: {alpha: 4}}
 actions: [request, kill]
 terms:
   Multi-Paxos: Paxos for a sequence of slots, in which one phase 1 covers all future slots.
-  alpha: The number of slots by which a leader may run ahead of the decided prefix.
+  alpha: The number of slots that a leader may have undecided at once. Here it is 4.
   no-op: A command that leaves the state unchanged.
-  linearizability: Each request appears to take effect at one instant between its invocation and its reply.
+  linearizable: Each request appears to take effect at one instant between being sent and being answered.
 references:
   - Lamport, Paxos Made Simple (2001), section 3.
   - "Herlihy and Wing, Linearizability: A Correctness Condition for Concurrent Objects (1990)."
@@ -24,10 +24,11 @@ tasks:
   - instruction: Kill the leader, then deliver the Prepare and the Promise.
     goal: {actions: [kill leader, deliver Prepare, deliver Promise], down: 1, event: elected}
     explanation: >-
-      Phase 1 finds a vote for slot 1 but none for slot 0. Slot 1 cannot be applied until slot 0 is decided, so the new
-      leader fills the gap with a no-op.
+      Phase 1 found a vote for slot 1 but none for slot 0. Slot 1 cannot be applied until slot 0 is decided, so the new
+      leader has proposed a no-op for the gap.
   - instruction: Deliver messages until both clients receive their replies.
     goal: {free_delivery: true, waiting: 0, replies: 2}
     explanation: >-
-      Client 2's deposit was applied first, and client 1's retry took a later slot. This is linearizable, because the
-      two requests were concurrent. Client 2 also retried, so its deposit is in the log twice but is applied once.
+      Client 2's deposit was applied first, and client 1's retry took slot 2. This is linearizable, because neither
+      request was answered before the other was sent. Slot 1 appears once for each round in which it was proposed, but
+      it is one slot, and its deposit was applied once.

@@ -1,19 +1,22 @@
 title: Split brain in primary-backup
 text:
   - >-
-    In simple primary-backup replication, the first backup takes over as soon as it suspects the primary, without
-    consulting a quorum. What happens in a network partition?
+    Paxos is not the only way to replicate. In simple primary-backup replication, the first backup takes over as soon as
+    it suspects the primary, without consulting a quorum. What happens if the network breaks?
 cluster: {engine: primary-backup, settings: {mode: no-partitions}}
 actions: [request, partition]
 terms:
-  view: A numbered period in which one replica is the primary and the others are backups.
-  view change: The protocol that installs a new primary.
+  primary, backup: This design's names for the leader and a follower.
+  view: A numbered period with one primary and its backups. It corresponds to a round.
+  NewView, Deposed: The messages that announce a view, and that tell a primary of a newer one.
+  Update, Ack, commit: The primary sends a command in an Update. Once every backup has replied with an Ack, it commits, or decides, it.
+  partition: A broken network, in which running nodes cannot reach each other.
   split brain: A state in which two primaries accept writes independently.
 references:
   - Budhiraja, Marzullo, Schneider and Toueg, The Primary-Backup Approach (1993).
   - Liskov and Cowling, Viewstamped Replication Revisited (2012), section 4.2.
 tasks:
-  - instruction: Partition the primary (the leader) from its peers. Clients can still reach it.
+  - instruction: Partition the primary, which leads, from the other nodes. Clients can still reach it.
     goal: {actions: [partition leader], event: elected}
     explanation: >-
       A backup suspected the primary and took over. The old primary suspects the backups and also continues. Two active
@@ -24,6 +27,6 @@ tasks:
   - instruction: Heal the partition, then send a request to the leader.
     goal: {actions: [heal first, request leader], replies: 1}
     explanation: >-
-      One acknowledged deposit is lost. A backup cannot distinguish a crash from a partition, so a safe view change
-      requires a quorum, which at most one side can have. All three engines require one by default; this lesson uses the
-      no-partitions mode.
+      The balance is 50 instead of 60: the deposit of 10 is lost, although its client had a reply. A backup cannot tell a
+      crash from a partition, so a safe takeover needs a quorum, which at most one side can have. This project requires
+      one by default, also for primary-backup.
