@@ -212,7 +212,7 @@ def open_page(url: str) -> Iterator[Browser]:
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile, Browser(Path(profile)) as page:
         page.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-reduced-motion", "value": "reduce"}])
         page.open(url)
-        page.wait("!!window.page?.recording?.value")
+        page.wait("!!(window.page?.recording?.value ?? document.querySelector('.introduction'))")
         yield page
 
 
