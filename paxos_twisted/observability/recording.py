@@ -60,6 +60,8 @@ class ProcessState(Label):
     UP = "up"
     DOWN = "down"
     PAUSED = "paused"
+    DIVERGED = "diverged"
+    """The node was on the losing side of a split brain, and no longer replicates."""
 
 
 class RecordedState(msgspec.Struct, array_like=True):
@@ -217,9 +219,11 @@ class Recording(msgspec.Struct):
         )
 
 
-def get_role(engine: Engine, node: NodeId) -> Role:
-    """Return the node's role as shown in recordings: leader, candidate or follower."""
+def get_role(engine: Engine, node: NodeId) -> Role | ProcessState:
+    """Return the node's role as shown in recordings: leader, candidate, follower or diverged."""
     role = Role.LEADER if engine.leader == node else getattr(engine, "role", Role.FOLLOWER)
+    if role == ProcessState.DIVERGED:
+        return ProcessState.DIVERGED
     return Role(role) if role in (Role.LEADER, Role.CANDIDATE) else Role.FOLLOWER
 
 

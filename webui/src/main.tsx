@@ -193,8 +193,10 @@ function describeServingNodes(rec: Recording, now: number): string {
 
 /** Describe client activity when no request is slow. */
 function describeClientActivity(rec: Recording, now: number): string {
-  if (rec.data.held && rec.data.calls.some((call) => call.t <= now && (call.to ?? Infinity) > now))
-    return "A client is waiting."; // The request stays pending until the player acts.
+  // In a lesson, the explanations refer to the balance that the player's client was told.
+  const reply = rec.data.events.findLast((event) => event.kind === "reply" && event.t <= now),
+    balance = reply?.text.match(/the balance is (\d+)/)?.[1];
+  if (balance) return `The last reply had a balance of ${balance}.`;
   if (!rec.data.live) return rec.data.calls.length ? "Every client is served." : "";
   if (rec.data.updates)
     return Array.from({ length: rec.data.clients }, (_, client) => rec.isClientActive(client, now)).some(Boolean)
@@ -229,6 +231,7 @@ function describeHealth(rec: Recording, now: number): string {
       [unresponsive, "unresponsive"],
       [partitioned, "partitioned"],
       [withRole("fenced"), "fenced"],
+      [withRole("diverged"), "out of service"],
     ] as const
   )
     .filter(([ids]) => ids.length)
@@ -246,8 +249,9 @@ function Headline() {
   const rec = recording.value!,
     now = t.value,
     leader = rec.leader(now);
+  const thresholdMs = rec.data.held ? 0 : rec.slowThresholdMs; // With manual delivery, every request waits for the player.
   const slowWaits = Array.from({ length: rec.data.clients }, (_, client) => rec.waitTime(client, now)).filter(
-    (ms) => ms > rec.slowThresholdMs,
+    (ms) => ms > thresholdMs,
   );
   if (rec.data.rule)
     return (

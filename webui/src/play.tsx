@@ -6,7 +6,7 @@ import type { View } from "./view";
 import { connect, link, route } from "./server";
 import { simplify } from "./terms";
 import { describeRole } from "./topology";
-import { reducedMotion, selected, recording, seek, playing, speed, t } from "./state";
+import { backwards, reducedMotion, selected, recording, seek, playing, speed, t } from "./state";
 
 interface LessonState {
   recording: RecordingData;
@@ -57,7 +57,11 @@ function send(message: object): void {
 
 const perform = (action: string) => send({ action });
 
+const skipToPresent = () => seek(recording.value!.data.end);
+
 function solve(): void {
+  // The server has moved on to a task that the player has not seen yet, and would solve that one.
+  if (playing.value && previouslyCompleted.value < lessonState.value!.completed) return skipToPresent();
   send({ redo: true }); // Rewind first, so that the whole solution is animated.
   send({ solve: true });
 }
@@ -200,12 +204,12 @@ function Tasks(props: { completed: number; next: string | null }) {
   );
 }
 
-/** The lesson's terms and sources. The definitions unfold as a summary when the lesson is complete. */
-function Background({ isOpen }: { isOpen: boolean }) {
+/** The lesson's terms and sources. */
+function Background() {
   const { terms, references } = lessonState.value!;
   if (!Object.keys(terms).length && !references.length) return null;
   return (
-    <details class="background" open={isOpen}>
+    <details class="background">
       <summary>Terms and further reading</summary>
       <Terms terms={terms} />
       {references.map((reference) => (
@@ -228,6 +232,8 @@ function Sidebar(props: { view: string }) {
     rec = recording.value!,
     now = t.value,
     completed = playing.value ? previouslyCompleted.value : lessonState.value!.completed;
+  const isAnimating = playing.value && !backwards.value && now >= rec.data.from!,
+    isRewound = now < rec.data.end && !isAnimating; // The controls act on the present, and would not match the diagrams.
   const index = choices.value.findIndex(([name]) => name === route.value[2]),
     next = choices.value[index + 1];
   return (
@@ -245,8 +251,12 @@ function Sidebar(props: { view: string }) {
         </p>
       )}
       {!!tasks.length && <Tasks completed={completed} next={next ? link(props.view, next[0]) : null} />}
-      {completed === tasks.length && <Background isOpen />}
-      {!violation && (
+      {isRewound && (
+        <button class="more" onClick={skipToPresent}>
+          Return to the present
+        </button>
+      )}
+      {!violation && !isRewound && (
         <>
           <h3>Nodes</h3>
           <ol aria-label="Nodes" tabIndex={-1}>
@@ -292,7 +302,7 @@ function Sidebar(props: { view: string }) {
           </ol>
         </>
       )}
-      {completed < tasks.length && <Background isOpen={false} />}
+      <Background />
       <p class="visually-hidden" role="status">
         {playing.value ? "" : simplify(rec.data.events.findLast((event) => event.t >= rec.data.from!)?.text ?? "")}
       </p>

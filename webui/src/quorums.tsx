@@ -145,7 +145,11 @@ function PaxosQuorums() {
           <ReportedVotes key={rnd} node={node} phase1={phase1} />
         </>
       ) : (
-        <p>No promises are recorded for round {rnd}.</p>
+        <p>
+          {rnd === node
+            ? `Round ${rnd} is the first of its epoch. Nobody can have voted before it, so it needs no phase 1.`
+            : `No promises are recorded for round ${rnd}.`}
+        </p>
       )}
       <Phase2 node={node} rnd={rnd} />
     </>
@@ -170,7 +174,7 @@ function Views() {
     views = new Map<string, { state: BackupState; nodes: number[] }>();
   for (const node of rec.data.nodes) {
     const state = rec.protocolState("backup", node, t.value);
-    if (!state || rec.state(node, t.value).role === "down") continue;
+    if (!state || ["down", "diverged"].includes(rec.state(node, t.value).role)) continue;
     const key = `${state.view} ${state.members}`,
       view = views.get(key) ?? views.set(key, { state, nodes: [] }).get(key)!;
     view.nodes.push(node);

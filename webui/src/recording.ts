@@ -478,7 +478,7 @@ export class Recording {
 }
 
 /** Return whether a node in this role cannot take part in a quorum. */
-export const isUnavailable = (role: string) => role === "down" || role === "paused" || role === "fenced";
+export const isUnavailable = (role: string) => ["down", "paused", "fenced", "diverged"].includes(role);
 
 /** Return a message together with its transitive causes and effects. */
 export function causalChain(message: Message): Set<Message> {

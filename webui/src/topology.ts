@@ -7,6 +7,7 @@ const ROLE_DESCRIPTIONS: Record<string, string> = {
   down: "is down",
   paused: "is unresponsive",
   fenced: "is fenced",
+  diverged: "has diverged",
   unknown: "has no data",
   leader: "is a stale leader",
   candidate: "is a candidate",

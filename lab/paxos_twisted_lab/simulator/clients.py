@@ -49,6 +49,8 @@ class SimClient:
         """(client, seq, result) for each successful request except stale reads. Used to check durability."""
         self.generate_keyed: Callable[[], tuple[Any, str]] | None = None
         """A source of operations with idempotency keys, which replaces the application's generator."""
+        self.on_move: Callable[[ReconnectEvent], object] = lambda move: None
+        """Called when the client switches to another node."""
         self._env = env
         self._rng = env.make_rng(f"client {index}")
         self._remaining = profile.requests
@@ -180,6 +182,7 @@ class SimClient:
     # Client crashes
 
     def _on_move(self, move: ReconnectEvent) -> None:
+        self.on_move(move)
         self.redirects += move.cause == ReconnectCause.REDIRECT
         # An arbitrarily stale first read can come from another cluster's disk. If that cluster is newer, the client
         # rightly refuses this one until it is restarted. Only foreign disks have a creation time.

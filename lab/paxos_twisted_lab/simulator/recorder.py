@@ -118,6 +118,8 @@ class Recorder:
         self.lines.append(line)
         if line.to:
             self._pending_text = line.text
+        elif line.kind == "promised" and line.rnd == line.node:
+            pass  # The first leader of an epoch skips phase 1, so it has not received any promises.
         elif line.kind not in HIDDEN_KINDS and not self._is_repeat(line):
             self._recording.events.append(
                 RecordedEvent(self._now, line.node, get_event_kind(line), f"Node {line.node} {line.text}.")

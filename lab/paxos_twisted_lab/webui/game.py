@@ -5,6 +5,7 @@ With manual delivery, Prepare, Promise, Accept and Learn messages are held until
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -12,11 +13,12 @@ from msgspec import Meta
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
 from paxos_twisted.common.limits import NODES_MAX
-from paxos_twisted.common.types import NodeId, Role
+from paxos_twisted.common.types import NodeId, ReconnectCause, Role
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest, Learn, Prepare, Promise
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.observability.recording import RecordedMessage, Recording
 from paxos_twisted.protocol.command import Command
+from paxos_twisted_client.core.pool import ReconnectEvent
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter, MultiPaxosInvariants
 from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
@@ -258,6 +260,8 @@ class Game:
                 client.prefer_node(node)
                 if not self.config.client_failover:
                     cluster.unreachable.update((client.index, other) for other in cluster.ids if other != node)
+                if self.config.client_failover:
+                    client.on_move = partial(self._record_retry, client)
                 client.send_now()
                 self._pending_clients.append(client)
                 self._record_event(
@@ -271,7 +275,8 @@ class Game:
         elif verb == "admit":
             epoch, end_ms = cluster.membership.epoch, cluster.scheduler.now_ms + REPLY_WAIT_MS
             cluster.operator.set_members(cluster.ids)
-            while cluster.membership.epoch == epoch and cluster.scheduler.now_ms < end_ms:
+            hosts = [host for host in cluster.nodes.values() if host.is_running]
+            while any(host.epoch <= epoch for host in hosts) and cluster.scheduler.now_ms < end_ms:
                 cluster.run(STEP_MS)
         elif verb in ("partition", "heal"):
             self._set_partitioned(self._resolve_node(target), is_partitioned=verb == "partition")
@@ -398,6 +403,12 @@ class Game:
 
     def _record_event(self, kind: str, text: str, node: int = 0, time_ms: int | None = None) -> None:
         self._recorder.add_event(self.cluster.scheduler.now_ms if time_ms is None else time_ms, node, kind, text)
+
+    def _record_retry(self, client: SimClient, move: ReconnectEvent) -> None:
+        """Record a client's first retry. The diagrams do not show the messages of clients."""
+        if client.pending and move.cause != ReconnectCause.REDIRECT:
+            client.on_move = lambda move: None
+            self._record_event("request", f"{_format_client(client)} has no reply, and retries at another node.")
 
     def _record_replies(self) -> None:
         for client in [client for client in self._pending_clients if client.is_done]:

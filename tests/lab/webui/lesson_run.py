@@ -16,7 +16,7 @@ Facts = Callable[["LessonRun"], Iterator[None]]
 
 
 class LessonRun(LessonAttempt):
-    """An attempt that fails if a sentence of the introduction or of an explanation is false, or has not been checked.
+    """An attempt that fails if a clause of the introduction or of an explanation is false, or has not been checked.
 
     Unless their docstrings say otherwise, the queries describe the moment at which the latest task was completed.
     """
@@ -40,24 +40,36 @@ class LessonRun(LessonAttempt):
             self.task_start_ms = self.recording.end_ms
 
     def _check(self, paragraphs: list[str], optional: list[str]) -> None:
-        """Run the next step of the facts, which must quote every sentence of `paragraphs` and may quote `optional`."""
+        """Run the next step of the facts, which must quote every clause of `paragraphs` and may quote `optional`."""
         self._text = " ".join(paragraphs + optional)
-        self._quotes: list[str] = []
+        self._unchecked = [
+            (sentence, clause)
+            for sentence in re.split(r"(?<=[.?]) ", " ".join(paragraphs))
+            for clause in re.split(r"[,:] ", sentence.removesuffix("."))
+            if not sentence.endswith("?")
+        ]
         next(self._steps, None)
-        for sentence in re.split(r"(?<=[.?]) ", " ".join(paragraphs)):
-            is_covered = sentence.endswith("?") or any(quote in sentence for quote in self._quotes)
-            assert is_covered, f"nothing checks the sentence {sentence!r}"
+        assert not self._unchecked, f"nothing checks {[clause for _, clause in self._unchecked]}"
 
     def says(self, quote: str, is_true: object) -> None:
-        """Assert that the current text contains `quote`, and that this statement is true."""
+        """Assert that the current text contains `quote`, and that the clauses which it is part of are true."""
         assert quote in self._text, f"the lesson no longer says {quote!r}"
         assert is_true, f"the lesson says {quote!r}, which is false in its run"
-        self._quotes.append(quote)
+        self._unchecked = [
+            (sentence, clause)
+            for sentence, clause in self._unchecked
+            if not (quote in sentence and any(part in clause for part in re.split(r"[,:] ", quote)))
+        ]
+
+    def reasons(self, quote: str) -> None:
+        """Mark a clause as theory, in a sentence that also has statements about the run."""
+        self.says(quote, True)
 
     def teaches(self, *quotes: str) -> None:
-        """Mark sentences as theory or as guidance, which no single run can confirm."""
+        """Mark the sentences that contain `quotes` as theory or as guidance, which no single run can confirm."""
         for quote in quotes:
-            self.says(quote, True)
+            self.reasons(quote)
+            self._unchecked = [(sentence, clause) for sentence, clause in self._unchecked if quote not in sentence]
 
     # Nodes
 

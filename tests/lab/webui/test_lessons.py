@@ -55,9 +55,9 @@ def test_documented_lesson_can_be_completed() -> None:
 @pytest.mark.parametrize(
     ("change", "error"),
     [
-        ({"text": ["Three servers keep an account."]}, "no longer says 'Any node may crash'"),
-        ({"text": [*ALL_LESSONS["01-quorum"].text, "Node 2 leads."]}, "nothing checks the sentence 'Node 2 leads.'"),
-        ({"cluster": GameConfig(nodes=5)}, "says 'Three servers', which is false"),
+        ({"text": ["Three nodes."]}, "no longer says 'Three servers"),
+        ({"text": [*ALL_LESSONS["01-quorum"].text, "Node 2 leads."]}, "nothing checks .'Node 2 leads'"),
+        ({"cluster": GameConfig(nodes=5)}, "says 'Three servers.*', which is false"),
     ],
 )
 def test_false_or_unchecked_sentence_is_detected(change: dict[str, Any], error: str) -> None:

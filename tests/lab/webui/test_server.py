@@ -116,6 +116,7 @@ def test_lesson_and_game_can_be_completed_in_browser(url: str, tmp_path: Path) -
         assert page.run("document.querySelector('h1').innerText").startswith("There is no leader.")
         press("Restart: node 1")
         assert "Lesson complete." in read_sidebar()
+        page.run("document.querySelector('.background').open = true")
         assert "A set of nodes that is large enough" in read_sidebar()
         assert "Paxos Made Simple" in read_sidebar()
         page.press("ArrowRight")
@@ -255,3 +256,26 @@ def test_text_grows_on_a_projector(url: str, tmp_path: Path) -> None:
         assert page.run("parseFloat(getComputedStyle(document.querySelector('.tasks span')).fontSize)") >= 18
         assert page.run("document.querySelector('.topology').getContext('2d').getTransform().a") > 1.25
         assert page.run("document.documentElement.scrollHeight <= innerHeight")
+
+
+@pytest.mark.requires("chromium")
+def test_second_show_me_during_the_animation_does_not_solve_the_next_task(url: str, tmp_path: Path) -> None:
+    with Browser(tmp_path) as page:
+        start_lesson(page, url, "04-two-phases")
+        page.run("page.speed.subscribe(speed => { if (speed > 0.001) page.speed.value = 0.001; }); 0")
+        page.run("document.querySelector('.tasks button').click()")
+        page.wait("page.playing.value && page.recording.value.data.held.some(held => held[3] === 'Learn')")
+        page.run("document.querySelector('.tasks button').click()")
+        assert "the value is chosen" in page.wait("document.querySelector('.tasks span')?.innerText")
+
+
+@pytest.mark.requires("chromium")
+def test_sidebar_and_headline_describe_the_shown_moment(url: str, tmp_path: Path) -> None:
+    with Browser(tmp_path) as page:
+        skip_animations(page)
+        start_lesson(page, url, "08-log-gap")
+        solve_task(page, 0)
+        page.wait("document.querySelector('h1').innerText.includes('Two clients wait')")
+        page.run("page.seek(page.recording.value.data.start)")
+        page.wait("document.querySelector('.game').innerText.includes('Return to the present')")
+        assert "Deliver" not in page.run("document.querySelector('.game').innerText")

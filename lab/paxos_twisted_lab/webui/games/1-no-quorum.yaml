@@ -12,6 +12,6 @@ tasks:
       Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
     goal: {event: violation}
     explanation: >-
-      The new leader skipped the other acceptors in phase 1, so it never learned that a quorum had already accepted
-      another deposit.
+      A leader that skips the other acceptors in phase 1 does not learn of their votes, and does not keep them from voting
+      in an older round. It can therefore propose one deposit although a quorum chooses another.
     solution: [request leader, deliver Accept, kill leader, request leader]

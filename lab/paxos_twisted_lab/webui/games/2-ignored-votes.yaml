@@ -13,5 +13,5 @@ tasks:
       Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
     goal: {event: violation}
     explanation: >-
-      Phase 1 revealed the first deposit, but the new leader ignored it and proposed another one for the same slot.
+      Phase 1 reveals every deposit that may be chosen. A leader that ignores it can propose another one for the same slot.
     solution: [request leader, deliver Accept, kill leader, deliver Prepare, deliver Promise, request leader]

@@ -12,8 +12,8 @@ tasks:
       Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
     goal: {event: violation}
     explanation: >-
-      The old leader's delayed Accept reached an acceptor that had promised a higher round. The acceptor voted for it
-      anyway, so two values had a quorum.
+      A new leader relies on the promises that it has received. If an acceptor votes for an older round anyway, that
+      round can choose a deposit which phase 1 did not report.
     solution:
       - request leader
       - pause leader

@@ -12,8 +12,8 @@ tasks:
       Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
     goal: {event: violation}
     explanation: >-
-      The two quorums intersected only in the acceptor that restarted. It had lost its vote, so phase 1 did not find the
-      chosen value.
+      Two quorums may intersect only in acceptors that have restarted. If those have lost their votes, phase 1 can miss
+      the chosen value.
     solution:
       - request leader
       - deliver Accept 3>1

@@ -14,8 +14,8 @@ tasks:
       Violate agreement: get a second deposit proposed for a slot whose value is already chosen.
     goal: {event: violation}
     explanation: >-
-      The first deposit had one vote, and the second was chosen in a higher round. The third leader saw both and picked
-      the older one.
+      An old vote may be for a deposit that was never chosen, while a vote in a higher round is for the chosen one. A leader
+      that sees both can pick the wrong one.
     solution:
       - request leader
       - pause leader

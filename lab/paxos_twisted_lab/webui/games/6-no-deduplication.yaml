@@ -12,7 +12,8 @@ tasks:
       Violate exactly-once execution: get one deposit applied twice.
     goal: {event: violation}
     explanation: >-
-      The client retried after it had lost its leader. Its deposit was decided in two slots, and applied twice.
+      A client retries after it has lost its leader, so its deposit can be decided in two slots. Without a session table,
+      it is then applied twice.
     solution:
       - request leader
       - deliver Accept

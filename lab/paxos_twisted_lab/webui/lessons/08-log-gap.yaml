@@ -15,7 +15,7 @@ references:
   - "Herlihy and Wing, Linearizability: A Correctness Condition for Concurrent Objects (1990)."
 tasks:
   - instruction: >-
-      Send a request to the leader and drop both Accepts. Then send another request and deliver one of its Accepts.
+      Send a request to the leader and drop both Accepts. Then send it another request, and deliver one of its Accepts.
     goal:
       actions: [request leader, drop Accept, drop Accept, request leader, deliver Accept]
       waiting: 2
@@ -25,7 +25,7 @@ tasks:
     goal: {actions: [kill leader, deliver Prepare, deliver Promise], down: 1, event: elected}
     explanation: >-
       Phase 1 found a vote for slot 1 but none for slot 0. Slot 1 cannot be applied until slot 0 is decided, so the new
-      leader has proposed a no-op for the gap.
+      leader has proposed a no-op for the gap. The menu in the phase 1 panel selects the slot.
   - instruction: Deliver messages until both clients receive their replies.
     goal: {free_delivery: true, waiting: 0, replies: 2}
     explanation: >-

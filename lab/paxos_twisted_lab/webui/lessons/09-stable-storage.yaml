@@ -34,4 +34,4 @@ tasks:
     goal: {actions: [admit], event: new-epoch}
     explanation: >-
       The node loaded a snapshot, and a quorum decided a reconfiguration that admits it as a new member. It may vote
-      again in the new epoch.
+      again in the new epoch, whose first leader needed no phase 1.

@@ -12,6 +12,7 @@ terms:
   Update, Ack, commit: The primary sends a command in an Update. Once every backup has replied with an Ack, it commits, or decides, it.
   partition: A broken network, in which running nodes cannot reach each other.
   split brain: A state in which two primaries accept writes independently.
+  diverge: To end up with another log than the other replicas, which shows as a state mismatch.
 references:
   - Budhiraja, Marzullo, Schneider and Toueg, The Primary-Backup Approach (1993).
   - Liskov and Cowling, Viewstamped Replication Revisited (2012), section 4.2.
@@ -27,6 +28,6 @@ tasks:
   - instruction: Heal the partition, then send a request to the leader.
     goal: {actions: [heal first, request leader], replies: 1}
     explanation: >-
-      The balance is 50 instead of 60: the deposit of 10 is lost, although its client had a reply. A backup cannot tell a
-      crash from a partition, so a safe takeover needs a quorum, which at most one side can have. This project requires
-      one by default, also for primary-backup.
+      The balance is 50 instead of 60: the deposit of 10 is lost, although its client had a reply. The old primary has
+      diverged, and no longer replicates. A backup cannot tell a crash from a partition, so a safe takeover needs a
+      quorum, which at most one side can have. This project requires one by default, also for primary-backup.

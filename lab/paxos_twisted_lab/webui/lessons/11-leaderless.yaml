@@ -8,7 +8,7 @@ actions: [request, kill, request independent, request interfering, request all]
 terms:
   instance, command leader: >-
     Each node has its own row of slots, called instances, and leads the commands in it. Instance 3.0 is the first of node
-    3. Outside the lessons, it is named 2.0.
+    3.
   interfere: Two commands interfere if their order affects the state or a result.
   dependency, dependencies, deps: The instances with interfering commands, which must commit before this one can execute.
   seq: A number that orders instances which depend on each other.
