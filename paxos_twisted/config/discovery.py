@@ -48,7 +48,7 @@ def find_config(
         explicit: The path from `--config`, if any.
         application: The application to prefer if there are several local clusters.
         environ: The environment in which to look up `PAXOS_CONFIG`.
-        may_guess: Whether to pick one of two clusters that are equally likely to be meant.
+        may_guess: Whether to pick one of two running clusters.
 
     Returns:
         The first of `explicit`, `PAXOS_CONFIG`, the result of `discover_config` and `SYSTEM_CONFIG`, or None.
@@ -74,17 +74,19 @@ def discover_config(application: str = "", *, may_guess: bool = True) -> Path | 
         return candidates[0] if candidates else None
     selected = matching[0]
     if other := _find_alternative(matching):
-        _report_choice("--config", selected, other, may_guess=may_guess)
+        _report_choice("--config", selected, other, may_guess=may_guess or not _is_running(other))
     if application and selected.with_name(PROCESSES_FILENAME).exists() and not _is_running(selected):
         print(f"this cluster is stopped; to start it, run: paxoscluster up --dir {selected.parent}", file=sys.stderr)
     return selected
 
 
 def discover_cluster_dir(*, may_guess: bool = True) -> Path:
-    """Return the directory of the nearest `paxoscluster` cluster, or the default directory. See `find_config`."""
+    """Return the directory of the `paxoscluster` cluster that clients use, or the default one. See `find_config`."""
+    if (config := os.environ.get("PAXOS_CONFIG")) and Path(config).with_name(PROCESSES_FILENAME).exists():
+        return Path(config).parent
     candidates = _find_candidates()
     if other := _find_alternative(candidates):
-        _report_choice("--dir", candidates[0].parent, other.parent, may_guess=may_guess)
+        _report_choice("--dir", candidates[0].parent, other.parent, may_guess=may_guess or not _is_running(other))
     return candidates[0].parent if candidates else Path(LOCAL_DIRECTORY)
 
 

@@ -72,6 +72,9 @@ class Servers:
                 assert time.monotonic() < deadline, log.read_text()
                 time.sleep(0.1)
 
+    def get_port(self, node: int) -> int:
+        return LocalCluster(self.directory).config.node(NodeId(node)).address.port
+
     def kill(self, *nodes: int) -> None:
         assert LocalCluster(self.directory).kill(*map(NodeId, nodes)) == list(nodes)
 
@@ -120,13 +123,13 @@ def test_servers_join_a_lone_survivor(servers: Servers) -> None:
     servers.start("-port", *allocate_ports(1))
     servers.kill(3)
     assert "success" in servers.ask("bid", 110)
-    servers.start()
+    servers.start("-port", servers.get_port(1))
     servers.kill(4)
     assert "success" in servers.ask("bid", 120)
-    servers.start()
+    servers.start("-port", servers.get_port(2))
     servers.kill(2)
     shutil.rmtree(servers.directory / "data" / "2")
-    servers.start()
+    servers.start("-port", servers.get_port(2))
     servers.kill(1)
     assert "highest bid 120" in servers.ask("status")
 
@@ -210,3 +213,14 @@ def test_terminal_ui_treats_integers_as_bids_and_other_input_as_queries(tmp_path
             assert terminal.exitstatus == 0
         finally:
             terminal.close(force=True)
+
+
+def test_last_survivor_returns_first_and_keeps_the_settings(servers: Servers) -> None:
+    servers.start(count=2)
+    servers.kill(1)
+    assert "success" in servers.ask("bid", 100)
+    servers.kill(2)
+    refused = run("paxoscluster", "auction-server", "--dir", servers.directory, "--duration", "5s")
+    assert "was created with another --duration" in refused.stderr
+    servers.start()
+    assert "highest bid 100" in servers.ask("status")

@@ -186,6 +186,7 @@ def read_numbered_lines(cluster: LocalCluster) -> list[int]:
 def test_typed_lines_keep_their_order_under_loss_and_quitting_sends_them(chat: LocalCluster) -> None:
     with spawn_chat(chat, "--loss", "0.2", "--read-timeout", "300ms", "--timeout", "100s") as terminal:
         terminal.send("".join(f"line-{number}\r" for number in range(25)) + "/quit\r")
+        terminal.expect(": line-24")
         terminal.expect(pexpect.EOF)
     assert terminal.exitstatus == 0
     assert read_numbered_lines(chat) == list(range(25))

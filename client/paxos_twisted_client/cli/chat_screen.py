@@ -67,6 +67,7 @@ class ChatScreen:
         self._subscription: Subscription | None = None
         self._exit_code = EXIT_OK
         self._oldest = 0  # Position of the oldest message shown.
+        self._next = -BACKLOG_MESSAGES  # The position after the newest message on screen.
         self._recent_authors: deque[str] = deque(maxlen=1000)
 
     async def run(self) -> int:
@@ -94,9 +95,12 @@ class ChatScreen:
                 await self._handle_line(line.rstrip())
         if terminal.is_interactive:
             self._exit_code = EXIT_OK  # The user has seen the earlier errors, and has moved on.
+        had_unsent_messages = bool(self._outbox.posts)
         await self._send_remaining()
         if self._subscription is not None:
             self._subscription.close()
+            if had_unsent_messages and not self._outbox.has_given_up:
+                await self._show_latest()
         return self._exit_code
 
     async def _send_remaining(self) -> None:
@@ -109,6 +113,12 @@ class ChatScreen:
             self._show(Text(f"{escape_control_chars(post.body)}: not sent", style="red"))
         if outbox.has_given_up and not self._terminal.is_interactive:
             self._show_notice("stopped reading, because later lines could overtake this one")
+
+    async def _show_latest(self) -> None:
+        """Show the messages that the subscription has not delivered. The user's last ones would otherwise look lost."""
+        request = await execute(self._executor, History(self._app_cli.room, self._next, CHAT_PAGE_MESSAGES_MAX))
+        if isinstance(request.result, Page):
+            self._show(*map(self._format_message, request.result.messages))
 
     def show_connection_notice(self, text: str) -> None:
         self._show_notice(f"({text})")
@@ -229,6 +239,7 @@ class ChatScreen:
         self._app_cli.room = room
         self._recent_authors.clear()
         self._oldest = 0
+        self._next = -BACKLOG_MESSAGES
         self._show_notice(f"— {escape_control_chars(room)} —")
         self._subscription = self._pool.subscribe(
             room, -BACKLOG_MESSAGES, self._on_messages, self._on_gap, on_error=self._on_subscription_error
@@ -239,6 +250,7 @@ class ChatScreen:
             self._oldest = first
             if not messages:
                 self._show_notice("no messages yet")
+        self._next = first + len(messages)
         self._recent_authors.extend(message.author for message in messages)
         self._show(*(self._format_message(message) for message in messages))
 

@@ -9,8 +9,8 @@ import click
 
 from paxos_twisted.apps.auction.limits import DEFAULT_DURATION_MS
 from paxos_twisted.cli.command_line import DurationType
-from paxos_twisted.config.config import load
-from paxos_twisted.config.render import ServiceKeys
+from paxos_twisted.config.config import Config, load
+from paxos_twisted.config.render import HTTP_PORT_OFFSET, ServiceKeys
 from paxos_twisted_lab.local.cluster import CONFIG_FILE, ClusterError, LocalCluster, has_cluster
 from paxos_twisted_lab.local.joining import claim_node, join_until_ready
 from paxos_twisted_lab.local.ports import are_free
@@ -51,12 +51,14 @@ def auction_server(
     def create_cluster() -> None:
         if not has_cluster(directory):
             _create_cluster(directory, port, client_port, duration)
-        shared = load(directory / CONFIG_FILE).shared
+        config = load(directory / CONFIG_FILE)
+        shared = config.shared
         if (shared.application, shared.engine) != ("auction", "primary-backup"):
             raise ClusterError(
                 f"{directory} contains a cluster with application {shared.application} and engine {shared.engine}, "
                 "not an auction with primary-backup. Select another directory with --dir"
             )
+        _check_fixed_options(config, client_port, duration)
 
     node = claim_node(directory, port, create_cluster)
     config = load(directory / CONFIG_FILE)
@@ -67,10 +69,27 @@ def auction_server(
     options.main([f"--config={config.path}", f"--node-id={node}", f"--reply-delay={round(reply_delay * 1000)}ms"])
 
 
+def _check_fixed_options(config: Config, client_port: int | None, duration_s: float | None) -> None:
+    """Raise `ClusterError` for an option that contradicts what the first server has fixed."""
+    address = config.auction.service_address
+    differs = {
+        "--client-port": client_port not in (None, address and address.port),
+        "--duration": duration_s is not None and round(duration_s * 1000) != config.auction.duration,
+    }
+    for option, is_different in differs.items():
+        if is_different:
+            raise ClusterError(
+                f"the auction in {config.path.parent} was created with another {option}. Omit the option, or stop its "
+                "servers and delete that directory to start over"
+            )
+
+
 def _create_cluster(directory: Path, port: int | None, client_port: int | None, duration_s: float | None) -> None:
     for requested in filter(None, (port, client_port)):
         if not are_free([requested]):
             raise ClusterError(f"port {requested} is in use; choose another one")
+    if port is not None and client_port in (port, port + HTTP_PORT_OFFSET):
+        raise ClusterError(f"the server itself needs ports {port} and {port + HTTP_PORT_OFFSET}; change --client-port")
     keys = ServiceKeys(application="auction", profile="lab")
     if duration_s is not None:
         keys["auction_duration_ms"] = round(duration_s * 1000)

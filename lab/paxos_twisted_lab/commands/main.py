@@ -97,7 +97,8 @@ OPTION_ALIASES: Final = {
         "partition|heal|fault": 'To isolate node 3, run: paxosctl fault 3 set "3<->* partition". To heal it, run: '
         "paxosctl fault 3 clear",
         "leader|log|verify|watch|events|metrics|member": "Did you mean: paxosctl {}",
-        "--nodes|--size|--servers|--replicas": "A new cluster has 2f+1 nodes: -f 1 gives three, and -f 2 gives five.",
+        "-n|--nodes|--size|--servers|--replicas": "Where the size can be chosen, a cluster has 2f+1 nodes: "
+        "`paxoscluster up -f 2` starts five.",
     },
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=EXIT_CODES_HELP,
@@ -237,6 +238,8 @@ def _choose_directory(directory: Path, options: Mapping[str, Any]) -> Path:
         return directory
     labels = options["engine"], options["profile"], f"{2 * options['f'] + 1}-nodes"
     suffixes = [label for label in labels if label not in (None, "multipaxos", "default", "3-nodes")]
+    if (options["application"], *labels[:2]) == ("auction", "multipaxos", "lab"):
+        suffixes.insert(0, "multipaxos")  # It is not the default engine of that profile.
     return directory.with_name("-".join([options["application"], *suffixes]))
 
 

@@ -58,7 +58,8 @@ def claim_node(directory: Path, port: int | None, create_cluster: Callable[[], o
         config = cluster.config
         candidates = [node.id for node in config.nodes if port in (None, node.address.port)]
         if stopped := [node for node in candidates if not _is_running(cluster, node)]:
-            node = stopped[0]
+            # After a total failure, only the last survivor can serve without waiting for the others.
+            node = max(stopped, key=lambda node: _get_last_write_ns(config.node(node).data_dir))
         elif port is not None and candidates:
             raise ClusterError(f"the server with port {port} is already running; choose another port, or omit it")
         else:
@@ -78,6 +79,11 @@ def _is_running(cluster: LocalCluster, node: NodeId) -> bool:
     """Return whether a node is running, even if it was started with `paxosnode` and so is not in the state file."""
     data_dir = cluster.config.node(node).data_dir
     return cluster.state(node) != EXITED or data_directory.get_lock_holder(data_dir) is not None
+
+
+def _get_last_write_ns(data_dir: Path) -> int:
+    """Return the Unix time at which a node last wrote to its data directory, or 0 if it has none."""
+    return max((file.stat().st_mtime_ns for file in data_dir.glob("*")), default=0)
 
 
 def _add_node(config: Config, port: int | None) -> Config:
@@ -135,6 +141,12 @@ def _try_join(cluster: LocalCluster, node: NodeId) -> str:
     latest = find_latest_status(statuses)
     members = {NodeId(member.node): member.storage_id for member in latest.members}
     if members.get(node) == status.storage_id and status.role != Role.FENCED:
+        stopped = [member for member in members if not _is_running(cluster, member)]
+        if status.not_ready and stopped:
+            return (
+                f"the stopped servers ({', '.join(map(str, stopped))}) may hold later bids. Run this command once more "
+                f"for each of them, or stop this server and delete {cluster.config_path.parent} to start over"
+            )
         return status.not_ready
     if find_leader(statuses.values()) is None:
         return "there is no primary to admit it"

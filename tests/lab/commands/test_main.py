@@ -110,3 +110,12 @@ def test_destructive_command_refuses_to_guess_between_running_clusters(
     result = CliRunner().invoke(program, arguments.split())
     assert result.exit_code == 2
     assert re.search(r"More than one cluster is here; pass --\w+ clusters/local\S* or --\w+ clusters/kv", result.stderr)
+
+
+@pytest.mark.usefixtures("two_clusters")
+def test_commands_act_on_the_cluster_that_the_clients_use(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert kill.make_context("kill", ["leader"]).params["directory"] == Path("clusters/local"), "both are stopped"
+    with update_state(Path("clusters/kv")):
+        pass
+    monkeypatch.setenv("PAXOS_CONFIG", "clusters/kv/cluster.yml")
+    assert kill.make_context("kill", ["leader"]).params["directory"] == Path("clusters/kv")
