@@ -1,7 +1,6 @@
 """The public interface for writing a replicated application. See `docs/new-application.md`."""
 
 from msgspec import Meta
-from msgspec.structs import replace
 
 from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.statemachine.application import (
@@ -13,8 +12,10 @@ from paxos_twisted.statemachine.application import (
     Rejected,
     command,
     query,
+    replace,
 )
 from paxos_twisted.statemachine.context import Context
+from paxos_twisted.statemachine.index import Index
 from paxos_twisted.statemachine.methods import Declined, get_operation_type
 from paxos_twisted.statemachine.row_validation import InvalidRow, RowValidator, are_valid_counters
 from paxos_twisted.statemachine.state_machine import MetricSpec
@@ -25,6 +26,7 @@ __all__ = [
     "Application",
     "Context",
     "Declined",
+    "Index",
     "InvalidRow",
     "Message",
     "Meta",

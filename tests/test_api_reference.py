@@ -8,7 +8,7 @@ from paxos_twisted import api
 
 def test_every_public_name_is_in_the_reference() -> None:
     reference = (Path(__file__).parents[1] / "docs" / "reference" / "application.rst").read_text()
-    assert {*api.__all__} - {*re.findall(r"paxos_twisted\.api\.(\w+)", reference)} == {"InvalidRow", "Meta", "replace"}
+    assert {*api.__all__} - {*re.findall(r"paxos_twisted\.api\.(\w+)", reference)} == {"InvalidRow", "Meta"}
 
 
 def test_application_has_few_members() -> None:

@@ -121,7 +121,7 @@ class AuctionClient(BaseClient[Runner]):
             incarnation: The value of `incarnation` when `start` was obtained. Required if `start` is positive.
 
         Yields:
-            (position, event) pairs, in order.
+            (position, event) pairs, in order. A gap in the positions means that older events were discarded.
 
         Raises:
             UnavailableError: No node confirmed the subscription in time.
@@ -129,7 +129,7 @@ class AuctionClient(BaseClient[Runner]):
             ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
             ValueError: `incarnation` is missing.
         """
-        async for position, event in self._iter_events(name, start, incarnation):
+        async for position, event in self._iter_events(name, start, incarnation, skip_missed=True):
             yield position, event
 
     def _get_rejection(self, op: AuctionOp, result: AuctionResult) -> PaxosError | None:

@@ -90,5 +90,5 @@ class ChatClient(BaseClient[Runner]):
             ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
             ValueError: `incarnation` is missing.
         """
-        async for position, message in self._iter_events(room, start, incarnation):
+        async for position, message in self._iter_events(room, start, incarnation, skip_missed=True):
             yield position, message

@@ -107,7 +107,9 @@ class BaseClient(Generic[Runner]):
             raise error
         return call.result
 
-    async def _iter_events(self, topic: str, start: int, incarnation: str) -> AsyncIterator[tuple[int, Any]]:
+    async def _iter_events(
+        self, topic: str, start: int, incarnation: str, *, skip_missed: bool
+    ) -> AsyncIterator[tuple[int, Any]]:
         """Yield a topic's (position, event) pairs, fetching more only after the previous ones are consumed."""
         try:
             _subscribe_decoder.decode(msgspec.msgpack.encode(Subscribe(topic, start)))
@@ -120,17 +122,41 @@ class BaseClient(Generic[Runner]):
                 "position was obtained, because a restored cluster reuses positions"
             )
         while True:
-            call = EventsCall(topic, start, incarnation)
-            call.timeout_s = self._timeout_s
-            await self.runner.perform(call)
-            if call.error is not None:
-                raise call.error
+            call = await self._fetch_events(topic, start, incarnation)
             (first, events), incarnation = call.result, call.incarnation
+            if not skip_missed:
+                await self._check_for_gap(call)
             for position, event in enumerate(events, first):
                 if self._incarnations.is_outdated(incarnation):
                     raise ClusterRecoveredError(describe_recovery(self.incarnation))
                 yield position, event
             start = first + len(events)
+
+    async def _fetch_events(self, topic: str, start: int, incarnation: str) -> EventsCall:
+        call = EventsCall(topic, start, incarnation)
+        call.timeout_s = self._timeout_s
+        await self.runner.perform(call)
+        if call.error is not None:
+            raise call.error
+        return call
+
+    async def _check_for_gap(self, call: EventsCall) -> None:
+        """Raise `CompactedError` if the topic has discarded events that a completed call was waiting for."""
+        first, _ = call.result
+        expected = call.start if call.start > 0 else call.awaited_position
+        if expected is None or first <= expected:
+            return
+        if call.start <= 0:
+            # The topic may not have existed. It then starts above every position of a deleted one, which need not be
+            # where it would have started earlier. Its first events are gone only if it is full.
+            newest, events = (await self._fetch_events(call.topic, -1, call.incarnation)).result
+            if newest + len(events) - first < self._codec.find_topic(call.topic).family.keep:
+                return
+        raise make_rejection(
+            "compacted",
+            f"topic {call.topic!r} has discarded the events at positions {expected} to {first - 1} before they could "
+            "be delivered; query the state again and subscribe from there, raise `keep`, or pass skip_missed=True",
+        )
 
     def _get_rejection(self, op: Any, result: Any) -> PaxosError | None:
         """Return the exception to raise if `result` is a rejection by the application, or None."""
@@ -166,6 +192,7 @@ class Client(BaseClient[Runner]):
         Raises:
             TypeError: Clients cannot call the method, or the arguments do not match it.
             RejectedError: The method raised `Rejected`, whose reason this has, or another exception (reason "failed").
+                The reason is "too-slow" if a query ran out of time, and "unsupported" if the cluster's method differs.
             OutcomeUnknownError: No reply arrived in time. The command may still take effect.
         """
         return self.runner.run(self._call(method, args, kwargs))
@@ -174,7 +201,9 @@ class Client(BaseClient[Runner]):
         return unwrap_result(await self._execute(self._codec.make_op(method, args, kwargs)))
 
     @runner_iterator
-    async def subscribe(self, topic: str, start: int = 0, *, incarnation: str = "") -> AsyncIterator[tuple[int, Any]]:
+    async def subscribe(
+        self, topic: str, start: int = 0, *, incarnation: str = "", skip_missed: bool = False
+    ) -> AsyncIterator[tuple[int, Any]]:
         """Stream a topic's events indefinitely, across failovers. Any number of consumers can follow one topic.
 
         Args:
@@ -182,18 +211,19 @@ class Client(BaseClient[Runner]):
             start: The position of the first event. Negative values count from the end. The default starts with the
                 oldest retained event.
             incarnation: The value of `incarnation` when `start` was obtained. Required if `start` is positive.
+            skip_missed: Whether to continue after a gap in the positions, instead of raising `CompactedError`.
 
         Yields:
-            (position, event) pairs, in order. A gap in the positions means that the topic discarded events before they
-            could be delivered.
+            (position, event) pairs, with consecutive positions.
 
         Raises:
+            CompactedError: The topic has discarded events before they could be delivered.
             UnavailableError: No node confirmed the subscription in time.
-            RejectedError: The user lacks permission, or the client was closed.
+            RejectedError: The user lacks permission, the cluster has other events, or the client was closed.
             ClusterRecoveredError: The cluster was restored or recreated, so the position is no longer valid.
             ValueError: The application has no such topic, or `incarnation` is missing.
         """
-        async for position, event in self._iter_events(topic, start, incarnation):
+        async for position, event in self._iter_events(topic, start, incarnation, skip_missed=skip_missed):
             yield position, event
 
 

@@ -49,7 +49,7 @@ class UnavailableError(RejectedError):
 
 
 class CompactedError(RejectedError):
-    """A watch or a listing needs history that has been discarded. List the keys again, and continue from there."""
+    """A watch, listing or subscription needs history that has been discarded. Read the state again, and go on."""
 
 
 class LockTimeoutError(RejectedError):

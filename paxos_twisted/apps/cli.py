@@ -4,7 +4,9 @@ An `AppCli` is enough to generate a complete program with a prompt, subcommands,
 `docs/new-application.md`.
 """
 
+import dataclasses
 import inspect
+import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
 from random import Random
@@ -14,6 +16,7 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from paxos_twisted.apps.field_names import decode_named
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS, App
@@ -222,10 +225,11 @@ class AppCli:
         """
         if isinstance(result, Declined):
             return f"rejected: {escape_control_chars(result.text)}"
-        fields = self.result_to_json(result)
         if isinstance(result, ReturnValue):
-            return escape_control_chars(msgspec.json.format(msgspec.json.encode(fields["value"]), indent=0).decode())
-        values = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in fields.items() if name != "kind"]
+            text = msgspec.json.format(msgspec.json.encode(_to_display(result.value)), indent=0).decode()
+            return escape_control_chars(text)
+        fields = _to_display(result, has_kind=False)
+        values = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in fields.items()]
         return f"{get_kind(type(result))}: {' '.join(values)}".removesuffix(": ")
 
     def format_note(self, op: Any, result: Any) -> str:
@@ -388,6 +392,26 @@ def load_app_cli(app: App) -> AppCli:
     return app_cli
 
 
+def _to_display(value: Any, *, has_kind: bool = True) -> Any:
+    """Convert a value for JSON that people read: fields have their own names, and bytes are hexadecimal."""
+    if isinstance(value, msgspec.Struct):
+        is_tagged = has_kind and value.__struct_config__.tag is not None
+        value = ({"kind": get_kind(type(value))} if is_tagged else {}) | msgspec.structs.asdict(value)
+    elif dataclasses.is_dataclass(value):
+        value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    elif hasattr(value, "_asdict"):
+        value = value._asdict()
+    if isinstance(value, dict):
+        keys = (_to_display(key) for key in value)
+        names = (key if isinstance(key, str) else msgspec.json.encode(key).decode() for key in keys)
+        return dict(zip(names, map(_to_display, value.values()), strict=True))
+    if isinstance(value, list | tuple):
+        return list(map(_to_display, value))
+    if isinstance(value, float) and not math.isfinite(value):
+        return str(value)
+    return value.hex() if isinstance(value, bytes) else msgspec.to_builtins(value)
+
+
 def _derive_command(name: str, op_class: type[msgspec.Struct]) -> CliCommand:
     """Build the command for an operation class, with its docstring as the help text."""
     required: list[CliArgument] = []
@@ -404,7 +428,7 @@ def _parse_field(field_type: Any, text: str) -> Any:
     parsers: tuple[Callable[[], Any], ...] = (
         lambda: msgspec.convert(text.encode(), field_type),
         lambda: msgspec.convert(text, field_type, strict=False),
-        lambda: msgspec.json.decode(text, type=field_type),
+        lambda: decode_named(text.encode(), field_type, msgspec.inspect.type_info(field_type)),
     )
     errors = []
     for parse in parsers:
@@ -415,4 +439,5 @@ def _parse_field(field_type: Any, text: str) -> Any:
             errors.append(error)
         else:
             return value
-    raise ValueError(f"invalid value {text!r} ({errors[1]})")
+    is_json = text.lstrip().startswith(("[", "{"))
+    raise ValueError(f"invalid value {text!r} ({errors[2 if is_json else 1]})")

@@ -10,7 +10,9 @@ import sys
 from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import takewhile
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +24,7 @@ from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.common.caching import cache_by_class
 from paxos_twisted.statemachine.adapter import get_state_machine_class
 from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.fingerprint import is_custom
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.versions import check_version_history
 
@@ -84,12 +87,20 @@ class App:
 
 @cache
 def _find_component(module: str, submodule: str, base: Any) -> type[Any] | None:
-    """Return the most derived subclass of `base` defined in `module` or its `submodule`, or None."""
-    for name in (module, f"{module}.{submodule}"):
+    """Return the most derived subclass of `base` in `module` or its `submodule`, or None.
+
+    A class that is merely imported does not count, unless a package has imported it from one of its own modules.
+    """
+    for name, may_be_imported in ((module, False), (f"{module}.{submodule}", False), (module, True)):
         if name != module and (not hasattr(sys.modules[module], "__path__") or find_spec(name) is None):
             continue
         classes = [value for value in vars(import_module(name)).values() if inspect.isclass(value)]
-        candidates = [cls for cls in classes if issubclass(cls, base) and cls.__module__ == name]
+        candidates = [
+            cls
+            for cls in classes
+            if issubclass(cls, base)
+            and (cls.__module__.startswith(f"{name}.") if may_be_imported else cls.__module__ == name)
+        ]
         for candidate in candidates:
             if not any(candidate in other.__mro__[1:] for other in candidates):
                 return candidate
@@ -102,11 +113,68 @@ APPLICATIONS: Final = {name: App(name, f"{__package__}.{name}", name) for name i
 """Applications by name: every subpackage of this package, plus those loaded by `find_application`."""
 
 
-def _find_entry_point(name: str) -> str | None:
-    """Return the module registered under the entry point `name`, or None."""
+def _list_entry_points() -> dict[str, str]:
+    """Return the module of each installed entry point, by name."""
     from importlib.metadata import entry_points  # noqa: PLC0415 - slow to import and rarely needed
 
-    return next((entry_point.module for entry_point in entry_points(group=ENTRY_POINT_GROUP, name=name)), None)
+    return {entry_point.name: entry_point.module for entry_point in entry_points(group=ENTRY_POINT_GROUP)}
+
+
+def _get_default_name(definition: type[Any]) -> str:
+    """Return the name of an application that sets none, which must not depend on how its class was found.
+
+    Nodes may have loaded it through an entry point, a package or a module, while a client has only the class. The name
+    is that of the entry point, if there is one, and otherwise that of the outermost package or module that has
+    the class.
+    """
+    parts = definition.__module__.split(".")
+    if len(parts) == 1 or not is_custom(definition):
+        path = Path(getattr(sys.modules[definition.__module__], "__file__", None) or definition.__name__.lower())
+        return path.parent.name if path.stem in ("__init__", "state_machine") else path.stem
+    ancestors = [".".join(parts[:length]) for length in range(1, len(parts))]
+    providers = [
+        *(name for name in ancestors if name in sys.modules and _provides(name, definition)),
+        definition.__module__,
+    ]
+    entry_names = (name for name, module in _list_entry_points().items() if module in providers)
+    return next(entry_names, providers[0].rpartition(".")[2])
+
+
+def _provides(package: str, definition: type[Any]) -> bool:
+    """Return whether a package's application is some version of a class."""
+    found = _find_component(package, "state_machine", _DEFINITION_TYPES)
+    return found is not None and issubclass(found, definition)
+
+
+def _import_file(path: Path) -> ModuleType:
+    """Import a file or a package directory by itself, or else as a part of the package that contains it.
+
+    A file that can be imported by itself always is, because the package would change its fingerprint.
+    """
+    try:
+        return _import_from(path.parent, path.stem)
+    except ImportError:
+        packages = list(takewhile(lambda directory: (directory / "__init__.py").exists(), path.parents))
+        if not packages:
+            raise
+        sys.path.remove(str(path.parent))
+        root = packages[-1].parent
+        return _import_from(root, ".".join(path.with_suffix("").relative_to(root).parts))
+
+
+def _import_from(directory: Path, module: str) -> ModuleType:
+    if str(directory) not in sys.path:
+        sys.path.append(str(directory))
+    return import_module(module)
+
+
+def _is_installed(module: str) -> bool:
+    try:
+        return all(map(str.isidentifier, module.split("."))) and find_spec(module) is not None
+    except ModuleNotFoundError as error:
+        if f"{module}.".startswith(f"{error.name}.") or error.name == module:  # Otherwise, a dependency is missing.
+            return False
+        raise
 
 
 def _check_definition(definition: type[Any], name: str) -> str:
@@ -142,7 +210,7 @@ def _check_single_lineage(newest: type[Any]) -> None:
 
 @cache_by_class
 def load_class(definition: type[Application]) -> App:
-    """Return the application that a class defines, without registering it. Its default name is that of its file.
+    """Return the application that a class defines, without registering it.
 
     Raises:
         TypeError: The class is not a valid application.
@@ -151,7 +219,7 @@ def load_class(definition: type[Application]) -> App:
     if not (inspect.isclass(definition) and issubclass(definition, Application)):
         raise TypeError(f"expected a subclass of Application, got {definition!r}")
     path = Path(getattr(sys.modules[definition.__module__], "__file__", None) or definition.__name__.lower())
-    name = _check_definition(definition, path.parent.name if path.stem in ("__init__", "state_machine") else path.stem)
+    name = _check_definition(definition, _get_default_name(definition))
     builtin = APPLICATIONS.get(name)
     if builtin is not None and builtin.find_component("state_machine", _DEFINITION_TYPES) is definition:
         return builtin
@@ -162,8 +230,8 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
     """Load an application and register it in `APPLICATIONS`.
 
     Args:
-        text: The name of a registered application, entry point or installed module, or the path to a Python file or
-            package.
+        text: The name of a registered application, entry point or installed module, which may contain dots, or the
+            path to a Python file or package.
         base_dir: The directory against which a relative path is resolved.
 
     Returns:
@@ -174,30 +242,36 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
     """
     if text in APPLICATIONS:
         return APPLICATIONS[text]
-    name = module = spec = text
+    spec = text
+    name = ""
     if "/" in text or text.endswith(".py"):
         path = (base_dir / text).resolve()
-        name = module = path.stem
         spec = str(path)
         if not path.exists():
             raise ValueError(f"{path} does not exist")
-        if str(path.parent) not in sys.path:
-            sys.path.append(str(path.parent))
-    elif entry_module := _find_entry_point(text):
-        module = entry_module
-    elif not text.isidentifier() or find_spec(text) is None:
+        imported = _import_file(path)
+        module = imported.__name__
+        if imported.__file__ is not None and not str(Path(imported.__file__).resolve()).startswith(spec):
+            raise ValueError(f"{spec} conflicts with the existing Python module {module}; rename it")
+    elif module := _list_entry_points().get(text, ""):
+        name = text
+    elif _is_installed(text):
+        module = text
+    else:
         return None
-    file = import_module(module).__file__
-    if spec != text and file is not None and not file.startswith(spec):
-        raise ValueError(f"{spec} conflicts with the existing Python module {module}; rename it")
+    import_module(module)
     definition = _find_component(module, "state_machine", _DEFINITION_TYPES)
     if definition is None:
-        raise ValueError(f"{spec} is not an application: it defines no subclass of Application")
+        is_package = hasattr(sys.modules[module], "__path__")
+        hint = f". Import the class in its __init__.py, or name its module, such as {module}.app" if is_package else ""
+        raise ValueError(f"{spec} is not an application: it defines no subclass of Application{hint}")
+    name = name or (_get_default_name(definition) if "." in module else module)
     try:
         app = App(_check_definition(definition, name), module, spec)
         _check_single_lineage(definition)
     except TypeError as error:
         raise ValueError(f"{spec} is not a valid application: {error}") from error
-    if APPLICATIONS.setdefault(app.name, app).spec != spec:
+    registered = APPLICATIONS.setdefault(app.name, app)
+    if registered.find_component("state_machine", _DEFINITION_TYPES) is not definition:
         raise ValueError(f"{spec}: application name {app.name} is already in use")
     return APPLICATIONS[app.name]

@@ -5,6 +5,7 @@ from pathlib import Path
 import click
 
 from paxos_twisted.apps.cli_option import application_option
+from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import (
     GlobalOptions,
     exit_with_problems,
@@ -13,6 +14,7 @@ from paxos_twisted.cli.command_line import (
     pass_options,
     print_json,
 )
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
@@ -20,6 +22,7 @@ from paxos_twisted.config.discovery import CONFIG_FILENAME
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.render import ServiceKeys, convert_for_file, is_lab_auction
 from paxos_twisted.security.identity import CERT_DIR_NAME, IdentityError
+from paxos_twisted.statemachine.versions import get_installed_versions
 
 
 @click.group("config")
@@ -125,9 +128,12 @@ def generate(  # noqa: PLR0913 - one parameter per option
 
     text = make_config(base_port=base_port, directory=data, cluster=cluster, hosts=host_names, nodes=count, **keys)
     try:
-        parse(text, str(out or "cluster.yml"))
+        config = parse(text, str(out or "cluster.yml"))
     except ConfigError as error:
         exit_with_problems(error)
+    installed = get_installed_versions(APPLICATIONS[config.shared.application].state_machine())
+    if obstacle := installed.describe_obstacle(installed.newest.number, installed.newest.number, LATEST_FORMAT):
+        fail(obstacle)
     if out is None:
         click.echo(text, nl=False)
         return

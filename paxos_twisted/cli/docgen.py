@@ -13,6 +13,7 @@ from paxos_twisted.consensus.state_transfer import TransferMessage
 from paxos_twisted.protocol import client, handshake
 from paxos_twisted.protocol.command import Command, KeyedCommand, TimedCommand, TimedKeyedCommand
 from paxos_twisted.protocol.forwarding import ForwardingMessage
+from paxos_twisted.protocol.schema import Shape
 
 DOC_PATH: Final = Path(__file__).parents[2] / "docs" / "wire.md"
 SECTION_HEADING: Final = "## All messages"
@@ -33,6 +34,8 @@ SCALAR_NAMES = {
 def format_type(type_info: msgspec_inspect.Type) -> str:
     """Return a human-readable name for a field type."""
     match type_info:
+        case msgspec_inspect.StructType(cls=cls) if cls is Shape:  # It contains itself.
+            return "shape"
         case msgspec_inspect.Metadata():
             return format_type(type_info.type)
         case msgspec_inspect.UnionType():

@@ -4,18 +4,21 @@ Each line is one table row::
 
     {"table": "accounts", "key": 17, "row": 400}
 
-Bytes are base64-encoded. Idempotency keys follow in the table `paxos.idempotency_keys`, by user name. Client sessions
-and users are not included.
+A row with several fields is an object with their names. An import also accepts an array of their values, as version
+0.5.0 wrote it. Bytes are base64-encoded. Idempotency keys follow in the table `paxos.idempotency_keys`, by user name.
+Client sessions and users are not included.
 """
 
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import click
 import msgspec
+from msgspec import inspect
 
+from paxos_twisted.apps.field_names import add_field_names, decode_named
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
 from paxos_twisted.cli.point_in_time import (
@@ -79,8 +82,10 @@ def export_rows(restored: RestoredState) -> Iterator[bytes]:
     """Yield every row of the application's tables, and every idempotency key, as JSON."""
     state = ArchiveReplayer(restored).state
     for table in (*state.application.tables(), state.idempotency.records):
+        row_info = inspect.type_info(get_args(table.row_type)[1])
         for key, row in table.items():
-            line = msgspec.json.encode(ExportRow(table.name, key, row))
+            named_row = add_field_names(row_info, msgspec.json.decode(msgspec.json.encode(row)))
+            line = msgspec.json.encode(ExportRow(table.name, key, named_row))
             if b"null" in line:  # That is also how msgspec encodes infinity and NaN.
                 try:
                     json.dumps(msgspec.to_builtins(row), allow_nan=False)
@@ -95,6 +100,7 @@ def import_rows(file: Path, config: Config) -> RestoredState:
     application = APPLICATIONS[shared.application].state_machine()
     idempotency = IdempotencyStore(LIMITS)
     tables = {table.name: table for table in (*application.tables(), idempotency.records)}
+    infos = {name: inspect.type_info(table.row_type) for name, table in tables.items()}
     for table in tables.values():
         table.replace_contents(table.make_empty())  # `__init__` may have added rows.
     try:
@@ -103,7 +109,7 @@ def import_rows(file: Path, config: Config) -> RestoredState:
                 try:
                     raw = msgspec.json.decode(line, type=_RawRow)
                     table = tables[raw.table]
-                    key, row = msgspec.json.decode(b"[%b,%b]" % (raw.key, raw.row), type=table.row_type)
+                    key, row = decode_named(b"[%b,%b]" % (raw.key, raw.row), table.row_type, infos[raw.table])
                     msgspec.msgpack.encode((key, row))  # Reject integers that are too large for a snapshot.
                 except KeyError:
                     problem = f"application {shared.application} has no table {raw.table!r}"
@@ -112,7 +118,10 @@ def import_rows(file: Path, config: Config) -> RestoredState:
                     fail(f"{file}, line {line_number}: {error}")
                 if key in table:
                     fail(f"{file}, line {line_number}: duplicate key")
-                table[key] = row
+                try:
+                    table[key] = row
+                except (TypeError, ValueError) as error:
+                    fail(f"{file}, line {line_number}: {error}")
     except OSError as error:
         exit_with_os_error(error, file)
     if not any(map(len, tables.values())):

@@ -161,7 +161,10 @@ def upgrade_group() -> None:
 @click.option(
     "--application-version", type=(int, str), metavar="NUMBER FINGERPRINT", help="The cluster's application version."
 )
-def check(application: str, format_version: int | None, application_version: tuple[int, str] | None) -> None:
+@click.option("--schema", default="", help="The digest of that version's schema, if the cluster has recorded one.")
+def check(
+    application: str, format_version: int | None, application_version: tuple[int, str] | None, schema: str
+) -> None:
     """Check that this installation can run a cluster.
 
     APPLICATION is the name of an installed application. `paxosctl --json status` shows the cluster's versions.
@@ -172,13 +175,13 @@ def check(application: str, format_version: int | None, application_version: tup
         fail(f"{error}. Adapt {application} to this release (CHANGELOG.md), or install its dependencies")
     if app is None:
         fail(f"this installation has no module or entry point named {application}")
-    if app.name != application:
+    if app.name != application and "." not in application:
         fail(f"the application class is named {app.name}, not {application}")
     if format_version is not None and (problem := describe_incompatibility(format_version)):
         fail(f"the cluster {problem}")
     if application_version is not None:
         installed = get_installed_versions(app.state_machine())
-        if problem := installed.describe_incompatibility(ApplicationVersion(*application_version)):
+        if problem := installed.describe_incompatibility(ApplicationVersion(*application_version, schema)):
             fail(f"the cluster {problem}")
 
 
@@ -398,6 +401,12 @@ def _list_newer_versions(latest: NodeStatus, statuses: Statuses) -> dict[int, se
 def _find_application_upgrade(latest: NodeStatus, statuses: Statuses) -> ApplicationVersion | None:
     """Return the newest application version that all members support, unless it is already active."""
     return max(set.intersection(*_list_newer_versions(latest, statuses).values()), default=None)
+
+
+def _runs_version(status: NodeStatus, version: ApplicationVersion | None) -> bool:
+    """Return whether a node runs a version, if one is given. The node that has proposed it has added the schema."""
+    active = status.application_version
+    return version is None or (active is not None and ApplicationVersion(active.number, active.fingerprint) == version)
 
 
 def _finalize_upgrade(options: GlobalOptions, config: Config, statuses: Statuses, deadline: float) -> None:
@@ -679,7 +688,7 @@ def _reconfigure(
         if not all(
             {*target} <= {*status.members} <= {*final_target}
             and status.format == versions.format
-            and versions.application_version in (None, status.application_version)
+            and _runs_version(status, versions.application_version)
             for status in in_new_epoch
         ):
             fail("the membership was changed concurrently; check `paxosctl member list` and retry")

@@ -22,8 +22,8 @@ from paxos_twisted import __version__
 OLDEST_FORMAT: Final = 8
 """Oldest format that this version can read. Older data is refused and left unchanged."""
 
-LATEST_FORMAT: Final = 8
-"""Format of newly created clusters."""
+LATEST_FORMAT: Final = 9
+"""Format of newly created clusters. `paxos_twisted.statemachine.rules` lists how it differs from format 8."""
 
 
 def describe_incompatibility(format_version: int) -> str:

@@ -372,6 +372,16 @@ IDEMPOTENCY_KEY_CHARACTERS_MAX: Final = 255
 NESTING_MAX: Final = 32
 """Maximum depth of arrays and maps in an operation."""
 
+VALUE_NESTING_MAX: Final = 100
+"""Maximum depth of arrays and maps in a row, an event or a result. Python's own limit differs between replicas."""
+
+CALL_DEPTH_MAX: Final = 200
+"""Maximum number of nested calls of an application's own functions in a command. Each can take several of the 1,000
+frames that Python allows."""
+
+QUERY_SECONDS_MAX: Final = 0.4
+"""Time limit of a custom application's query. It is half of the time after which a silent leader is replaced."""
+
 EVENT_BYTES_MAX: Final = 10_000
 """Maximum encoded size of an event, so that a full frame of events fits, and of the arguments of a timer."""
 

@@ -157,4 +157,4 @@ def peek_application(path: Path) -> str:
     match = re.search(
         r"^application: *['\"]?([^'\"\n]+)", path.read_text(encoding="utf-8", errors="replace"), re.MULTILINE
     )
-    return Path(match[1].strip()).stem if match else ""
+    return re.split(r"[./]", match[1].strip().removesuffix(".py").rstrip("/"))[-1] if match else ""

@@ -173,8 +173,8 @@ class LogMetrics(MetricGroup):
     application_failures: dict[str, int] = counter(
         "paxos_application_failures_total",
         "Total exceptions raised by the application, by activity. An exception during apply rejects the "
-        "operation on all replicas and logs it.",
-        kind=("apply", "propose", "read", "subscription", "log", "reply", "metrics"),
+        "operation on all replicas and logs it. One in a timer drops the timer, and one in an upgrade undoes the hook.",
+        kind=("apply", "timer", "upgrade", "propose", "read", "subscription", "log", "reply", "metrics"),
     )
 
 

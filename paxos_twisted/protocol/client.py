@@ -269,6 +269,8 @@ def make_rejection_reply(client: ClientId, seq: int, rejection: Rejection) -> Re
     text = REJECTION_MESSAGES[rejection.reason]
     if rejection.permissions:
         text += f": requires {' and '.join(map(repr, rejection.permissions))}"
+    if rejection.detail:
+        text = f"{rejection.detail}: {text}"
     return RequestRejected(client, seq, rejection.reason, text)
 
 

@@ -114,12 +114,14 @@ class MemberInfo(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
     """The `host:port` for etcd clients, or "" if the member does not serve them."""
 
 
-class ApplicationVersion(msgspec.Struct, frozen=True, order=True, gc=False):
+class ApplicationVersion(msgspec.Struct, frozen=True, order=True, omit_defaults=True, gc=False):
     """The identity of the code that applies an epoch's commands. See `paxos_twisted.statemachine.versions`."""
 
     number: int
     fingerprint: Annotated[str, Meta(pattern=r"^[0-9a-f]{0,16}\Z")]
     """A hash of the code, or "" for a built-in application, whose behavior the format version covers."""
+    schema: Annotated[str, Meta(pattern=r"^[0-9a-f]{0,16}\Z")] = ""
+    """A hash of the types of its messages and rows, or "" if the cluster has not recorded one."""
 
     def __str__(self) -> str:
         return f"version {self.number}" + (f" (fingerprint {self.fingerprint})" if self.fingerprint else "")
@@ -254,21 +256,24 @@ def check_nesting(payload: bytes, depth_max: int) -> None:
     level: list[Any] = [payload]
     with suppress(RecursionError):
         for _ in range(depth_max + 1):
-            level = [item for value in level for item in _split_container(memoryview(value))]
+            level = [item for value in level for item in split_container(memoryview(value))[1]]
             if not level:
                 return
     raise ValueError(f"values must not be nested more than {depth_max} levels deep")
 
 
-def _split_container(value: memoryview) -> list[msgspec.Raw]:
-    """Return the items of an array, or the keys and values of a map. Decoding a map would hide duplicate keys."""
+def split_container(value: memoryview) -> tuple[bool, list[msgspec.Raw]]:
+    """Return whether a msgpack value is a map, and its items or its alternating keys and values. A scalar has none.
+
+    Decoding a map would hide duplicate keys, and fail for unhashable ones.
+    """
     marker = value[0]
     if 0x90 <= marker <= 0x9F or marker in (0xDC, 0xDD):
-        return _raw_decoder.decode(value)
+        return False, _raw_decoder.decode(value)
     if (size := _MAP_HEADER_BYTES.get(marker)) is None:
-        return []
+        return False, []
     count = marker & 0x0F if size == 1 else int.from_bytes(value[1:size], "big")
-    return _raw_decoder.decode(wrap_in_array(bytes(value[size:]), min(2 * count, len(value))))
+    return True, _raw_decoder.decode(wrap_in_array(bytes(value[size:]), min(2 * count, len(value))))
 
 
 def cut_run(body: Run, count: int, index: int) -> tuple[Run, Run]:
@@ -294,3 +299,5 @@ class Rejection(msgspec.Struct, frozen=True, gc=False):
     """Error code: a key of `paxos_twisted.protocol.client.REJECTION_MESSAGES`."""
     permissions: tuple[str, ...] = ()
     """The permissions that the operation requires, if the reason is "forbidden"."""
+    detail: str = ""
+    """An addition to the reason's message. It is not stored, so the reply to a retry may lack it."""

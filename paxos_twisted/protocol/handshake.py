@@ -7,6 +7,7 @@ from msgspec import Meta
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.protocol.command import ApplicationVersion
+from paxos_twisted.protocol.schema import Schema
 
 PROTOCOL_VERSION = 2
 """Version of the client protocol. Peers use the cluster format version instead."""
@@ -24,6 +25,8 @@ class ClientHello(msgspec.Struct, array_like=True, tag=100, frozen=True):
     """ID of the first session to use the connection."""
     token: Annotated[str, Meta(max_length=256)] = ""
     """Authentication token of a user without a certificate."""
+    schema: Annotated[str, Meta(max_length=16)] = ""
+    """The digest of the client's schema, or "" if it does not compare schemas. See `paxos_twisted.protocol.schema`."""
 
 
 class BaseWelcome(msgspec.Struct, array_like=True, frozen=True):
@@ -50,12 +53,17 @@ class BaseWelcome(msgspec.Struct, array_like=True, frozen=True):
 class ClientWelcome(BaseWelcome, array_like=True, tag=101, frozen=True):
     """The reply that accepts a client. A node that is not the leader then sends `Redirect` or `NoLeader` with seq 0."""
 
+    schema: Schema | None = None
+    """The node's schema, if the client has sent the digest of another one."""
+
 
 class UserWelcome(BaseWelcome, array_like=True, tag=105, frozen=True):
     """A `ClientWelcome` for a user other than the operator."""
 
     user: int = 0
     """User ID, which the client must embed in its session IDs. See `paxos_twisted.statemachine.users`."""
+    schema: Schema | None = None
+    """As in `ClientWelcome`."""
 
 
 class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):

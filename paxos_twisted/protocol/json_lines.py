@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos_twisted.common.sanitize import describe_parse_error
+from paxos_twisted.protocol.command import split_container
 from paxos_twisted.protocol.frames import FrameError, FrameReader
 from paxos_twisted.protocol.handshake import ClientHello
 
@@ -21,8 +22,30 @@ JSON_LINES_PREFIX: Final = b"["
 
 
 def to_json_line(payload: bytes) -> bytes:
-    """Convert a msgpack payload to a line of JSON."""
-    return msgspec.json.encode(msgspec.msgpack.decode(payload)) + b"\n"
+    """Convert a msgpack payload to a line of JSON.
+
+    The keys of a map can be any value in msgpack, but only strings in JSON. One that is neither a string nor a number
+    becomes its own JSON text, such as `"null"` or `"[1,2]"`.
+
+    Raises:
+        RecursionError: The payload is nested hundreds of levels deep.
+    """
+    try:
+        return msgspec.json.encode(msgspec.msgpack.decode(payload)) + b"\n"
+    except (TypeError, msgspec.DecodeError):
+        return _convert_any(payload) + b"\n"
+
+
+def _convert_any(payload: bytes | msgspec.Raw) -> bytes:
+    is_map, parts = split_container(memoryview(payload))
+    if not parts:
+        value = msgspec.msgpack.decode(payload)
+        return msgspec.json.encode(bytes(value.data) if isinstance(value, msgspec.msgpack.Ext) else value)
+    items = [_convert_any(part) for part in parts]
+    if not is_map:
+        return b"[" + b",".join(items) + b"]"
+    keys = [key if key.startswith(b'"') else msgspec.json.encode(key.decode()) for key in items[::2]]
+    return b"{" + b",".join(key + b":" + value for key, value in zip(keys, items[1::2], strict=True)) + b"}"
 
 
 class JsonLineReader(FrameReader):

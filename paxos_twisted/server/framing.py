@@ -7,6 +7,7 @@ the handshake handler, then a peer or client stream.
 from collections.abc import Iterator
 from typing import Final, Protocol, cast
 
+import msgspec
 from twisted.internet import protocol
 from twisted.internet.interfaces import IDelayedCall, IPushProducer
 from twisted.python.failure import Failure
@@ -15,6 +16,7 @@ from zope.interface import implementer
 from paxos_twisted.common.limits import LINGER_S
 from paxos_twisted.common.portability import TcpInfo, read_tcp_info, tune_keepalive
 from paxos_twisted.common.principal import Principal
+from paxos_twisted.protocol.client import ProtocolError
 from paxos_twisted.protocol.frames import HEADER_BYTES, FrameError, FrameReader
 from paxos_twisted.protocol.json_lines import JSON_LINES_PREFIX, JsonLineReader, to_json_line
 from paxos_twisted.security.identity import TlsError
@@ -119,7 +121,12 @@ class FrameConnection(protocol.Protocol):
         if not pending:
             self._turn.schedule_write(self)
         if self.uses_json_lines:
-            payload = to_json_line(payload)
+            try:
+                payload = to_json_line(payload)
+            except (RecursionError, ValueError, OverflowError) as error:
+                text = f"a reply cannot be converted to JSON ({type(error).__name__})"
+                self.finish(msgspec.msgpack.encode(ProtocolError(text)))
+                return
             pending.append(payload)
         else:
             pending += (len(payload).to_bytes(HEADER_BYTES, "big"), payload)

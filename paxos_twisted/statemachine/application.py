@@ -3,10 +3,14 @@
 `paxos_twisted.statemachine.adapter` runs such a class as a `StateMachine`.
 """
 
+import dataclasses
+import inspect
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar, dataclass_transform, overload
+from enum import Enum
+from functools import cached_property, wraps
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeVar, dataclass_transform, overload
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -15,6 +19,7 @@ from paxos_twisted.statemachine.state_machine import MetricSpec
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+Row = TypeVar("Row")
 
 OPTIONS_ATTRIBUTE: Final = "__paxos_options__"
 """The attribute of a function in which `command` and `query` store its `MethodOptions`."""
@@ -40,6 +45,21 @@ class Message(
         return False
 
 
+def replace(row: Row, /, **changes: Any) -> Row:
+    """Return a copy of a `Record` or a dataclass with other values for some fields.
+
+    Args:
+        row: The original.
+        **changes: The new values, by field name.
+
+    Raises:
+        TypeError: The class has no such field.
+    """
+    if isinstance(row, msgspec.Struct):
+        return msgspec.structs.replace(row, **changes)
+    return dataclasses.replace(row, **changes)  # type: ignore[type-var]
+
+
 class Rejected(Exception):  # noqa: N818 - `RejectedError` is its counterpart in the client
     """Raise this to decline a request. Its writes are undone, and the caller gets a `RejectedError`.
 
@@ -53,12 +73,19 @@ class Rejected(Exception):  # noqa: N818 - `RejectedError` is its counterpart in
         self.reason = reason
 
 
+class Savepoints(Protocol):
+    """The runner of commands that another command calls."""
+
+    def run_nested(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a function, and undo its effects if it raises an exception."""
+
+
 class Application:
     """Base class of replicated applications.
 
-    Create the state in `__init__`, as `Table` and `Topic` attributes, and mark methods with `command` or `query`. Every
-    replica runs the same commands, so they may depend only on their arguments, the tables and `context`. They must not
-    use clocks, randomness, files, the network or the iteration order of a set.
+    Create the state in `__init__`, as `Table`s and `Topic`s, and mark methods with `command` or `query`. Every replica
+    runs the same commands, so they may depend only on their arguments, the tables and `context`. They must not use
+    clocks, randomness, files, the network or the iteration order of a set.
     """
 
     name: ClassVar[str]
@@ -74,8 +101,11 @@ class Application:
     harmless_edits: ClassVar[Mapping[str, str]] = {}
     """Edits that affect neither results nor state, as a mapping from recorded fingerprint to current fingerprint.
 
-    The error message about edited code contains the entry to add.
+    The error message about edited code contains the entry to add. Such an edit cannot change a type or a parameter.
     """
+
+    added_enum_members: ClassVar[tuple[Enum, ...]] = ()
+    """The members that this version has added to `Enum`s of earlier versions. Those versions do not see them."""
 
     context: Context
     """The caller, the time and the timers. It is not available in `__init__`."""
@@ -83,11 +113,22 @@ class Application:
     def rebuild_indexes(self) -> None:
         """Recompute derived data from the tables, at startup and after a snapshot or a rollback.
 
+        Use this only for what `Table.add_index` cannot express, such as a total.
+
         Commands may modify only those attributes that this method assigns, and must leave them as it would. If one of
         them is mutable, it also runs after every `Rejected`. A method that declares keys must not use what other keys
         contribute to them. An exception stops the node.
 
         Before a snapshot is loaded, it also runs on empty tables to free the old data. An exception is then ignored.
+        """
+
+    def on_upgrade(self) -> None:
+        """Fill or convert the tables when the cluster reaches the version whose class defines this method.
+
+        It runs once, between the same two commands on every replica, and the nodes do nothing else meanwhile. A new
+        cluster runs that of each version on its empty tables, and so does a cluster that skips versions, so do not call
+        `super()`. The `context` is not available. If it raises an exception, its writes are undone, the failure is
+        logged and counted, and the new version becomes active nevertheless.
         """
 
     def on_recovery(self) -> None:
@@ -101,6 +142,16 @@ class Application:
         """Adjust rows that were imported from JSON Lines."""
 
     _on_assignment: Callable[[str], object] = staticmethod(lambda name: None)
+    _savepoints: Savepoints | None = None
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        """Give a savepoint to each override of a command, which need not repeat the decorator."""
+        super().__init_subclass__(**kwargs)
+        for name, function in list(vars(cls).items()):
+            if inspect.isfunction(function) and not hasattr(function, OPTIONS_ATTRIBUTE):
+                inherited = (getattr(vars(base).get(name), OPTIONS_ATTRIBUTE, None) for base in cls.__mro__[1:])
+                if any(options is not None and not options.is_query for options in inherited):
+                    setattr(cls, name, _add_savepoint(function))
 
     if not TYPE_CHECKING:  # Type checkers would accept any attribute.
 
@@ -134,6 +185,8 @@ class QuotaPolicy:
 
     def measure_content(self) -> int:
         """Return the bytes that count against the state quota, beyond a fixed amount for each row.
+
+        Unless you override this method, that is the size of the encoded keys and rows.
 
         The result must depend only on the rows. It is needed often, so maintain it like an index.
         """
@@ -191,14 +244,17 @@ def command(
 ) -> Any:
     """Mark a method that may change the state. Its parameters and its return value need type annotations.
 
+    If it raises an exception, its effects are undone, even if another command has called it and catches the exception.
+
     Args:
         function: The method, if the decorator is used without options.
         internal: Whether only timers run it. Clients cannot.
         permissions: What the caller needs, such as "account {number}", in which arguments are substituted. With `()`,
             any user may call it. By default, only users who have all permissions may.
         keys: The parameters that identify the rows that it accesses, so that EPaxos need not order commands with
-            different keys. Each is an `int`, a `str` or a sequence of them. The method can then access only rows whose
-            key, or first element of the key, is one of those values. By default, it conflicts with every other method.
+            different keys. Each is an `int`, a `str`, a `UUID` or a sequence of them. The method can then access only
+            rows whose key, or first element of the key, is one of those values. By default, it conflicts with every
+            other method.
         topics: With `keys`, the names of the topics that it accesses, in which arguments are substituted.
         cost: Its duration as a multiple of 10 µs, for admission control. This may be a function of an object that has
             the arguments as attributes.
@@ -229,6 +285,8 @@ def query(
 ) -> Any:
     """Mark a method that only reads. It is linearizable, but runs on one replica and needs no log entry.
 
+    A query that still accesses a table after 0.4 seconds is rejected with the reason "too-slow".
+
     Args:
         function: The method, if the decorator is used without options.
         permissions: As for `command`.
@@ -247,7 +305,29 @@ def _decorate(function: Any, options: MethodOptions) -> Any:
     def mark(method: Any) -> Any:
         if not callable(method) or isinstance(method, staticmethod):
             raise TypeError(f"@command and @query apply to ordinary methods, and take options by keyword: {method!r}")
+        if not options.is_query:
+            method = _add_savepoint(method)
         setattr(method, OPTIONS_ATTRIBUTE, options._replace(is_default=function is not None))
         return method
 
     return mark if function is None else mark(function)
+
+
+_WITHOUT_SAVEPOINT: Final[WeakKeyDictionary[Any, Any]] = WeakKeyDictionary()
+
+
+def _add_savepoint(function: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(function)
+    def run_nested(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        savepoints = getattr(self, "_savepoints", None)
+        if savepoints is None:  # The application is still being constructed, or a test uses it without a cluster.
+            return function(self, *args, **kwargs)
+        return savepoints.run_nested(function, (self, *args), kwargs)
+
+    _WITHOUT_SAVEPOINT[run_nested] = function
+    return run_nested
+
+
+def remove_savepoint(function: Callable[..., Any]) -> Any:
+    """Return a command as it was defined. The outermost call needs no savepoint, because it is undone as a whole."""
+    return _WITHOUT_SAVEPOINT.get(function, function) if inspect.isfunction(function) else function

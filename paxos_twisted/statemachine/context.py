@@ -8,7 +8,8 @@ others. Timers are rows as well, and a node proposes a `FireTimer` for each one 
 from collections.abc import Callable
 from typing import Any, Concatenate, Final, ParamSpec
 
-from paxos_twisted.statemachine.table import AccessScope, Table
+from paxos_twisted.statemachine.scope import MethodScope
+from paxos_twisted.statemachine.table import Table
 
 P = ParamSpec("P")
 
@@ -47,7 +48,8 @@ class Context:
         """Set a timer, which runs an internal command once. Setting an identical timer again has no effect.
 
         A timer runs within about 100 ms of its time while the cluster is available, but other commands can come first.
-        If it raises an exception, its writes are undone and it is logged and dropped.
+        If it raises an exception, its writes are undone and it is dropped, which raises an alert.
+        Its writes count against the quota of the user who set it.
 
         Args:
             at_ms: The Unix time in milliseconds, such as `self.context.now_ms + 30_000`.
@@ -92,7 +94,7 @@ class Request:
         self.timers: Table[Timer, None] = Table("paxos.timers", Timer, None)
         self.clock = Table("paxos.clock", int, int, validate=False)
         self.clock.is_charged = False
-        self.scope = AccessScope()
+        self.scope = MethodScope()
         self.get_user_name = get_user_name
         self.user_id: int | None = None
         self.time_ms = 0

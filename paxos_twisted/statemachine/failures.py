@@ -1,9 +1,44 @@
-"""Reports of exceptions raised by an application."""
+"""Exceptions that an application raises, and which of them stop the node."""
 
+import errno
 import traceback
-from typing import Self
+from typing import Final, Self
 
 import msgspec
+
+_FRAMES_MAX: Final = 50
+"""The number of innermost frames in a logged traceback. That of a runaway recursion has a thousand."""
+
+_HOST_ERRORS: Final = frozenset(
+    {
+        errno.EAGAIN,
+        errno.ECONNREFUSED,
+        errno.ECONNRESET,
+        errno.EDQUOT,
+        errno.EHOSTUNREACH,
+        errno.EINTR,
+        errno.EIO,
+        errno.EMFILE,
+        errno.ENETUNREACH,
+        errno.ENFILE,
+        errno.ENOBUFS,
+        errno.ENOMEM,
+        errno.ENOSPC,
+        errno.EPIPE,
+        errno.EROFS,
+        errno.ESTALE,
+        errno.ETIMEDOUT,
+    }
+)
+"""The errors that report the condition of a host, as opposed to a bad argument."""
+
+
+class LimitError(ValueError):
+    """A method has exceeded one of its limits. Unlike that of other exceptions, the message is shown to the caller."""
+
+
+class QueryTimeoutError(LimitError):
+    """A query has run for too long."""
 
 
 class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
@@ -12,8 +47,8 @@ class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
     phase: str
     """The activity that failed.
 
-    With "apply", every replica rejected the operation. The others are local to this node: "propose", "read",
-    "subscription", "log" and "metrics".
+    Three happen on every replica: "apply" rejects an operation, "timer" drops a timer, and "upgrade" undoes
+    `on_upgrade`. The others are local to this node: "propose", "read", "subscription", "log" and "metrics".
     """
     text: str
     """The offending command and the traceback."""
@@ -27,17 +62,29 @@ class ApplicationFailed(msgspec.Struct, frozen=True, tag=True):
 
 
 def reraise_if_nondeterministic(error: Exception) -> None:
-    """Re-raise `error` if it may occur on only some replicas. That stops the node, which would otherwise diverge.
+    """Re-raise the exception of a command if it may occur on only some replicas.
 
-    An `OSError` without an errno, such as `PermissionError("not the owner")`, does not come from the operating system.
+    That stops the node, which would otherwise reject a command that the others apply. Any other exception must not stop
+    it, because the same command would then stop every node, also after a restart. That includes most uses of `OSError`:
+    `datetime.fromtimestamp` raises one for a large number, and `ZoneInfo` for a long name.
+
+    A `RecursionError` depends on the Python version and on the depth of the node's own stack. `DepthLimit` forestalls
+    it where it can.
     """
-    if isinstance(error, MemoryError | RecursionError) or (isinstance(error, OSError) and type(error.errno) is int):
+    if isinstance(error, MemoryError | RecursionError):
         raise error
+    if isinstance(error, OSError) and type(error.errno) is int and error.errno in _HOST_ERRORS:
+        raise error
+
+
+def describe_for_caller(error: Exception) -> str:
+    """Return what a client may learn about an exception. Its message could contain another user's data."""
+    return str(error) if isinstance(error, LimitError) else type(error).__name__
 
 
 def format_failure(error: BaseException, context: object) -> str:
     """Format an exception and the value being processed for `ApplicationFailed.text`."""
-    formatted_traceback = "".join(traceback.format_exception(error))
+    formatted_traceback = "".join(traceback.format_exception(error, limit=-_FRAMES_MAX))
     try:
         description = repr(context)[:1000]
     except Exception:  # An argument has a faulty `__repr__`.

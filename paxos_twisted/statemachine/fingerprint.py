@@ -12,10 +12,13 @@ import hashlib
 import re
 import sys
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import cache
 from importlib.util import find_spec, resolve_name
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+
+from paxos_twisted.common.caching import cache_by_class
+from paxos_twisted.statemachine.enums import find_later_members
 
 _EXCLUDED_PACKAGES: Final = sys.stdlib_module_names | {
     "msgspec",
@@ -32,20 +35,44 @@ _Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 _Reference = tuple[str, tuple[str, ...]]
 """A module and a chain of attributes. An empty chain refers to everything in the module."""
 
+_Member = tuple[str, str, str]
+"""A module, the name of an `Enum` in it, and the name of a member."""
 
-def compute_fingerprint(cls: type) -> str:
-    """Return the fingerprint of a class as 16 hex digits, or "" if the class is part of this project."""
-    if cls.__module__.partition(".")[0] in _EXCLUDED_PACKAGES:
-        return ""
-    collector = _CodeCollector(cls.__module__)
+
+class Code(NamedTuple):
+    """The application's own code that a class uses. It is empty if the class is part of this project."""
+
+    fingerprint: str
+    """A hash of the code as 16 hex digits."""
+    sources: Mapping[str, ast.Module]
+    """The syntax tree of each file, by path."""
+
+
+def is_custom(cls: type) -> bool:
+    """Return whether a class is a user's own, as opposed to a part of this project."""
+    return cls.__module__.partition(".")[0] not in _EXCLUDED_PACKAGES
+
+
+@cache_by_class
+def read_code(cls: type) -> Code:
+    """Read the source files of a class. This happens once, because a deployment may replace them later."""
+    if not is_custom(cls):
+        return Code("", {})
+    later_members = {
+        (type(member).__module__, type(member).__name__, member.name) for member in find_later_members(cls)
+    }
+    collector = _CodeCollector(cls.__module__, later_members)
     collector.collect(cls.__qualname__.partition(".")[0])
-    return hashlib.sha256("\n".join(sorted(collector.entries)).encode()).hexdigest()[:16]
+    fingerprint = hashlib.sha256("\n".join(sorted(collector.entries)).encode()).hexdigest()[:16]
+    return Code(fingerprint, collector.sources)
 
 
 class _Module:
     """The top-level statements of a module, indexed by the names that they bind."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, omitted: Collection[_Member]) -> None:
+        self.source: dict[str, ast.Module] = {}
+        """The file's path and its syntax tree, if it is Python source."""
         self.definitions: dict[str, list[ast.stmt]] = defaultdict(list)
         self.imports: dict[str, list[_Reference]] = defaultdict(list)
         """The targets of imported names. Wildcard imports are listed under "*"."""
@@ -63,7 +90,14 @@ class _Module:
         loader: Any = spec.loader
         content = loader.get_data(spec.origin)
         if str(spec.origin).endswith(".py"):
-            for statement in ast.parse(content).body:
+            tree = self.source[str(spec.origin)] = ast.parse(content)
+            for cls in (node for node in ast.walk(tree) if isinstance(node, ast.ClassDef)):
+                cls.body = [
+                    statement
+                    for statement in cls.body
+                    if not any((name, cls.name, member) in omitted for member in _get_bound_names(statement))
+                ]
+            for statement in tree.body:
                 self._add(statement)
         else:
             self.binary_digest = hashlib.sha256(content).hexdigest()
@@ -95,9 +129,12 @@ class _Module:
 
 
 class _CodeCollector:
-    """A traversal of the code that is reachable from a definition in the module `root`."""
+    """A traversal of the code that is reachable from a definition in the module `root`, without `omitted`."""
 
-    def __init__(self, root: str) -> None:
+    def __init__(self, root: str, omitted: Collection[_Member]) -> None:
+        self.sources: dict[str, ast.Module] = {}
+        """The syntax tree of each file that was read, by path."""
+        self._omitted = omitted
         self.entries: set[str] = set()
         """The canonical text of each reachable definition."""
         self._root = root
@@ -138,7 +175,8 @@ class _CodeCollector:
 
     def _load(self, module_name: str) -> _Module:
         """Parse a module, and record the statements that take effect even if nothing refers to them."""
-        module = self._modules[module_name] = _Module(module_name)
+        module = self._modules[module_name] = _Module(module_name, self._omitted)
+        self.sources |= module.source
         if module.binary_digest:
             self.entries.add(module.binary_digest)
         self._record(module_name, "", module.side_effects)

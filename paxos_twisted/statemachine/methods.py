@@ -14,11 +14,20 @@ import msgspec
 from msgspec import inspect as types
 
 from paxos_twisted.common.caching import cache_by_class
-from paxos_twisted.statemachine.application import OPTIONS_ATTRIBUTE, Application, Message, MethodOptions
+from paxos_twisted.statemachine.application import (
+    OPTIONS_ATTRIBUTE,
+    Application,
+    Message,
+    MethodOptions,
+    remove_savepoint,
+)
+from paxos_twisted.statemachine.failures import LimitError
 from paxos_twisted.statemachine.state_machine import get_union_members
-from paxos_twisted.statemachine.table_schema import check_message_type, is_flat, make_normalizer
+from paxos_twisted.statemachine.table_schema import check_message_type, is_flat, make_normalizer, make_strict_normalizer
 
-_RESERVED_NAMES: Final = frozenset((*dir(Application), *Application.__annotations__))
+_RESERVED_NAMES: Final = frozenset((*dir(Application), *Application.__annotations__)) - {"on_upgrade"}
+"""The names that a method cannot have. Under version 0.5.0, which had no such hook, one could be named `on_upgrade`."""
+
 _KEYWORD_KINDS: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
 
@@ -63,6 +72,8 @@ class Signature:
         self.fields, self.return_type = read_annotations(function)
         suffix = str(number + 1) if number else ""
         class_name, tag = name.title().replace("_", "") + suffix, f"{name}.{suffix}".rstrip(".")
+        self.tag = tag
+        """The name of this signature on the wire, such as "add" or "add.2"."""
         fields = sorted(self.fields, key=len)  # Required fields must come first.
         namespace = {"__doc__": inspect.getdoc(function)}
         self.op_type: Any = msgspec.defstruct(class_name, fields, bases=(Message,), tag=tag, namespace=namespace)
@@ -73,43 +84,56 @@ class Signature:
             self.result_type = self._wrap = msgspec.defstruct(
                 f"{class_name}Return", value, bases=(ReturnValue,), tag=f"{tag}()"
             )
-        self._normalize_op, self._normalize_result = make_normalizer(self.op_type), make_normalizer(self.result_type)
+        self._normalize_op = make_normalizer(self.op_type)
+        self._normalize_op_strictly = make_strict_normalizer(self.op_type)
+        self._normalize_result = make_normalizer(self.result_type)
+        self._normalize_result_strictly = make_strict_normalizer(self.result_type, may_narrow=True)
         check_message_type(self.op_type)
         check_message_type(self.result_type)
+        self.has_uuids = any(isinstance(_get_item_info(field[1]), types.UUIDType) for field in self.fields)
+        """Whether an argument is a `UUID`, or a sequence of them."""
         self.is_flat = all(is_flat(field[1]) for field in self.fields)
         """Whether the arguments are immutable, and cannot be nested deeper than their annotations."""
 
-    def make_op(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    def make_op(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], *, is_strict: bool = True) -> Any:
         """Build the operation for a call, as a replica would decode it.
 
         Raises:
-            TypeError: The arguments do not match the signature.
+            TypeError: The arguments do not match the signature, or `is_strict` is set and one would lose a field.
         """
         try:
             _, *arguments = self._signature.bind(None, *args, **kwargs).arguments.items()
-            return self.copy_op(self.op_type(**dict(arguments)))
+            normalize = self._normalize_op_strictly if is_strict else self._normalize_op
+            return normalize(self.op_type(**dict(arguments)))[0]
         except (TypeError, ValueError, OverflowError, msgspec.ValidationError) as error:
-            names = self.op_type.__struct_fields__
-            text = re.sub(r"`\$\[(\d+)\]", lambda index: f"`{names[int(index[1]) - 1]}", str(error))
-            raise TypeError(f"invalid arguments for {self._function.__qualname__}: {text}") from None
+            raise TypeError(f"invalid arguments for {self._function.__qualname__}: {self.explain(error)}") from None
+
+    def explain(self, error: Exception) -> str:
+        """Return the message of an error from decoding an operation, with the parameter's name instead of its index."""
+        names = ("method", *self.op_type.__struct_fields__)
+        return re.sub(r"`\$\[(\d+)\]", lambda index: f"`{names[int(index[1])]}", str(error))
 
     def copy_op(self, op: Any) -> Any:
         """Return a deep copy of an operation."""
         return self._normalize_op(op)[0]
 
-    def make_result(self, value: Any, method: Any, bytes_max: int) -> Any:
+    def make_result(self, value: Any, method: Any, bytes_max: int, is_strict: bool) -> Any:
         """Build the result for the return value of `method`, as a snapshot would restore it.
 
         Raises:
-            TypeError: The value does not match the annotation, or is too large.
+            TypeError: The value does not match the annotation.
+            LimitError: It is too large, or `is_strict` is set and it is nested too deeply.
         """
+        normalize = self._normalize_result_strictly if is_strict else self._normalize_result
         try:
-            result, size = self._normalize_result(value if self._wrap is None else self._wrap(value))
-            if size > bytes_max:
-                raise ValueError(f"{size} bytes exceed the limit of {bytes_max}")
-            return result
+            result, size = normalize(value if self._wrap is None else self._wrap(value))
+        except LimitError:
+            raise
         except (TypeError, ValueError, OverflowError, msgspec.ValidationError) as error:
             raise TypeError(f"{locate(method)} returned an invalid {type(value).__name__}: {error}") from None
+        if size > bytes_max:
+            raise LimitError(f"the result of {self.name} has {size} bytes, which exceed the limit of {bytes_max}")
+        return result
 
 
 class Interface:
@@ -172,8 +196,19 @@ def find_previous_version(cls: type[Application]) -> type[Application] | None:
     return next((base for base in bases if _find_methods(base)), None)
 
 
+def list_upgrade_hooks(cls: type[Application], previous_version: int) -> list[Callable[..., Any]]:
+    """Return the `on_upgrade` of each version after `previous_version` that has its own, oldest first."""
+    if cls.version <= previous_version:
+        return []
+    base = find_previous_version(cls)
+    hooks = [] if base is None else list_upgrade_hooks(base, previous_version)
+    is_own = cls.on_upgrade is not (base or Application).on_upgrade
+    return [*hooks, cls.on_upgrade] if is_own and "on_upgrade" not in _find_methods(cls) else hooks
+
+
 def read_annotations(function: Callable[..., Any]) -> tuple[list[tuple[Any, ...]], Any]:
     """Return the (name, type) or (name, type, default) of each parameter, and the return type."""
+    function = remove_savepoint(function)
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
         raise TypeError("commands and queries cannot use async or yield")
     hints = get_type_hints(function, include_extras=True)
@@ -230,10 +265,14 @@ def _check_options(signature: Signature, options: MethodOptions) -> None:
         if name not in annotations:
             raise TypeError(f"the options refer to {name!r}, which is not a parameter")
     for name in options.keys:
-        info = types.type_info(annotations[name])
-        item = info.item_type if isinstance(info, types.ListType | types.VarTupleType) else info
-        if not isinstance(item, types.IntType | types.StrType):
-            raise TypeError(f"key {name} must be an int, a str, or a list or tuple[..., ...] of them")
+        if not isinstance(_get_item_info(annotations[name]), types.IntType | types.StrType | types.UUIDType):
+            raise TypeError(f"key {name} must be an int, a str, a UUID, or a list or tuple[..., ...] of them")
+
+
+def _get_item_info(annotation: Any) -> types.Type:
+    """Return the type of the items of a sequence, or else the type itself."""
+    info = types.type_info(annotation)
+    return info.item_type if isinstance(info, types.ListType | types.VarTupleType) else info
 
 
 def _find_placeholders(templates: tuple[str, ...]) -> Iterator[str]:

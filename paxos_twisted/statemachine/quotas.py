@@ -1,7 +1,8 @@
 """Per-user storage quotas, which keep one user from filling the whole state.
 
 Each row is charged to the user who last wrote it, at `Table.row_overhead_bytes` plus its encoded size. The operator is
-never charged. Usage is derived from replicated rows, so all replicas agree on it.
+never charged, and a timer writes on behalf of the user who set it.
+Usage is derived from replicated rows, so all replicas agree on it.
 
 EPaxos orders only interfering commands. That includes all writes to one row, but a user's total is the same on all
 replicas only at a command that interferes with everything. Quotas are therefore evaluated at those commands, and the
@@ -11,7 +12,7 @@ result holds until the next one. Replicas propose `RECOMPUTE_USAGE` when it is o
 from collections import Counter
 from collections.abc import Iterable
 from hashlib import blake2b
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -54,23 +55,31 @@ class QuotaTracker:
             self.used_bytes[packed >> SIZE_BITS] += packed & (1 << SIZE_BITS) - 1
         self._dirty_users = {user_id for user_id, _ in self._users.items()}
 
-    def record_writes(self, user_id: int, undo_log: Iterable[UndoEntry]) -> None:
-        """Charge the rows that an operation modified to its user, crediting their previous owners."""
+    def record_writes(self, user_id: int | None, undo_log: Iterable[UndoEntry]) -> None:
+        """Charge the rows that an operation modified to a user, crediting their previous owners.
+
+        If `user_id` is None, each row keeps its owner.
+        """
         if not (user_id or self.used_bytes):
             return
         for table, key, _ in undo_log:
             if not table.is_charged:
                 continue
-            row_hash = blake2b(_encode((table.name, key)), digest_size=DIGEST_BYTES).digest()
+            row_hash = _hash_row(table, key)
             previous, row = self.table.get(row_hash), table.get(key, ABSENT)
             if previous is not None:
                 self._charge(previous >> SIZE_BITS, -(previous & (1 << SIZE_BITS) - 1))
-            if user_id and row is not ABSENT:
+            owner = (previous or 0) >> SIZE_BITS if user_id is None else user_id
+            if owner and row is not ABSENT:
                 size = table.row_overhead_bytes + len(_encode((key, row)))
-                self._charge(user_id, size)
-                self.table[row_hash] = user_id << SIZE_BITS | size
+                self._charge(owner, size)
+                self.table[row_hash] = owner << SIZE_BITS | size
             elif previous is not None:
                 del self.table[row_hash]
+
+    def get_owner(self, table: Table[Any, Any], key: Any) -> int:
+        """Return the ID of the user to whom a row is charged, or 0."""
+        return self.table.get(_hash_row(table, key), 0) >> SIZE_BITS
 
     def set_default_quota(self, quota_bytes: int) -> None:
         """Change the quota of the users who have none of their own."""
@@ -112,3 +121,7 @@ class QuotaTracker:
     def _charge(self, user_id: int, size: int) -> None:
         self.used_bytes[user_id] += size
         self._dirty_users.add(user_id)
+
+
+def _hash_row(table: Table[Any, Any], key: Any) -> bytes:
+    return blake2b(_encode((table.name, key)), digest_size=DIGEST_BYTES).digest()

@@ -28,15 +28,18 @@ from paxos_twisted.protocol.command import (
     make_entry_type,
     wrap_in_array,
 )
+from paxos_twisted.statemachine.adapter import ApplicationAdapter, FireTimer
 from paxos_twisted.statemachine.effects import ChecksumBase, ReplayMismatchError, checksum_effects
-from paxos_twisted.statemachine.failures import ApplicationFailed, reraise_if_nondeterministic
+from paxos_twisted.statemachine.failures import ApplicationFailed, describe_for_caller, reraise_if_nondeterministic
 from paxos_twisted.statemachine.idempotency import IdempotencyStore, compute_fingerprint
 from paxos_twisted.statemachine.permissions import PermissionFilter
 from paxos_twisted.statemachine.quotas import QuotaTracker
-from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, FAILED, RejectionCode, SessionManager
+from paxos_twisted.statemachine.rules import get_rules
+from paxos_twisted.statemachine.scope import UNREGISTERED, UNRESTRICTED
+from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, RejectionCode, SessionManager
 from paxos_twisted.statemachine.settings import ReplicatedSettings
 from paxos_twisted.statemachine.state_machine import StateMachine
-from paxos_twisted.statemachine.table import EncodedRows, ShardedTable, UndoEntry, roll_back
+from paxos_twisted.statemachine.table import EncodedRows, ShardedTable, Table, UndoEntry, roll_back
 from paxos_twisted.statemachine.users import NO_USER, UserTable, extract_user_id
 from paxos_twisted.statemachine.versions import get_installed_versions
 
@@ -92,6 +95,15 @@ class _KeyReusedError(Exception):
 
 class _KeysFullError(Exception):
     """There is no capacity for a new idempotency key."""
+
+
+_REFUSALS: Final[dict[type[Exception], RejectionCode]] = {
+    _QuotaExceededError: RejectionCode.QUOTA,
+    _PermissionDeniedError: RejectionCode.FORBIDDEN,
+    _KeyReusedError: RejectionCode.KEY_REUSED,
+    _KeysFullError: RejectionCode.KEYS_FULL,
+}
+"""The exceptions that are raised before the application has run."""
 
 
 class ReplicatedState:
@@ -203,6 +215,9 @@ class ReplicatedState:
         for table in application.tables():
             table.undo_log = self._undo_log
             table.shard_rows = self.limits.shard_rows
+        for each in self.tables().values():
+            if isinstance(each, Table) and each.scope is UNREGISTERED:
+                each.scope = UNRESTRICTED
 
     def activate_version(self, version: ApplicationVersion | None) -> None:
         """Select the application version, before loading data or between epochs. None keeps the current one.
@@ -281,12 +296,19 @@ class ReplicatedState:
             assert not self._undo_log, "a read-only operation modified the state"
             return result if client <= CLIENT_ID_MAX else self._permissions.redact(extract_user_id(client), op, result)
         except Exception as error:
-            reraise_if_nondeterministic(error)
-            if self._undo_log:
-                roll_back(self._undo_log)
-                self._rebuild_indexes()
-            self.failures.append(ApplicationFailed.from_exception("read", error, op))
-            return FAILED
+            return self._handle_failed_read(op, error)
+
+    def _handle_failed_read(self, op: Any, error: Exception) -> Rejection:
+        """Report the exception of a read, whether or not it went through the log.
+
+        Only this replica has run it, so no exception can cause a divergence, and none stops the node. The client would
+        resend the read, and stop the next node too.
+        """
+        if self._undo_log:  # Otherwise, a rebuild could reorder an index on this replica alone.
+            roll_back(self._undo_log)
+            self._rebuild_indexes()
+        self.failures.append(ApplicationFailed.from_exception("read", error, op))
+        return Rejection("failed", detail=describe_for_caller(error))
 
     def find_applied(self, commands: Sequence[Command[Any]]) -> dict[int, Any]:
         """Return the outcome of each command that needs no further slot, by its index. No replicated state changes.
@@ -337,9 +359,15 @@ class ReplicatedState:
             assert should_cache or not undo_log, "a read-only operation modified the state"
             cached = result if self._retain_result is None or not should_cache else self._retain_result(result)
         except Exception as error:
-            cached = self._handle_failure(command, error).value
-            result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
             self._recent_reads.pop(_encode((command.client, command.seq)), None)
+            code = _REFUSALS.get(type(error), RejectionCode.FAILED)
+            cached = code.value
+            if code != RejectionCode.FAILED:
+                result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
+            elif should_cache:
+                result = self._handle_failed_command(command, error)
+            else:
+                result = self._handle_failed_read(op, error)
         if should_cache:
             self.checksum += checksum_effects(command.client + command.seq, cached, undo_log)
             if claimed is None:
@@ -400,10 +428,21 @@ class ReplicatedState:
             raise _PermissionDeniedError
         if self._is_over_quota(user_id) and self.application.would_grow_state(op):
             raise _QuotaExceededError
+        payer = self._find_timer_owner(op) if type(op) is FireTimer else user_id
         result = self.application.apply(op, client)
         if self._undo_log and type(op) not in self.application.read_types:  # A read's writes are rolled back.
-            self.quotas.record_writes(user_id, self._undo_log)
+            self.quotas.record_writes(payer, self._undo_log)
         return self._permissions.redact(user_id, op, result) if user_id else result
+
+    def _find_timer_owner(self, op: FireTimer) -> int:
+        """Return the user who has set a timer. As the operator's, its writes would release that user's rows."""
+        application = self.application
+        assert isinstance(application, ApplicationAdapter)
+        return (
+            self.quotas.get_owner(*application.find_timer_row(op))
+            if get_rules(application.format).charges_timers
+            else 0
+        )
 
     def _execute_once(self, command: KeyedCommand[Any]) -> Any:
         """Execute a command or return the result stored under its key, subject to the user's current permissions."""
@@ -470,21 +509,13 @@ class ReplicatedState:
                 self.failures.append(ApplicationFailed.from_exception("apply", error, "computing the state size"))
             return None
 
-    def _handle_failure(self, command: Command[Any], error: Exception) -> RejectionCode:
-        """Roll back a failed operation and return the reason for its rejection."""
-        if isinstance(error, _QuotaExceededError):
-            return RejectionCode.QUOTA
-        if isinstance(error, _PermissionDeniedError):
-            return RejectionCode.FORBIDDEN
-        if isinstance(error, _KeyReusedError):
-            return RejectionCode.KEY_REUSED
-        if isinstance(error, _KeysFullError):
-            return RejectionCode.KEYS_FULL
+    def _handle_failed_command(self, command: Command[Any], error: Exception) -> Rejection:
+        """Roll back a command that has raised an exception, and report it."""
         reraise_if_nondeterministic(error)
         roll_back(self._undo_log)
         self._rebuild_indexes()
         self.failures.append(ApplicationFailed.from_exception("apply", error, command))
-        return RejectionCode.FAILED
+        return Rejection("failed", detail=describe_for_caller(error))
 
     def _rebuild_indexes(self) -> None:
         """Rebuild the application's indexes. If they are tables, those writes must not count as an operation's."""
@@ -494,7 +525,12 @@ class ReplicatedState:
     def finish_epoch(self, reconfiguration: Reconfiguration) -> None:
         """Convert the state after a reconfiguration into the initial state of the next epoch."""
         self.application.format = reconfiguration.format
+        previous_version = self.application.version
         self.activate_version(reconfiguration.application_version)
+        if self.application.version > previous_version:
+            self.application.on_upgrade(previous_version)
+            self.quotas.record_writes(None, self._undo_log)
+            self._undo_log.clear()
         self.engine_state = b""
         if not self.is_ordered:
             self.slots_from_snapshot += reconfiguration.position - self.applied
@@ -856,7 +892,13 @@ def replay(
     if state.reconfiguration is None and slot + count > next_slot:
         assert slot <= next_slot, f"slot {next_slot} is missing"
         stop = None if last_slot is None else last_slot + 1 - slot
-        state.apply(next_slot, state.decode_run(slot, count, body)[next_slot - slot : stop])
+        commands = state.decode_run(slot, count, body)[next_slot - slot : stop]
+        is_awaited = state.is_awaited
+        state.is_awaited = lambda client: False  # Nobody needs the results of reads, which have no time limit here.
+        try:
+            state.apply(next_slot, commands)
+        finally:
+            state.is_awaited = is_awaited
         state.failures.clear()
         is_whole = (next_slot, state.applied) == (slot, slot + count - 1)
         if is_whole and checksum not in (None, state.checksum - previous_checksum):

@@ -96,9 +96,20 @@ class StateMachine(ABC):
         """Return the tables that make up the entire replicated state, always in the same order.
 
         The default is every `Table` attribute, in the order in which `__init__` assigns them. Snapshots identify
-        tables by position, so a new version of an application must add its tables at the end.
+        tables by position.
         """
         return [value for value in vars(self).values() if isinstance(value, Table)]
+
+    def take_over(self, previous: "StateMachine") -> None:
+        """Take the rows of an earlier version, which must not be used afterward. New tables keep their initial rows."""
+        old_tables = {table.name: table for table in previous.tables()}
+        for table in self.tables():
+            if (old := old_tables.get(table.name)) is not None:
+                table.replace_contents(old if old.row_type == table.row_type else table.convert(old))
+
+    def on_upgrade(self, previous_version: int) -> None:
+        """Adjust the tables after `take_over` and `rebuild_indexes`, at the same point in every replica's log."""
+        return
 
     def rebuild_indexes(self) -> None:
         """Recompute derived data after a snapshot was installed or an operation was rolled back.

@@ -13,16 +13,30 @@ microseconds.
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import ItemsView, Iterable, Iterator, MutableMapping
-from itertools import chain, islice, takewhile
+from collections.abc import Callable, ItemsView, Iterable, Iterator, MutableMapping, Sequence, ValuesView
+from itertools import chain, islice
 from operator import itemgetter
-from typing import Any, Final, Generic, Protocol, Self, TypeVar, cast, get_args, overload
+from typing import Any, Generic, Protocol, Self, TypeVar, cast, get_args, overload
 
 import msgspec
 
 from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES
 from paxos_twisted.protocol.command import wrap_in_array
-from paxos_twisted.statemachine.table_schema import check_extension, check_row_types, is_comparable, make_normalizer
+from paxos_twisted.statemachine.index import ABSENT, Derived, Index
+from paxos_twisted.statemachine.ordering import KeyRange
+from paxos_twisted.statemachine.scope import UNRESTRICTED, Scope, constructing, register
+from paxos_twisted.statemachine.table_schema import (
+    check_exact_key,
+    check_extension,
+    check_row_types,
+    check_time_zones,
+    has_datetime,
+    is_comparable,
+    make_normalizer,
+    make_strict_normalizer,
+)
+
+__all__ = ["ABSENT", "EncodedRows", "Key", "Row", "ShardedTable", "Table", "UndoEntry", "roll_back"]
 
 
 class Comparable(Protocol):
@@ -39,9 +53,6 @@ NewRow = TypeVar("NewRow")
 _encode = msgspec.msgpack.Encoder().encode
 _get_key = itemgetter(0)
 
-ABSENT: Final[Any] = object()
-"""Undo log sentinel for a row that did not exist."""
-
 ROW_GROUP_SIZE = 8
 """Number of rows encoded per call, for speed."""
 
@@ -53,58 +64,6 @@ EncodedRows = tuple[int, bytes]
 
 UndoEntry = tuple["Table[Any, Any]", Any, Any]
 """A table, a key and the previous row, or `ABSENT`."""
-
-
-class AccessScope:
-    """The rows that the running method of an `Application` may access.
-
-    EPaxos orders commands by their declared keys, so replicas would diverge if one accessed another row. The check
-    applies with every engine, so that a mistake shows at once.
-    """
-
-    __slots__ = ("is_read_only", "is_restricted", "keys", "method")
-
-    def __init__(self) -> None:
-        self.method = ""
-        self.keys: tuple[int | str, ...] | None = None
-        """The permitted keys or first elements of keys, or None for all."""
-        self.is_read_only = self.is_restricted = False
-
-    def enter(self, method: str, keys: tuple[int | str, ...] | None, *, is_read_only: bool) -> None:
-        """Restrict access until `leave` is called."""
-        self.method, self.keys, self.is_read_only = method, keys, is_read_only
-        self.is_restricted = is_read_only or keys is not None
-
-    def leave(self) -> None:
-        """Permit all access."""
-        self.keys, self.is_read_only, self.is_restricted = None, False, False
-
-    def check_key(self, table: "Table[Any, Any]", key: Any) -> None:
-        """Raise `RuntimeError` unless a row may be read."""
-        if (
-            self.keys is not None
-            and (key[0] if type(key) is tuple and key else key) not in self.keys
-            and not table.shared
-        ):
-            raise RuntimeError(
-                f"{self.method} accesses row {key!r} of {table.name!r}, but its keys and topics are {self.keys}"
-            )
-
-    def check_write(self, table: "Table[Any, Any]", key: Any) -> None:
-        """Raise `RuntimeError` unless a row may be written."""
-        if self.is_read_only:
-            raise RuntimeError(f"{self.method} must not modify {table.name!r}, because it is not a command")
-        if table.shared and self.keys is not None:
-            raise RuntimeError(f"{self.method} declares keys or topics, so it cannot modify the shared {table.name!r}")
-        self.check_key(table, key)
-
-    def check_all(self, table: "Table[Any, Any]") -> None:
-        """Raise `RuntimeError` unless all rows may be read."""
-        if self.keys is not None and not table.shared:
-            raise RuntimeError(f"{self.method} declares keys or topics, so it cannot access all of {table.name!r}")
-
-
-_UNRESTRICTED: Final = AccessScope()
 
 
 class ShardedTable(Generic[Key, Row]):
@@ -216,13 +175,14 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
 
     Rows are immutable, because a change in place would bypass rollback, quotas and snapshots in progress. To change
     a field, assign a new row: `table[key] = replace(table[key], balance=0)`. An assignment stores the row exactly as a
-    snapshot would restore it. It raises `TypeError` if the key or row does not match its type, or contains an integer
-    that does not fit in 64 bits.
+    snapshot would restore it. It raises `TypeError` if the key or row does not match its type, would lose a field, or
+    contains an integer that does not fit in 64 bits.
 
     Args:
         name: A name that is unique within the application.
-        key_type: The type of the keys: `int`, `str`, `bytes` or a tuple of those, such as `tuple[str, int]`.
-        value_type: The type of the rows: a scalar, a tuple, a `Record` or a union of those.
+        key_type: The type of the keys: `int`, `str`, `bytes`, `bool`, `UUID`, `date`, a `datetime` with a fixed time
+            zone such as UTC, or a tuple of those, such as `tuple[str, int]`.
+        value_type: The type of the rows: a scalar, a tuple, a frozen dataclass, a `Record` or a union of those.
         shared: Whether methods that declare keys may read all rows, as for settings. They then cannot write any.
         validate: Whether to check the types and every assignment. Without the checks, writes are faster, but a row of
             the wrong type makes snapshots unusable, and mutable rows must be changed through `get_for_update`.
@@ -235,8 +195,11 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
 
     __slots__ = (
         "_bounds",
+        "_derived",
+        "_has_datetime_keys",
         "_key_changes",
         "_normalize",
+        "_normalize_strictly",
         "is_charged",
         "row_overhead_bytes",
         "scope",
@@ -267,12 +230,59 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         """Whether rows count against the quota of the user who wrote them."""
         self.row_overhead_bytes = ROW_OVERHEAD_BYTES
         """The charge per row beyond its encoded size. If `StateMachine.size` counts more, a user can fill the state."""
+        self._normalize: Callable[[Any], tuple[Any, int]] | None = None
         if validate:
-            check_row_types(name, key_type, value_type)
-        self._normalize = make_normalizer(self.row_type) if validate else None
+            self._set_types(key_type, value_type)
+        self._derived: list[Derived] = []
         self._key_changes = 0  # Lets iterators detect insertions and deletions.
-        self.scope = _UNRESTRICTED
         self.shared = shared
+        self.scope: Scope = register(self)
+
+    def _set_types(self, key_type: Any, value_type: Any) -> None:
+        check_row_types(self.name, key_type, value_type)
+        self.row_type = tuple[key_type, value_type]
+        self._normalize = make_normalizer(self.row_type)
+        self._normalize_strictly = make_strict_normalizer(self.row_type)
+        self._has_datetime_keys = has_datetime(key_type)
+
+    @property
+    def is_validated(self) -> bool:
+        """Whether the table checks its types and every assignment."""
+        return self._normalize is not None
+
+    def add_index(self, *fields: str | int) -> Index[Key, Row]:
+        """Declare a secondary index, which the table keeps up to date. Call this in `__init__`.
+
+        An index is kept in memory only, so a new version can add or drop one, and it then covers the existing rows.
+
+        Args:
+            *fields: The fields by which to order the rows: their names, or their positions if the rows are tuples.
+                Without any, the rows themselves are the order. Each must be a scalar or an `Enum`, and may be None.
+
+        Returns:
+            The index.
+
+        Raises:
+            TypeError: The rows have no such field, it has no order, or the table is not validated.
+        """
+        if not self.is_validated:
+            raise TypeError(f"table {self.name!r} cannot have an index, because its rows could change in place")
+        index: Index[Key, Row] = Index(self, get_args(self.row_type)[1], fields)
+        self.add_derived(index)
+        return index
+
+    def add_derived(self, derived: Derived) -> None:
+        """Fill empty derived data from the rows, and keep it up to date from now on.
+
+        :meta private:
+        """
+        self._derived.append(self._fill(derived))
+
+    def _fill(self, derived: Derived) -> Derived:
+        for shard in self._shards:
+            for key, row in shard.items():
+                derived.update(key, ABSENT, row)
+        return derived
 
     def extend_rows(self, value_type: type[NewRow]) -> "Table[Key, NewRow]":
         """Add fields to the rows. Call this in the `__init__` of a new version of an application.
@@ -280,7 +290,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         Existing rows get the defaults of the new fields, and so do those that inherited methods create.
 
         Args:
-            value_type: A subclass of the current `Record`, which adds fields with defaults.
+            value_type: A subclass of the current `Record` or dataclass, which adds fields with defaults.
 
         Returns:
             This table, with its new type.
@@ -290,15 +300,13 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         """
         key_type, old_type = get_args(self.row_type)
         check_extension(old_type, value_type)
-        self.row_type = tuple[key_type, value_type]  # type: ignore[valid-type]
-        check_row_types(self.name, key_type, value_type)
-        self._normalize = make_normalizer(self.row_type)
+        self._set_types(key_type, value_type)
         self.replace_contents(self.convert(self))
         return cast("Table[Key, NewRow]", self)
 
     def convert(self, old: "Table[Key, Any]") -> Self:
         """Return a copy of `old` with this table's row type, which must extend that of `old`."""
-        table, rows = self.make_empty(), iter(old.items())
+        table, rows = self.make_empty(), old._scan(KeyRange())
         while group := list(islice(rows, self.shard_rows)):
             table._append(msgspec.msgpack.decode(_encode(group), type=list[self.row_type]))  # type: ignore[name-defined]
         return table
@@ -319,7 +327,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         Returns:
             The row or `default`.
         """
-        if self.scope.keys is not None:
+        if self.scope.checks_reads:
             self.scope.check_key(self, key)
         try:
             return self._shards[bisect_right(self._bounds, key)].get(key, default)
@@ -327,7 +335,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
             return default
 
     def __getitem__(self, key: Key) -> Row:
-        if self.scope.keys is not None:
+        if self.scope.checks_reads:
             self.scope.check_key(self, key)
         try:
             return self._shards[bisect_right(self._bounds, key)][key]
@@ -338,7 +346,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         return self.get(key, ABSENT) is not ABSENT
 
     def __setitem__(self, key: Key, row: Row) -> None:
-        if self.scope.is_restricted:
+        if self.scope.checks_writes:
             self.scope.check_write(self, key)
         if self._normalize is not None:
             key, row = self._validate(key, row)
@@ -352,9 +360,11 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         if self.undo_log is not None:
             self.undo_log.append((self, key, previous))
         shard[key] = row
+        if self._derived:
+            self._update_derived(key, previous, row)
 
     def __delitem__(self, key: Key) -> None:
-        if self.scope.is_restricted:
+        if self.scope.checks_writes:
             self.scope.check_write(self, key)
         previous = self[key]
         if self._normalize is not None:
@@ -365,11 +375,16 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
             self.undo_log.append((self, key, previous))
         del shard[key]
         self._key_changes += 1
+        if self._derived:
+            self._update_derived(key, previous, ABSENT)
         if len(shard) < self.shard_rows // 4 and self._bounds:
             self._merge_shards(index)
 
     def __iter__(self) -> Iterator[Key]:
         return map(_get_key, self.scan())
+
+    def __reversed__(self) -> Iterator[Key]:
+        return map(_get_key, self.scan(reverse=True))
 
     def __len__(self) -> int:
         self.scope.check_all(self)
@@ -385,6 +400,10 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     def items(self) -> ItemsView[Key, Row]:
         """Return a view of the `(key, row)` pairs in ascending key order."""
         return _TableItems(self)
+
+    def values(self) -> ValuesView[Row]:
+        """Return a view of the rows in ascending key order."""
+        return _TableValues(self)
 
     def clear(self) -> None:
         """Delete all rows."""
@@ -405,46 +424,81 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
             return
         first, last = bisect_right(self._bounds, start), bisect_right(self._bounds, stop)
         if self.undo_log is not None:
-            rows = takewhile(lambda item: item[0] < stop, self.scan(start))
-            self.undo_log.extend((self, key, row) for key, row in rows)
+            self.undo_log.extend((self, key, row) for key, row in self._scan(KeyRange(start, stop)))
+        for key, row in self._scan(KeyRange(start, stop)) if self._derived else ():
+            self._update_derived(key, row, ABSENT)
         edges = self._shards[first] | self._shards[last]
         self._shards[first : last + 1] = [{key: row for key, row in edges.items() if key < start or not key < stop}]
         self._is_shared[first : last + 1] = [False]
         del self._bounds[first:last]
         self._key_changes += 1
 
-    def scan(self, start: Key | None = None) -> Iterator[tuple[Key, Row]]:
-        """Iterate over the rows from `start` onward, without visiting the earlier ones.
+    def scan(
+        self,
+        start: Any = None,
+        stop: Any = None,
+        *,
+        prefix: tuple[Any, ...] = (),
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Iterator[tuple[Key, Row]]:
+        """Iterate over a range of rows, without visiting the others.
 
-        In a method that declares keys, this ends with the last row whose key has the same first element as `start`.
+        A bound need not exist in the table. If the keys are tuples, it may be shorter than they are. In a method that
+        declares keys, the range is limited to the keys with the same first element as `prefix` or `start`.
 
         Args:
-            start: The inclusive lower bound, which need not exist in the table, or None for all rows.
+            start: The inclusive lower bound, or None.
+            stop: The exclusive upper bound, or None.
+            prefix: The elements with which the keys must begin, such as `("ann",)`, if they are tuples.
+            reverse: Whether to begin at the upper end of the range.
+            limit: The maximum number of rows, or None.
 
         Returns:
-            An iterator of `(key, row)` pairs in ascending key order.
+            An iterator of `(key, row)` pairs in key order.
 
         Raises:
+            TypeError: A bound cannot be compared with the keys.
             RuntimeError: A key was added or deleted during iteration.
         """
-        if start is not None:
-            self._check_bounds(start)
-        if self.scope.keys is None or self.shared:
-            return self._scan(start)
-        if type(start) is not tuple:
+        self._check_bounds(*(bound for bound in (start, stop, prefix or None) if bound is not None))
+        if not isinstance(prefix, tuple):
+            raise TypeError(f"a prefix must be a tuple, got {prefix!r}; for strings, use start and stop")
+        bounds = KeyRange(start, stop).within(prefix)
+        if self.scope.keys is not None and not self.shared and type(bounds.start) is tuple:
+            self.scope.check_key(self, bounds.start)
+            bounds = bounds.within(bounds.start[:1])
+        else:
             self.scope.check_all(self)
-        self.scope.check_key(self, start)
-        first: Any = start
-        return takewhile(lambda item: cast(Any, item[0])[0] == first[0], self._scan(start))
+        rows = self._scan(bounds, reverse=reverse)
+        return rows if limit is None else islice(rows, limit)
 
-    def _scan(self, start: Key | None) -> Iterator[tuple[Key, Row]]:
-        shards, key_changes = self._shards, self._key_changes
-        for index in range(0 if start is None else bisect_right(self._bounds, start), len(shards)):
+    def _scan(self, bounds: KeyRange, *, reverse: bool = False) -> Iterator[tuple[Key, Row]]:
+        start, stop = bounds
+        shards = self._shards
+        key_changes = self._key_changes
+        timer = self.scope.timer
+        first = 0 if start is None else bisect_right(self._bounds, start)
+        last = len(self._bounds) if stop is None else bisect_right(self._bounds, stop)
+        for index in range(first, last + 1)[:: -1 if reverse else 1]:
             keys = sorted(shards[index])
-            for key in keys if start is None else keys[bisect_left(keys, start) :]:
+            low = 0 if start is None else bisect_left(keys, start)
+            high = len(keys) if stop is None else bisect_left(keys, stop)
+            for key in reversed(keys[low:high]) if reverse else keys[low:high]:
                 yield key, shards[index][key]
                 if self._key_changes != key_changes:
                     raise RuntimeError(f"the keys of table {self.name!r} changed during iteration")
+                if timer is not None:
+                    timer.check()
+
+    def get_many(self, keys: Sequence[Key]) -> list[Row]:
+        """Return the rows of existing keys that share their first element, so that one check of access covers them.
+
+        :meta private:
+        """
+        if keys:
+            self.scope.check_key(self, keys[0])
+        return [self._shards[bisect_right(self._bounds, key)][key] for key in keys]
 
     def unordered_items(self) -> Iterator[tuple[Key, Row]]:
         """Return the `(key, row)` pairs without sorting them, for sums and indexes of large tables.
@@ -452,6 +506,8 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         Their order differs between replicas, so no result may depend on it. Do not modify the table meanwhile.
         """
         self.scope.check_all(self)
+        if self.scope.timer is not None:
+            return self._scan(KeyRange())
         return chain.from_iterable(shard.items() for shard in self._shards)
 
     def get_for_update(self, key: Key) -> Row | None:
@@ -483,10 +539,15 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
                 self._is_shared.append(False)
             else:
                 self._shards[-1] = shard
+        for key, row in decoded if self._derived else ():
+            self._update_derived(key, ABSENT, row)
 
     def make_empty(self) -> Self:
-        table = type(self)(self.name, *get_args(self.row_type), validate=self._normalize is not None)
+        with constructing(None):  # The copy is not one of the application's tables.
+            table = type(self)(self.name, *get_args(self.row_type), validate=self.is_validated)
         table.shard_rows = self.shard_rows
+        # Derived data then grows while a snapshot is loaded, instead of blocking the reactor when it is installed.
+        table._derived = [derived.make_empty() for derived in self._derived]
         return table
 
     def make_continuation(self) -> Self:
@@ -498,8 +559,16 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     def replace_contents(self, other: Self) -> None:
         super().replace_contents(other)
         self._bounds = other._bounds
+        available = {derived.definition: derived for derived in other._derived}
+        for derived in self._derived:
+            source = available.pop(derived.definition) if derived.definition in available else None
+            derived.replace_contents(source or self._fill(derived.make_empty()))
 
-    def _check_bounds(self, *bounds: Key) -> None:
+    def _update_derived(self, key: Key, old: Row, new: Row) -> None:
+        for derived in self._derived:
+            derived.update(key, old, new)
+
+    def _check_bounds(self, *bounds: Any) -> None:
         """Raise `TypeError` for a bound of another type. Whether comparing it raises would depend on the shards."""
         for bound in bounds if self._normalize is not None else ():
             if not is_comparable(get_args(self.row_type)[0], bound):
@@ -508,8 +577,13 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
     def _validate(self, key: Key, row: Row) -> tuple[Key, Row]:
         """Return the key and row as a snapshot would restore them, or raise `TypeError`."""
         assert self._normalize is not None
+        is_strict = self.scope.rules.stores_values_exactly
         try:
-            pair: tuple[Key, Row] = self._normalize((key, row))[0]
+            if self._has_datetime_keys:
+                check_time_zones(key)
+            pair: tuple[Key, Row] = (self._normalize_strictly if is_strict else self._normalize)((key, row))[0]
+            if is_strict and not (pair[0] == key and type(key) is type(pair[0])):
+                check_exact_key(key, pair[0])
         except (msgspec.ValidationError, OverflowError, TypeError) as error:
             raise TypeError(f"invalid (key, row) pair for table {self.name!r}: {error}") from None
         return pair
@@ -549,13 +623,33 @@ class _TableItems(ItemsView[Key, Row]):
     def __iter__(self) -> Iterator[tuple[Key, Row]]:
         return self._mapping.scan()
 
+    def __reversed__(self) -> Iterator[tuple[Key, Row]]:
+        return self._mapping.scan(reverse=True)
 
-def roll_back(undo_log: list[UndoEntry]) -> None:
-    """Revert all writes in the undo log, and clear it."""
-    entries = undo_log.copy()
+
+class _TableValues(ValuesView[Row]):
+    """A values view that avoids a search for each key."""
+
+    __slots__ = ()
+    _mapping: Table[Any, Row]
+
+    def __iter__(self) -> Iterator[Row]:
+        return map(itemgetter(1), self._mapping.scan())
+
+    def __reversed__(self) -> Iterator[Row]:
+        return map(itemgetter(1), self._mapping.scan(reverse=True))
+
+
+def roll_back(undo_log: list[UndoEntry], length: int = 0) -> None:
+    """Revert the writes that were logged after the first `length`, and remove them from the log."""
+    entries = undo_log[length:]
     for table, key, row in reversed(entries):
+        # The row may be older than the rules that apply now, and the running method's limits are not meant for this.
+        scope = table.scope
+        table.scope = UNRESTRICTED
         if row is not ABSENT:
             table[key] = row
         else:
             del table[key]
-    undo_log.clear()
+        table.scope = scope
+    del undo_log[length:]

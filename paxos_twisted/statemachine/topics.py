@@ -6,9 +6,11 @@ from typing import Any, Final, Generic, TypeVar, overload
 import msgspec
 
 from paxos_twisted.common.limits import EVENT_BYTES_MAX, TOPIC_CHARACTERS_MAX
+from paxos_twisted.statemachine.failures import LimitError
 from paxos_twisted.statemachine.row_validation import InvalidRow, are_valid_counters
+from paxos_twisted.statemachine.scope import constructing, register
 from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.table_schema import check_row_types, make_normalizer
+from paxos_twisted.statemachine.table_schema import check_row_types, make_normalizer, make_strict_normalizer
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
 Event = TypeVar("Event")
@@ -46,13 +48,17 @@ class Topics(Generic[Event]):
         self.keep = keep
         self.permissions = (permissions,) if isinstance(permissions, str) else tuple(permissions)
         self.decode_event: Callable[[Any], Event] = msgspec.msgpack.Decoder(event_type).decode
+        self.event_type = event_type
         self.normalize = make_normalizer(event_type)
+        self.normalize_strictly = make_strict_normalizer(event_type)
         self.on_publish: Callable[[str], object] = lambda topic: None
-        self.events: Table[tuple[str, int], Event] = Table(name, tuple[str, int], event_type, validate=False)
-        self.ranges = Table(f"{name}.ranges", str, tuple[int, int], validate=False)
-        """The positions of the oldest and of the next event of each topic."""
-        self.horizon = Table(f"{name}.horizon", int, int, shared=True, validate=False)
-        """The first position of a new topic."""
+        with constructing(None):  # The family is registered as a whole.
+            self.events: Table[tuple[str, int], Event] = Table(name, tuple[str, int], event_type, validate=False)
+            self.ranges = Table(f"{name}.ranges", str, tuple[int, int], validate=False)
+            """The positions of the oldest and of the next event of each topic."""
+            self.horizon = Table(f"{name}.horizon", int, int, shared=True, validate=False)
+            """The first position of a new topic."""
+        self.events.scope = self.ranges.scope = self.horizon.scope = register(self)
 
     def __getitem__(self, name: str) -> "Topic[Event]":
         topic: Topic[Event] = object.__new__(Topic)
@@ -92,7 +98,7 @@ class Topic(Generic[Event]):
     Args:
         name: The name to which clients subscribe. It must be unique among the application's tables and topics.
         event_type: The type of the events, with the same restrictions as a table's rows.
-        keep: The number of events to retain. A subscriber that falls further behind sees a gap in the positions.
+        keep: The number of events to retain. A subscriber that falls further behind gets an error.
         permissions: What a subscriber needs, as for `command`.
     """
 
@@ -110,12 +116,19 @@ class Topic(Generic[Event]):
         self, name: str, event_type: Any, *, keep: int = 1000, permissions: str | Sequence[str] = ALL_PERMISSIONS
     ) -> None:
         self.name = name
-        self.family: Topics[Event] = Topics(name, event_type, keep=keep, permissions=permissions, prefix=name)
+        with constructing(None):  # Clients subscribe to this topic, not to its family.
+            family: Topics[Event] = Topics(name, event_type, keep=keep, permissions=permissions, prefix=name)
+        self.family = family
+        family.events.scope = family.ranges.scope = family.horizon.scope = register(self)
 
     @property
     def positions(self) -> range:
-        """The positions of the retained events."""
-        return range(*self.family.ranges.get(self.name, (0, 0)))
+        """The positions of the retained events. Its `stop` is the position that the next event will get."""
+        family = self.family
+        if (positions := family.ranges.get(self.name)) is not None:
+            return range(*positions)
+        start = family.horizon.get(_HORIZON, 0) if family.horizon.scope.rules.continues_positions else 0
+        return range(start, start)
 
     def publish(self, event: Event) -> int:
         """Append an event, and discard the oldest one if the topic is full.
@@ -127,17 +140,18 @@ class Topic(Generic[Event]):
             Its position.
 
         Raises:
-            TypeError: The event does not match the topic's type.
+            TypeError: The event does not match the topic's type, or would lose a field.
             ValueError: The event is too large, or the topic's name has more than 64 characters.
         """
         family, name = self.family, self.name
         try:
             name.encode()
-            event, size = family.normalize(event)
+            is_strict = family.events.scope.rules.stores_values_exactly
+            event, size = (family.normalize_strictly if is_strict else family.normalize)(event)
         except (msgspec.ValidationError, OverflowError, TypeError) as error:
             raise TypeError(f"invalid event for topic {name!r}: {error}") from None
         if size > EVENT_BYTES_MAX or len(name) > TOPIC_CHARACTERS_MAX:
-            raise ValueError(
+            raise LimitError(
                 f"cannot publish {size} bytes to {name!r}: the limits are {EVENT_BYTES_MAX} bytes for an event "
                 f"and {TOPIC_CHARACTERS_MAX} characters for a topic"
             )
@@ -178,7 +192,9 @@ class Topic(Generic[Event]):
         """
         positions, events, name = self.positions, self.family.events, self.name
         start = max(positions.stop + start if start < 0 else start, positions.start)
-        return start, [events[name, position] for position in range(start, min(start + limit, positions.stop))]
+        return start, events.get_many(
+            [(name, position) for position in range(start, min(start + limit, positions.stop))]
+        )
 
 
 class TopicDirectory:
@@ -189,6 +205,11 @@ class TopicDirectory:
         self._singles = {topic.name: topic for topic in topics if isinstance(topic, Topic)}
         families = [topic for topic in topics if isinstance(topic, Topics)]
         self._families = sorted(families, key=lambda family: -len(family.prefix))
+
+    def list_families(self) -> Iterator[tuple[str, Topics[Any]]]:
+        """Yield each single topic's name or each family's prefix with an asterisk, and the family."""
+        yield from ((name, topic.family) for name, topic in self._singles.items())
+        yield from ((f"{family.prefix}*", family) for family in self._families)
 
     def __str__(self) -> str:
         return ", ".join([*self._singles, *(f"{family.prefix}NAME" for family in self._families)])

@@ -29,6 +29,9 @@ from paxos_twisted.statemachine.table import Table
 Holder = TypeVar("Holder")
 
 ALL_PERMISSIONS: Final = "all"
+CLUSTER_PERMISSIONS: Final = ("backup", "faults", "members", "observe", "settings", "stop", "users")
+"""The permissions of the admin API, which are rights over the cluster instead of the application's data."""
+
 SPEAK_AS_PREFIX: Final = "speak-as "
 """Prefix of the permission to act under a given name. Users may always use their own."""
 
@@ -228,6 +231,17 @@ class UserTable:
             ):
                 return False
         return True
+
+    def has_cluster_permission(self, user_id: int, required: str) -> bool:
+        """Return whether a user has one of `CLUSTER_PERMISSIONS`.
+
+        A prefix does not grant it. "user*" may be meant for an application's "user-read" and "user-write", and must not
+        let its holder create users.
+        """
+        if not user_id:
+            return True
+        user = self.table.get(user_id)
+        return user is not None and not {required, ALL_PERMISSIONS, "*"}.isdisjoint(user.permissions or ())
 
     def apply(self, change: UserChange) -> None:
         """Apply a decided change and notify the request that awaits it, if any."""

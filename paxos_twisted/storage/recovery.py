@@ -38,6 +38,7 @@ from paxos_twisted.statemachine.replicated_state import (
     compute_snapshot_digest,
     replay,
 )
+from paxos_twisted.statemachine.versions import ApplicationVersionError
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, get_row_crc
 from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
 from paxos_twisted.storage.truncation import TruncationIndex
@@ -152,7 +153,9 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
         is_unused = not (self.metadata.epoch or self.last_seq) and self.floor == NO_SLOT
         if self.transition is not None:
             state.activate_version(self.transition.previous_application_version)
-        elif not is_unused or (self.metadata.initial_members and version in state.installed_versions.supported):
+        elif not is_unused or (
+            self.metadata.initial_members and not state.installed_versions.describe_incompatibility(version)
+        ):
             # Otherwise, no result depends on the version yet, so a node that started with the wrong code can be fixed.
             state.activate_version(version)
         state.enter_incarnation(self.metadata.cluster_incarnation)
@@ -168,6 +171,9 @@ class RecoveryResult(msgspec.Struct, frozen=True, kw_only=True):
             state.finish_epoch(state.reconfiguration)
             assert state.applied == self.metadata.epoch_base_slot
         state.start_epoch(self.metadata.epoch)
+        active = state.application.version
+        if obstacle := state.installed_versions.describe_obstacle(active, active, state.application.format):
+            raise ApplicationVersionError(obstacle)
         base = state.checksum_base
         if self.transition is not None and self.transition.checksum != base.subtract_from(state.checksum):
             raise ReplayMismatchError(base.slot + 1, state.applied)

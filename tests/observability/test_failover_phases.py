@@ -21,7 +21,7 @@ from paxos_twisted.observability.events import NEW_MEMBER_GRACE_MS, DurationReco
 from paxos_twisted.observability.metric_types import NodeLabels
 from paxos_twisted.observability.metrics import Metrics
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.statemachine.sessions import FAILED
+from tests.statemachine.helpers import FAILED
 
 UNIX_S = 1_700_000_000
 RND = Round(2003)

@@ -135,19 +135,19 @@ GOLDEN = [
     pytest.param(
         ClientHello(1, "demo", "bank", 7, "c"),
         Hello,
-        "96 64 01 a464656d6f a462616e6b 07 a163",
+        "97 64 01 a464656d6f a462616e6b 07 a163 a0",
         id="ClientHello",
     ),
     pytest.param(
         ClientWelcome(1, "demo", 2, 41, 16384),  # type: ignore[arg-type]
         ClientHandshakeReply,
-        "99 65 01 a464656d6f 02 29 cd4000 c2 a0 00",
+        "9a 65 01 a464656d6f 02 29 cd4000 c2 a0 00 c0",
         id="ClientWelcome",
     ),
     pytest.param(
         UserWelcome(1, "demo", 2, 41, 16384, True, "i", 100, 3),  # type: ignore[arg-type]
         ClientHandshakeReply,
-        "9a 69 01 a464656d6f 02 29 cd4000 c3 a169 64 03",
+        "9b 69 01 a464656d6f 02 29 cd4000 c3 a169 64 03 c0",
         id="UserWelcome",
     ),
     pytest.param(
@@ -230,6 +230,6 @@ def test_hello_with_invalid_field_is_rejected(field: dict[str, Any]) -> None:
 
 
 def test_user_keeps_its_index_when_fields_are_appended() -> None:
-    payload = msgspec.msgpack.encode([105, 2, "demo", 1, 41, 1024, True, "i", 100, 3, "future"])
+    payload = msgspec.msgpack.encode([105, 2, "demo", 1, 41, 1024, True, "i", 100, 3, None, "future"])
     assert msgspec.msgpack.decode(payload, type=UserWelcome).user == 3
     assert not issubclass(UserWelcome, ClientWelcome)

@@ -84,7 +84,7 @@ def test_malformed_hello_is_rejected(payload: bytes) -> None:
     [
         pytest.param(PeerWelcome(LATEST_FORMAT, NODE_2), None, id="valid"),
         pytest.param(PeerWelcome(LATEST_FORMAT, NODE_3), "node", id="wrong node"),
-        pytest.param(PeerWelcome(9, NODE_2), "version", id="format mismatch"),
+        pytest.param(PeerWelcome(LATEST_FORMAT + 1, NODE_2), "version", id="format mismatch"),
         pytest.param(HandshakeRejected("settings", "because"), "settings", id="rejection"),
     ],
 )

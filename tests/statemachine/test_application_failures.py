@@ -22,9 +22,9 @@ from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import Command, Rejection
 from paxos_twisted.statemachine.adapter import get_state_machine_class
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
-from paxos_twisted.statemachine.sessions import FAILED
 from paxos_twisted.statemachine.state_machine import StateMachine
 from tests.apps.helpers import make_auction_house, make_chat, stamp
+from tests.statemachine.helpers import FAILED
 
 CLIENT = ClientId(7)
 
@@ -140,7 +140,7 @@ def test_exception_on_any_line_is_rolled_back(
                 (result,) = apply_commands(state, stamp(make_command(seq, op, ack=seq), 200))
             if not injector.has_raised:
                 break
-            assert result is FAILED
+            assert result == FAILED
             assert encode_rows(state.application) == rows_before, f"line {line} of {op}"
         assert line > 1
         assert apply_commands(reference, stamp(make_command(seq, op, ack=seq), 200)) == [result]
@@ -167,7 +167,7 @@ def test_failure_is_cached_identically_on_all_replicas() -> None:
     failing = make_command(2, Put("a", b"no"))
     for state in (first, second):
         results = apply_commands(state, make_command(1, Put("a", b"1")), failing, make_command(3, Get("a")), failing)
-        assert results[1] == results[3] == Rejection("failed")
+        assert (results[1], results[3]) == (Rejection("failed", detail="InjectedError"), Rejection("failed"))
         assert results[2] == kv.Value(b"1")
         assert (state.commands_applied, state.duplicates) == (3, 1)
     assert compute_digest(first) == compute_digest(second)

@@ -7,9 +7,9 @@ import pytest
 from paxos_twisted.api import Message, Table
 from paxos_twisted.protocol.command import Command, UserChange
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, iter_snapshot_chunks
-from paxos_twisted.statemachine.sessions import FAILED
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import make_session_id
+from tests.statemachine.helpers import FAILED
 
 
 class Read(Message):

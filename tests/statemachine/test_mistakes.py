@@ -14,9 +14,9 @@ import pytest
 from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.registry import load_class
 from paxos_twisted.apps.struct_json import StructDecoder, to_json
-from paxos_twisted.statemachine.sessions import FAILED
 from paxos_twisted_lab import testing
 from paxos_twisted_lab.simulator.invariants import InvariantError
+from tests.statemachine.helpers import FAILED
 from tests.statemachine.test_application import Replica
 
 SOURCE = """\
@@ -92,7 +92,7 @@ INDEX = "pass\n    def rebuild_indexes(self): self.free = "
         (TOPIC, INDEX + "collections.defaultdict(int)", "reading the defaultdict free"),
         ("count: int", "count: float = msgspec.field(default_factory=time.time)", "default of count"),
         (TOPIC, "self.dice = random.Random(1)", "attribute dice is mutable"),
-        (TOPIC, "self.shelves = (Table('shelf', int, int),)", "attribute shelves is mutable"),
+        (TOPIC, "self.shelves = (Table('shelf', int, int), [])", "attribute shelves.1 is mutable"),
         ("    def __init__", "    shared = Table('shared', int, int)\n    def __init__", "shared is a class attribute"),
     ],
 )
@@ -132,7 +132,7 @@ def test_mistake_in_definition_is_reported_at_load(load: Load, old: str, new: st
 def test_mistake_in_method_rejects_the_request(load: Load, decorator: str, statement: str, message: str) -> None:
     shop = load(("@command\n", f"{decorator}\n"), ("        return 1", f"        {statement}\n        return 1"))
     replica = Replica(shop)
-    assert replica.call(shop.buy, "tea") is FAILED
+    assert replica.call(shop.buy, "tea") == FAILED
     (failure,) = replica.state.failures
     assert re.search(message, failure.text)
     assert re.search(r'shop.py(", line 1[45]|:12)', failure.text)
@@ -143,8 +143,8 @@ def test_mistake_in_method_rejects_the_request(load: Load, decorator: str, state
 def test_large_result_is_rejected(load: Load) -> None:
     shop = load(("-> int", "-> str"), ("return 1", "return name * 10**5"))
     replica = Replica(shop)
-    assert replica.call(shop.buy, "tea") is FAILED
-    assert re.search("shop.py:12.*exceed the limit", replica.state.failures[0].text)
+    assert replica.call(shop.buy, "tea") == FAILED
+    assert re.search("result of buy has .* exceed the limit", replica.state.failures[0].text)
 
 
 @pytest.mark.parametrize(
@@ -165,7 +165,7 @@ def test_value_without_a_fixed_encoding_is_rejected(
 ) -> None:
     shop = load(("-> int", f"-> {annotation}"), ("return 1", statement), ("count: int", f"count: int\n    {hook}"))
     replica = Replica(shop)
-    assert replica.call(shop.buy, "tea") is FAILED
+    assert replica.call(shop.buy, "tea") == FAILED
     assert message in replica.state.failures[0].text
 
 
@@ -195,7 +195,7 @@ def test_faulty_repr_and_cost_function_are_contained(load: Load) -> None:
     replica, items = Replica(shop), [sys.modules["shop"].Item(3)]
     assert replica.state.application.cost(op := replica.make_op(shop.buy, items)) == 3
     assert len(op.type) == 1
-    assert replica.call(shop.buy, items) is FAILED
+    assert replica.call(shop.buy, items) == FAILED
 
 
 def test_checkers_accept_validated_arguments_and_infinity(load: Load) -> None:

@@ -7,8 +7,8 @@ import pytest
 from paxos_twisted.api import Message, Table
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
-from paxos_twisted.statemachine.sessions import FAILED
 from paxos_twisted.statemachine.state_machine import StateMachine
+from tests.statemachine.helpers import FAILED
 
 
 class Score(Message):
@@ -47,5 +47,5 @@ def test_rebuilt_rows_do_not_count_as_writes_of_the_next_operation(cause: str) -
         chunks = list(iter_snapshot_chunks(state))
         state.install(0, chunks, compute_snapshot_digest(0, chunks))
     else:
-        assert state.read(Best(should_write=True), 2, lambda: 0) is FAILED
+        assert state.read(Best(should_write=True), 2, lambda: 0) == FAILED
     assert state.read(Best(), 2, lambda: 0) == Score(7)

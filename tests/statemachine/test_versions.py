@@ -15,7 +15,7 @@ from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, Put, Stored
 from paxos_twisted.protocol.client import encode_request_batch
 from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.statemachine.adapter import get_state_machine_class
-from paxos_twisted.statemachine.fingerprint import compute_fingerprint
+from paxos_twisted.statemachine.fingerprint import read_code
 from paxos_twisted.statemachine.versions import InstalledVersions, check_version_history
 from tests.versioned_application import EDITED_VERSION_1, VERSION_1, VERSION_2
 
@@ -54,9 +54,9 @@ def install(tmp_path: Path) -> Install:
         pytest.param(VERSION_1.replace("(Application):", '(Application):\n    """Doc."""'), "^$", id="docstring"),
         pytest.param(f"import os\n{VERSION_1}X = 1\nif __name__ == '__main__': print(X)", "^$", id="unrelated code"),
         pytest.param(EDITED_VERSION_1, "was edited", id="rule"),
-        pytest.param(VERSION_1.replace("amount: int", "amount: int = 1"), "was edited", id="signature"),
+        pytest.param(VERSION_1.replace("amount: int", "amount: int = 1"), "never a harmless edit", id="signature"),
         pytest.param(VERSION_1 + "Tally.on_import = print", "was edited", id="patched"),
-        pytest.param(VERSION_2.replace("version = 2", ""), "was edited", id="subclass without version"),
+        pytest.param(VERSION_2.replace("version = 2", ""), "never a harmless edit", id="subclass without version"),
         pytest.param(VERSION_2.replace(VERSION_1, EDITED_VERSION_1), "was edited", id="old rule edited too"),
         pytest.param(EDITED_VERSION_1 + "    version = 2", "no longer contains", id="old rule not kept"),
     ],
@@ -91,8 +91,8 @@ def test_suggested_declaration_accepts_exactly_one_edit(install: Install) -> Non
     renamed = VERSION_1.replace("self.accounts", "self.sums")
     (declaration,) = re.findall("`(harmless_edits.*?)`", install(renamed)[0].describe_incompatibility(recorded))
     declared = f"{renamed}    {declaration}"
-    assert recorded in install(declared)[0].supported
-    assert recorded not in install(declared.replace("+ amount", "- amount"))[0].supported
+    assert not install(declared)[0].describe_incompatibility(recorded)
+    assert install(declared.replace("+ amount", "- amount"))[0].describe_incompatibility(recorded)
 
 
 def test_fingerprint_is_stable_across_releases_and_python_versions(
@@ -108,7 +108,7 @@ class Tally(Application):
 """
     (tmp_path / "stable_app.py").write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
-    assert compute_fingerprint(type("Tally", (), {"__module__": "stable_app"})) == "62a8f81ee866004a"
+    assert read_code(type("Tally", (), {"__module__": "stable_app"})).fingerprint == "62a8f81ee866004a"
 
 
 @pytest.mark.parametrize(
@@ -143,6 +143,6 @@ def test_unknown_operation_does_not_affect_the_rest_of_its_frame(install: Instal
     codec = RequestCodec(install(VERSION_1)[1](), supports_read_index=True)
     ops = [["add", "a", 1], ["fees", "a"], ["add", "a", 2]]
     frame = encode_request_batch([msgspec.msgpack.encode([1, 7, -1, seq, 1, op]) for seq, op in enumerate(ops, 1)])
-    unknown, remainder = codec.remove_unknown_operations(frame)
-    assert [call.seq for call in unknown] == [2]
+    unknown, remainder = codec.remove_unsupported_calls(frame)
+    assert [call.seq for call, _ in unknown] == [2]
     assert [command.op.amount for command in codec.decode(remainder).commands] == [1, 2]

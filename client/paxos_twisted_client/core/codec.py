@@ -20,7 +20,8 @@ from paxos_twisted.protocol.client import (
     RequestRejected,
 )
 from paxos_twisted.protocol.command import check_nesting
-from paxos_twisted.statemachine.adapter import ApplicationAdapter
+from paxos_twisted.protocol.schema import Schema
+from paxos_twisted.statemachine.adapter import ApplicationAdapter, get_contract
 from paxos_twisted.statemachine.topics import Topic
 
 
@@ -60,6 +61,35 @@ class Codec:
         """Encode an outgoing message."""
         self.decode = _make_decoder(reply_type).decode
         """Decode one reply, or raise `msgspec.DecodeError`."""
+
+    @property
+    def schema_digest(self) -> str:
+        """The digest for the handshake, or "" for a built-in application, whose types cannot differ."""
+        contract = get_contract(self._state_machine)
+        return "" if contract is None else contract.public_digest
+
+    def find_mismatches(self, cluster: Schema) -> dict[Any, str]:
+        """Return why each operation type or family of topics must not be used with a node that has another schema."""
+        contract = get_contract(self._state_machine)
+        return {} if contract is None else contract.compare(cluster)
+
+    def decode_results_separately(self, payload: bytes) -> tuple[list[OpReply[Any]], list[OpReply[str]]]:
+        """Decode a frame of results that `decode` has refused.
+
+        Returns:
+            The replies that are valid, and the others with an error message as their result.
+
+        Raises:
+            msgspec.DecodeError: The frame does not consist of results.
+        """
+        frame = _make_decoder(OpReply[msgspec.Raw] | ReplyBatch[msgspec.Raw]).decode(payload)
+        valid, invalid = [], []
+        for reply in frame.replies if type(frame) is ReplyBatch else (frame,):
+            try:
+                valid.append(self.decode(self.encode(reply)))
+            except msgspec.ValidationError as error:
+                invalid.append(OpReply(reply.client, reply.seq, f"the client's class cannot hold the result: {error}"))
+        return valid, invalid
 
     def validate(self, op: Any) -> None:
         """Check that `op` matches the application's schema. This method is thread-safe.

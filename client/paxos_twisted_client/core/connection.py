@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
 from math import inf
 from typing import Any, Final, Protocol
 
@@ -71,6 +72,10 @@ class ResultReceiver(Protocol):
 
     def end(self, seq: int, result: Any) -> None:
         """Complete request `seq` with the application's result."""
+        ...
+
+    def end_unreadable(self, seq: int, text: str) -> None:
+        """Fail request `seq`, whose result cannot be decoded."""
         ...
 
 
@@ -178,6 +183,7 @@ class NodeConnection:
         self.welcome: ClientWelcome | UserWelcome | None = None
         self.rejection: HandshakeRejected | None = None
         self.protocol_error = ""
+        self._mismatches: dict[Any, str] = {}  # Why this node would misread an operation type or a family of topics.
         self.applied_slot = -1
         """The node's last applied slot at the time of the handshake, which becomes the start slot of new sessions."""
         self.window = 0
@@ -261,6 +267,13 @@ class NodeConnection:
             self._standalone.append(message)
         if not self._is_flush_due:
             self._schedule_flush()
+
+    def describe_topic_mismatch(self, topic: str) -> str:
+        """Return why the events of a topic would be misread if they came from this node, or ""."""
+        with suppress(ValueError):  # The node decides what to do about a topic that the client does not know.
+            if self._mismatches:
+                return self._mismatches.get(self._codec.find_topic(topic).family, "")
+        return ""
 
     def enable_forwarding(self) -> None:
         """Ask the node to forward all later requests instead of redirecting them."""
@@ -422,6 +435,8 @@ class NodeConnection:
             )
         else:
             self.welcome = reply
+            if reply.schema is not None:
+                self._mismatches = self._codec.find_mismatches(reply.schema)
             self.incarnation = reply.incarnation
             self.handshake_s = self._get_dial_duration_s()
             self.applied_slot, self.window, self.supports_read_index = (
@@ -438,7 +453,13 @@ class NodeConnection:
                 self._dial_timer = None
 
     def _on_payload(self, payload: bytes) -> None:
-        reply = self._codec.decode(payload)
+        try:
+            reply = self._codec.decode(payload)
+        except msgspec.ValidationError:
+            if self.welcome is None or self.welcome.schema is None:
+                raise
+            self._on_newer_results(payload)
+            return
         if type(reply) is ReplyBatch:
             if not reply.replies and not self._loss:
                 self._busy_until_ns = self._now_ns() + int(self._timeouts.read_s * NS_PER_S)
@@ -447,6 +468,14 @@ class NodeConnection:
             self._on_results((reply,))
         elif not self._simulate_loss():
             self._on_reply(reply)
+
+    def _on_newer_results(self, payload: bytes) -> None:
+        """Fail only the requests whose results contain something unknown, such as a new member of an `Enum`."""
+        valid, invalid = self._codec.decode_results_separately(payload)
+        self._on_results(valid)
+        for reply in invalid:
+            if (session := self._observer.sessions.get(reply.client)) is not None:
+                session.end_unreadable(reply.seq, reply.result)
 
     def _on_results(self, replies: Iterable[OpReply[Any]]) -> None:
         if self._loss:
@@ -460,9 +489,18 @@ class NodeConnection:
             if session is not None:
                 session.end(reply.seq, reply.result)
 
+    def _decode_events(self, frame: Events[msgspec.Raw]) -> Events[Any] | Changes:
+        try:
+            return self._codec.decode_events(frame)
+        except msgspec.ValidationError as error:
+            if self.welcome is None or self.welcome.schema is None:
+                raise
+            text = f"the client's class cannot hold an event of {frame.topic!r}: {error}"
+            return Changes(frame.id, (0, 0), reason="unsupported", text=text)  # Ends only that subscription.
+
     def _on_reply(self, reply: Any) -> None:
         if type(reply) is Events:
-            self._observer.on_events(self, self._codec.decode_events(reply))
+            self._observer.on_events(self, self._decode_events(reply))
         elif type(reply) is Changes:
             self._observer.on_events(self, reply)
         elif type(reply) is MembershipUpdate:
@@ -593,6 +631,9 @@ class NodeConnection:
         self._standalone, self._commands, self._reads = [], [], []
         if self._read_timer is None:
             self._start_read_timer(self._timeouts.read_s)
+        if self._mismatches:
+            commands = [command for command in commands if self._check_schema(command)]
+            reads = [read for read in reads if self._check_schema(read)]
         if self._loss:
             standalone = [message for message in standalone if not self._simulate_loss()]
             commands = [command for command in commands if not self._simulate_loss()]
@@ -605,6 +646,13 @@ class NodeConnection:
         if reads:
             self._add_frame(ReadRequestBatch(self._observer.read_staleness_ms, tuple(reads)), frames)
         self._transport.write(b"".join(frames))
+
+    def _check_schema(self, request: Command[Any] | ReadRequest[Any]) -> bool:
+        """Return whether the node would understand a request as it is meant, and reject it otherwise."""
+        if problem := self._mismatches.get(type(request.op)):
+            rejection = RequestRejected(request.client, request.seq, "unsupported", problem)
+            self._io.call_later(0, self._observer.on_reply, self, rejection)
+        return not problem
 
     def _add_frame(
         self, message: StandaloneMessage | Command[Any] | RequestBatch[Any] | ReadRequestBatch[Any], frames: list[bytes]

@@ -71,6 +71,8 @@ class EventsCall(_BaseCall):
         self.start = start
         self.incarnation = incarnation
         """The cluster incarnation that `start` and the result refer to."""
+        self.awaited_position: int | None = None
+        """The position of the next event, if a node has confirmed the subscription before there was one."""
 
 
 class WatchCall(EventsCall):
@@ -225,6 +227,8 @@ class RequestExecutor:
             if events:
                 subscription.close()
                 call.finish((first, events))
+            elif not isinstance(call, WatchCall):
+                call.awaited_position = first
 
         def on_error(reason: str, text: str) -> None:
             call.finish(error=ClusterRecoveredError(text) if reason == RECOVERED else make_rejection(reason, text))

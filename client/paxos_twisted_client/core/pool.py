@@ -863,7 +863,9 @@ class Pool:
 
     def _dial(self, address: Address, client: ClientId) -> NodeConnection:
         token = "" if self._identity is None else self._identity.token
-        hello = ClientHello(PROTOCOL_VERSION, self._cluster, self.codec.application, client, token)
+        hello = ClientHello(
+            PROTOCOL_VERSION, self._cluster, self.codec.application, client, token, self.codec.schema_digest
+        )
         connection = NodeConnection(
             self._io,
             address,

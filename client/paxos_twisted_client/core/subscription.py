@@ -113,6 +113,9 @@ class Subscription:
             self._schedule_probe()
 
     def _deliver(self, events: Any, was_requested: bool) -> None:
+        if type(events) is Changes:
+            self.fail(events.reason, events.text)
+            return
         first, received = events.first, events.events
         if self.position < 0:
             self.position = first
@@ -157,6 +160,9 @@ class Subscription:
         assert connection is not None
         self._cancel_probe()
         if self._requested_ns is not None or not connection.is_open:
+            return
+        if problem := connection.describe_topic_mismatch(self.topic):
+            self._io.call_later(0, self.fail, "unsupported", problem)  # The caller may not have this object yet.
             return
         self._requested_ns = self._io.now_ns()
         self._start_deadline()

@@ -155,6 +155,8 @@ class Chat(Application, MetricsProvider, QuotaPolicy):
         limit: Annotated[int, Meta(ge=1, le=CHAT_PAGE_MESSAGES_MAX)] = CHAT_PAGE_MESSAGES_MAX,
     ) -> Page:
         """Return one page of a room's messages. A negative `start` counts from the end."""
+        if room not in self.sizes:
+            return Page(max(start, 0), (), 0, 0)
         topic = self.messages[room]
         first, messages = topic.read(start, limit)
         size = count = 0

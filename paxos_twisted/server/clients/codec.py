@@ -1,7 +1,7 @@
 """Encoding, cost calculation and splitting of native client requests."""
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from itertools import pairwise
 from typing import Any
 
@@ -23,26 +23,39 @@ from paxos_twisted.protocol.client import (
     encode_read_batch,
     encode_request_batch,
 )
-from paxos_twisted.protocol.command import Command, check_nesting, make_request_type, split_run
+from paxos_twisted.protocol.command import Command, Rejection, check_nesting, make_request_type, split_run
 from paxos_twisted.server.clients.admission import SPLIT_COST
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
     ReadRun,
 )
+from paxos_twisted.statemachine.adapter import get_contract
 from paxos_twisted.statemachine.state_machine import StateMachine, get_cost_function, get_union_members
 
 ENVELOPE_DEPTH = 3
 """The arrays around an operation in a batch."""
 
-_envelope_decoder = msgspec.msgpack.Decoder(
-    make_request_type(msgspec.Raw) | RequestBatch[msgspec.Raw] | ReadRequestBatch[msgspec.Raw]
-)
+_ENVELOPE_TYPE = make_request_type(msgspec.Raw) | RequestBatch[msgspec.Raw] | ReadRequestBatch[msgspec.Raw]
+"""The frames that contain calls, with their operations left encoded."""
+
+_envelope_decoder = msgspec.msgpack.Decoder(_ENVELOPE_TYPE)
+_json_envelope_decoder = msgspec.json.Decoder(_ENVELOPE_TYPE)
+
+Call = Command[Any] | ReadRequest[Any]
 
 
 class _ArrayHead(msgspec.Struct, array_like=True):
     """The first element of an operation that is encoded as an array."""
 
     tag: msgspec.Raw
+
+
+def _list_calls(message: Any) -> Sequence[Call]:
+    if type(message) is ReadRequestBatch:
+        return message.reads
+    if type(message) is RequestBatch:
+        return message.commands
+    return (message,) if isinstance(message, Command) else ()
 
 
 class RequestCodec:
@@ -65,38 +78,69 @@ class RequestCodec:
         self.frame_type = frame_type
         """The union of the message types that clients may send."""
         self._decode = msgspec.msgpack.Decoder(frame_type).decode
-        self.decode = self._decode_if_shallow if application.has_nested_operations else self._decode
+        self.contract = get_contract(application)
+        """The schemas of a custom application, or None."""
+        self._is_nested = application.has_nested_operations
+        self._checks_calls = self.contract is not None and self.contract.checks_calls
+        self.decode = self._decode_and_check if self._is_nested or self._checks_calls else self._decode
         self.encode = msgspec.msgpack.Encoder().encode
         self.application_name = application.name
         self.supports_read_index = supports_read_index
         self._op_cost = get_cost_function(application)
         self._op_configs = [struct.__struct_config__ for struct in get_union_members(application.op_type)]
 
-    def _decode_if_shallow(self, payload: bytes) -> Any:
-        check_nesting(payload, NESTING_MAX + ENVELOPE_DEPTH)
-        return self._decode(payload)
+    def _decode_and_check(self, payload: bytes) -> Any:
+        if self._is_nested:
+            check_nesting(payload, NESTING_MAX + ENVELOPE_DEPTH)
+        message = self._decode(payload)
+        if self._checks_calls and _list_calls(message):
+            self._check_calls(_envelope_decoder.decode(payload), is_json=False)
+        return message
 
-    def remove_unknown_operations(self, payload: bytes) -> tuple[list[Command[Any] | ReadRequest[Any]], bytes]:
-        """Find the calls in an undecodable frame whose operation the active application version does not have.
+    @cached_property
+    def _decode_json(self) -> Callable[[bytes], Any]:
+        return msgspec.json.Decoder(self.frame_type).decode
+
+    def decode_json(self, line: bytes) -> Any:
+        """Decode a line of JSON. It is checked here, because its conversion to msgpack would hide dropped fields."""
+        message = self._decode_json(line)
+        if self._checks_calls and _list_calls(message):
+            self._check_calls(_json_envelope_decoder.decode(line), is_json=True)
+        return message
+
+    def _check_calls(self, envelope: Any, *, is_json: bool) -> None:
+        assert self.contract is not None
+        for call in _list_calls(envelope):
+            if problem := self.contract.describe_invalid_call(call.op, is_json=is_json):
+                raise msgspec.ValidationError(problem)
+
+    def remove_unsupported_calls(self, payload: bytes) -> tuple[list[tuple[Call, Rejection]], bytes]:
+        """Find the calls in an undecodable frame that the active version of the application does not support.
+
+        They come from a client with another version. Closing the connection would fail its other calls too.
 
         Returns:
-            Those calls, and a frame with the other calls or empty bytes. There are no calls if the frame is malformed.
+            Those calls with their rejections, and a frame with the other calls or empty bytes. There are no calls if
+            the frame is malformed.
         """
         try:
+            if self._is_nested:
+                check_nesting(payload, NESTING_MAX + ENVELOPE_DEPTH)
             message = _envelope_decoder.decode(payload)
-            is_read = type(message) is ReadRequestBatch
-            calls = message.reads if is_read else message.commands if type(message) is RequestBatch else (message,)
-            unknown, known = [], []
-            for call in calls:
-                if self._has_unknown_tag(call.op):
-                    unknown.append(call)
+            unsupported, others = [], []
+            for call in _list_calls(message):
+                problem = "" if self.contract is None else self.contract.describe_invalid_call(call.op)
+                if problem or self._has_unknown_tag(call.op):
+                    unsupported.append((call, Rejection("unsupported", detail=problem)))
                 else:
-                    known.append(self.encode(call))
-        except (msgspec.DecodeError, ValueError, RecursionError):
+                    others.append(self.encode(call))
+        except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
             return [], b""
-        if not known:
-            return unknown, b""
-        return unknown, encode_read_batch(message.max_staleness_ms, known) if is_read else encode_request_batch(known)
+        if not others:
+            return unsupported, b""
+        if type(message) is ReadRequestBatch:
+            return unsupported, encode_read_batch(message.max_staleness_ms, others)
+        return unsupported, encode_request_batch(others)
 
     def _has_unknown_tag(self, op: msgspec.Raw) -> bool:
         config = self._op_configs[0]  # All members of a union are tagged in the same way.

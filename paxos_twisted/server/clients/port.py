@@ -149,7 +149,7 @@ class ClientPort:
         self.connections.limiter.admit_client(connection, user_id, is_verified=connection.principal is not None)
         connection.reader.bytes_max = CLIENT_FRAME_BYTES_MAX
         if isinstance(connection.reader, JsonLineReader):
-            connection.reader.decode = msgspec.json.Decoder(self.codec.frame_type).decode
+            connection.reader.decode = self.codec.decode_json
         set_dead_peer_timeout(connection, CLIENT_TCP_USER_TIMEOUT_S)
         node = self.local_node.node
         welcome_fields = (
@@ -162,9 +162,10 @@ class ClientPort:
             self._state.incarnation,
             self.local_node.leader_timeout_ms,
         )
-        connection.send(
-            self.codec.encode(UserWelcome(*welcome_fields, user_id) if user_id else ClientWelcome(*welcome_fields))
-        )
+        contract = self.codec.contract
+        schema = None if contract is None or hello.schema in ("", contract.public_digest) else contract.public_schema
+        welcome = UserWelcome(*welcome_fields, user_id, schema) if user_id else ClientWelcome(*welcome_fields, schema)
+        connection.send(self.codec.encode(welcome))
         if self._members.addresses or self._members.revoked:
             connection.send(self.codec.encode(self._members))
         client = ClientId(hello.client)

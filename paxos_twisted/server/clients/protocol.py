@@ -15,6 +15,7 @@ from paxos_twisted.common.types import NO_NODE, ClientId, NodeId
 from paxos_twisted.protocol.client import (
     EnableForwarding,
     OpReply,
+    OutcomeUnknown,
     ProtocolError,
     ReadRequestBatch,
     Reply,
@@ -35,6 +36,7 @@ from paxos_twisted.server.clients.interfaces import (
     ReadRun,
     Request,
 )
+from paxos_twisted.server.clients.metrics import report_application_error
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.subscriptions import SubscriptionManager
 from paxos_twisted.server.clients.watches.native import NativeWatches
@@ -196,8 +198,11 @@ class ClientProtocol:
         """Queue replies for the end of this turn, in one frame if possible."""
         connection = self.connection
         if len(replies) > 1:
-            payload = self._codec.encode(ReplyBatch(tuple(replies)))
-            if connection.pending_bytes + len(payload) <= CLIENT_READ_REPLY_BYTES_MAX:
+            try:
+                payload = self._codec.encode(ReplyBatch(tuple(replies)))
+            except Exception:  # Sending the replies one at a time finds the one that is at fault.
+                payload = b""
+            if payload and connection.pending_bytes + len(payload) <= CLIENT_READ_REPLY_BYTES_MAX:
                 connection.send(payload)
                 return
         for reply in replies:
@@ -219,7 +224,17 @@ class ClientProtocol:
                 # A read has no side effects, so the client can safely retry it.
                 detail = f"reply buffer is full ({connection.pending_bytes} bytes unread)"
                 reply = RequestRejected(reply.client, reply.seq, "overloaded", detail)
-        connection.send(self._codec.encode(reply))
+        try:
+            payload = self._codec.encode(reply)
+        except Exception as error:  # A result can contain anything. It must not stop each node that the client tries.
+            report_application_error(self._pending.metrics, error, reply)
+            detail = f"the result cannot be encoded ({type(error).__name__})"
+            if is_read:
+                reply = make_rejection_reply(reply.client, reply.seq, Rejection("failed", detail=detail))
+            else:  # The command has been applied, so it must not be reported as rejected.
+                reply = OutcomeUnknown(reply.client, reply.seq, detail)
+            payload = self._codec.encode(reply)
+        connection.send(payload)
         return reply
 
     def announce_leader(self, leader: NodeId) -> None:
@@ -271,15 +286,15 @@ class ClientProtocol:
             self.mark_active()
 
     def _reject_undecodable(self, payload: bytes, error: Exception) -> Request | None:
-        """Reject a frame's unknown operations and return its other calls. Anything else is a protocol error."""
-        unknown, remainder = self._codec.remove_unknown_operations(payload)
-        if not unknown:
+        """Reject a frame's unsupported calls and return its other calls. Anything else is a protocol error."""
+        unsupported, remainder = self._codec.remove_unsupported_calls(payload)
+        if not unsupported:
             self.fail(
                 f"invalid request for application {self._codec.application_name!r}: {describe_parse_error(error)}"
             )
             return None
-        for call in unknown:
-            self.send(make_rejection_reply(call.client, call.seq, Rejection("unsupported")))
+        for call, rejection in unsupported:
+            self.send(make_rejection_reply(call.client, call.seq, rejection))
         return self.decode(remainder) if remainder else None
 
     def _check_size(self, encoded: bytes, call: Command[Any]) -> bool:

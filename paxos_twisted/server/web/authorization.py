@@ -114,7 +114,7 @@ class Authorizer:
         if is_scrape and not users.is_known(PROMETHEUS_USER):
             return
         user_id = clients.authenticator.authenticate(principal, token, users=users)
-        if not users.has_permission(user_id, (permission,)):
+        if not users.has_cluster_permission(user_id, permission):
             raise AdminRequestError(f"permission denied: requires the {permission!r} permission", 403)
         if (
             metadata.fence_reason

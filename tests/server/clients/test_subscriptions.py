@@ -380,6 +380,9 @@ class FakeConnection:
         self.is_lossy = False
         self.protocol_error = ""
 
+    def describe_topic_mismatch(self, topic: str) -> str:
+        return ""
+
     def send(self, message: Subscribe | Unsubscribe) -> None:
         if not self.is_lossy:
             assert self.node.subscriptions.handle_request(self.subscriber, message) is None

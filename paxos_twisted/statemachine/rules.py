@@ -1,0 +1,44 @@
+"""The rules by which an application's commands run, as far as they depend on the cluster's format version.
+
+Format 9 is stricter than format 8, which version 0.5.0 uses. Each difference can change the outcome of a logged
+command. A log of format 8 must therefore be replayed by the old rules, and a cluster must keep them until its upgrade
+is finalized, or its old and new nodes would diverge.
+
+This module lists all differences. Once format 8 is no longer supported, delete it, and treat each flag as true.
+"""
+
+from typing import Final, NamedTuple
+
+STRICT_FORMAT: Final = 9
+"""The first format in which all of the rules apply."""
+
+
+class Rules(NamedTuple):
+    """The rules that a format enforces."""
+
+    stores_values_exactly: bool
+    """A row, an event or the call of a timer is rejected if it would lose a field or is nested too deeply, and so is a
+    key that would be converted. Otherwise, fields are dropped and keys are converted silently."""
+    isolates_methods: bool
+    """A method runs inside a `MethodGuard`."""
+    has_savepoints: bool
+    """A command that another one has called undoes its own effects if it raises an exception."""
+    continues_positions: bool
+    """`Topic.positions` of an empty topic ends at the position of its next event, instead of at 0."""
+    charges_timers: bool
+    """A timer's writes count against the quota of the user who set it. Otherwise, they are charged to nobody."""
+    measures_rows: bool
+    """The state quota of a custom application counts the size of the rows, in addition to their number."""
+    separates_permissions: bool
+    """Arguments in permissions are escaped, and an application cannot name a permission of the cluster."""
+    records_schema: bool
+    """An application's version includes the digest of its schema, which a harmless edit must then keep."""
+
+
+STRICT_RULES: Final = Rules(*[True] * len(Rules._fields))
+LENIENT_RULES: Final = Rules(*[False] * len(Rules._fields))
+
+
+def get_rules(format_version: int) -> Rules:
+    """Return the rules of a cluster format."""
+    return STRICT_RULES if format_version >= STRICT_FORMAT else LENIENT_RULES
