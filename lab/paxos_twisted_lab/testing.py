@@ -11,11 +11,13 @@ from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 from paxos_twisted.api import Application
 from paxos_twisted.apps.registry import App, load_class
 from paxos_twisted.common.address import parse_address
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.statemachine.adapter import get_state_machine_class
 from paxos_twisted.statemachine.methods import find_previous_version
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
+from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.client import Client
@@ -140,8 +142,13 @@ class Cluster:
         self._simulation.heal_all()
 
     def upgrade(self) -> None:
-        """Restart the nodes one at a time with the newest version of the application, and finalize the upgrade."""
+        """Restart the nodes one at a time with the newest version of the application, and finalize the upgrade.
+
+        Raises:
+            ValueError: A real cluster would refuse to finalize it.
+        """
         simulation = self._simulation
+        _check_version(self._app, simulation.model.application.version)
         for host in simulation.nodes.values():
             host.change_version(NEXT_FORMAT)
             simulation.run(SETTLE_MS)
@@ -149,6 +156,7 @@ class Cluster:
         epoch = simulation.membership.epoch + 1
         simulation.operator.set_members(simulation.ids, NEXT_FORMAT)
         self._wait_until(lambda: all(host.epoch == epoch for host in simulation.nodes.values()))
+        simulation.run(SETTLE_MS)  # An exception in `on_upgrade` is reported once the new epoch runs.
 
     def _wait_until(self, condition: Callable[[], bool]) -> None:
         self._simulation.scheduler.events = 0
@@ -163,10 +171,13 @@ def cluster(
     engine: str = "multipaxos",
     version: int | None = None,
     seed: int = 0,
+    replay: bool = True,
 ) -> Iterator[Cluster]:
     """Run a cluster for the duration of a test. At the end, heal all faults and check that the replicas agree.
 
-    An exception in the application fails the test with its traceback, and so does a use of the clock or of `random`.
+    An exception in the application fails the test with its traceback, and so does a use of the clock or of `random`. At
+    the end, another process repeats the commands. Its hash seed, time zone, locale and environment differ, and the test
+    fails if a command has another effect there. If it cannot import the class, there is a warning instead.
 
     Args:
         application: The application's class.
@@ -174,9 +185,13 @@ def cluster(
         engine: "multipaxos", "epaxos" or "primary-backup".
         version: An earlier version of the application to run until `Cluster.upgrade` is called.
         seed: The seed of the simulated delays. A test runs in the same way each time.
+        replay: Whether to repeat the commands in another process. Disable this if the test patches the application.
 
     Yields:
         The cluster, which is ready to serve.
+
+    Raises:
+        ValueError: A node would refuse to run the class, or it has no such version.
     """
     app = load_class(application)
     first: type[Application] | None = application
@@ -184,14 +199,24 @@ def cluster(
         first = find_previous_version(first)
     if first is None:
         raise ValueError(f"{application.__name__} has no base class with version {version}")
+    if first is application:
+        _check_version(app, first.version)
+    workload = _UpgradableWorkload(app, first)
     spec = ClusterSpec(
-        nodes=nodes, engine=engine, application=_UpgradableWorkload(app, first), self_check_interval=1000
+        nodes=nodes, engine=engine, application=workload, self_check_interval=1000, replays_elsewhere=replay
     )
     simulation = SimCluster(seed, spec)
     simulation.start()
     yield Cluster(app, simulation)
     simulation.scheduler.events = 0
     simulation.finish(is_probed=False)
+
+
+def _check_version(app: App, active_version: int) -> None:
+    """Raise `ValueError` if a real cluster would refuse to go from a version to the newest one."""
+    installed = get_installed_versions(app.state_machine())
+    if obstacle := installed.describe_obstacle(active_version, installed.newest.number, LATEST_FORMAT):
+        raise ValueError(obstacle)
 
 
 class _UpgradableWorkload(Workload):

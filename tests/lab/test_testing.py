@@ -1,10 +1,13 @@
 """Tests for the public test cluster, and through it for the client's `call` and `subscribe`."""
 
 from itertools import islice
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from paxos_twisted.api import Application, Rejected, Table, Topic, command, query
+from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_client import OutcomeUnknownError, RejectedError, UnavailableError
 from paxos_twisted_lab import testing
@@ -128,3 +131,18 @@ def test_rows_and_timers_survive_an_upgrade(engine: str) -> None:
         assert cluster.call(AlarmsV2.count) == 2
         cluster.advance(seconds=DAY_S)
         assert next(cluster.subscribe("rung")) == (0, 11)
+
+
+def test_example_bank_transfers_atomically() -> None:
+    app = find_application("simple_bank.py", Path(__file__).parents[2] / "examples")
+    assert app is not None
+    bank: Any = app.state_machine().definition
+    with testing.cluster(bank, engine="epaxos") as cluster:
+        cluster.call(bank.deposit, 1, 100)
+        cluster.call(bank.deposit, 2, 2**63 - 31)
+        assert cluster.call(bank.transfer, 1, 2, 30) == 70
+        for amount, message in ((71, "is less than 71"), (1, "cannot exceed")):
+            with pytest.raises(RejectedError, match=message):
+                cluster.call(bank.transfer, 1, 2, amount)
+        assert cluster.call(bank.balance, 1) == 70
+    del APPLICATIONS[app.name]

@@ -465,6 +465,7 @@ class SimCluster:
                     )
         try:
             self.model.check_state(first.application)
+            self.model.check_replay()
         except ModelError as error:
             raise InvariantError(error.invariant, error.description) from error
         check_order(self.history, self.model, self.slowest_rate)

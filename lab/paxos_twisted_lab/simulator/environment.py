@@ -39,7 +39,9 @@ class SimEnvironment:
         self.tracer = Tracer(spec, self.scheduler, trace)
         application = spec.workload.make_application(NEXT_FORMAT)
         first_version = get_installed_versions(spec.workload.make_application(LATEST_FORMAT)).newest
-        self.model = ReferenceModel(get_installed_versions(application).switch(application, first_version))
+        self.model = ReferenceModel(application, first_version)
+        if spec.replays_elsewhere:
+            self.model.start_journal()
         self.history: History[Any, Any] = History()
         self.stops = StopChecker()
         self.membership = MembershipTracker(spec, self.model, self.stops, self.tracer)

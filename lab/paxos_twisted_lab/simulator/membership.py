@@ -7,7 +7,6 @@ from paxos_twisted.consensus import node_metadata
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.command import MemberInfo, Reconfiguration
-from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.disk import make_initial_storage_id
 from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, StopChecker
@@ -68,10 +67,7 @@ class MembershipTracker:
             self.epochs.append(next_checker)
             self.invariants = next_checker
             self.reconfigurations.append(reconfiguration)
-            self._model.application.format = reconfiguration.format
-            if (version := reconfiguration.application_version) is not None:
-                installed = get_installed_versions(self._spec.workload.make_application())
-                self._model.application = installed.switch(self._model.application, version)
+            self._model.enter_epoch(reconfiguration.format, reconfiguration.application_version)
             for node in self._spec.ids:
                 if node not in members:
                     self.banned.add(node)

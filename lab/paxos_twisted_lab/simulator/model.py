@@ -5,20 +5,26 @@ engine, sessions, snapshots or rollback. It shares no code with `statemachine/se
 is verified separately against its checker model, by `search_order` and in the application's tests.
 """
 
+import os
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 from operator import itemgetter
 from typing import Any
 
+import msgspec
+
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.types import Slot
-from paxos_twisted.protocol.command import Command, InternalCommand, KeyedCommand, UserChange
+from paxos_twisted.protocol.command import ApplicationVersion, Command, InternalCommand, KeyedCommand, UserChange
 from paxos_twisted.statemachine.replicated_state import is_rejection
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
+from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted_lab.simulator.determinism import scan_for_nondeterminism, watch_for_nondeterminism
+from paxos_twisted_lab.simulator.replay import find_process_dependence, get_replay_process
+from paxos_twisted_lab.simulator.replay_worker import WORKER_VARIABLE, Call, Epoch, Step, encode_effects, encode_rows
 
 
 class ModelError(AssertionError):
@@ -75,8 +81,12 @@ class IdempotencyModel:
 class ReferenceModel:
     """The expected state and results for the commands, in order of first execution."""
 
-    def __init__(self, application: StateMachine) -> None:
-        """Create a model that has exclusive use of a fresh `application`."""
+    def __init__(self, application: StateMachine, version: ApplicationVersion | None = None) -> None:
+        """Create a model that has exclusive use of a fresh `application`, or of its earlier `version`."""
+        self._newest = application.definition
+        self._installed_versions = get_installed_versions(application)
+        if version is not None:
+            application = self._installed_versions.switch(application, version)
         self.application = application
         self.first_executions: dict[tuple[int, int], tuple[Slot, Any]] = {}
         """Maps (client, seq) to the slot and result of its first execution."""
@@ -102,6 +112,36 @@ class ReferenceModel:
         self._user_names = [OPERATOR]
         application.get_user_name = self._user_names.__getitem__
         self._forbidden: set[tuple[int, int]] = set()
+        self._journal: list[Step] | None = None  # What `check_replay` repeats.
+
+    def start_journal(self) -> None:
+        """Record the commands of a custom application from now on, for `check_replay`."""
+        application = self.application
+        if self.is_custom and self._newest is not None and WORKER_VARIABLE not in os.environ:
+            self._journal = [Epoch(application.format, application.version, encode_rows(application))]
+            get_replay_process(self._newest)
+
+    def check_replay(self) -> None:
+        """Repeat the recorded commands in another process.
+
+        Raises:
+            ModelError: One of them has other effects there.
+        """
+        if self._journal is not None and (problem := find_process_dependence(self._newest, self._journal)):
+            raise ModelError("determinism", problem)
+
+    def enter_epoch(self, format_version: int, version: ApplicationVersion | None) -> None:
+        """Switch to the format and the application version that a reconfiguration names."""
+        previous_version = self.application.version
+        self.application.format = format_version
+        if version is not None:
+            self.application = self._installed_versions.switch(self.application, version)
+        is_upgraded = self.application.version > previous_version
+        if is_upgraded:
+            self.application.on_upgrade(previous_version)
+        if self._journal is not None:
+            rows = encode_rows(self.application) if is_upgraded else b""
+            self._journal.append(Epoch(format_version, self.application.version, rows))
 
     def has_user(self, name: str) -> bool:
         """Return whether a user exists."""
@@ -197,6 +237,11 @@ class ReferenceModel:
             result, use = watch_for_nondeterminism(partial(application.apply, op, client))
             if use := use or scan_for_nondeterminism(application.definition or type(application)):
                 raise ModelError("determinism", f"{use}; use self.context.now_ms, or pass the value as an argument")
+            if self._journal is not None and not application.is_read(op):
+                user = self._user_names[extract_user_id(client)]
+                effects = encode_effects(application, result)
+                slot = len(self.results) - 1
+                self._journal.append(Call(slot, msgspec.msgpack.encode(op), client, user, application.time_ms, effects))
             if application.outcome(result) == "ok":
                 self.succeeded.add(application.op_name(op))
         return (

@@ -34,6 +34,8 @@ class ClusterSpec:
     wan: Wan | None = None
     """The bandwidth and further delay of the peer links, or None for a local network. Clients are always local."""
     disk_ms: tuple[int, int] = (1, 3)
+    replays_elsewhere: bool = True
+    """Whether another process finally repeats the commands of a custom application. See `replay`."""
     self_check_interval: int = 1
     """The number of reactor turns between calls of an engine's `check_invariants`, which scans the whole log.
 

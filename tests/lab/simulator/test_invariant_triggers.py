@@ -5,6 +5,7 @@ message that its sender sends, a pair of a node and a record that becomes durabl
 """
 
 import ast
+import os
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 from paxos_twisted.api import Application, command
 from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, Bank, BankOp, BankResult
+from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.consensus.epaxos import messages as epaxos
 from paxos_twisted.consensus.epaxos.messages import ACCEPTED, COMMITTED, NONE, PREACCEPTED
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Decided, Promise, Vote
@@ -286,7 +288,23 @@ def press_stopwatch(model: ReferenceModel) -> None:
     ReferenceModel(machine).check(0, Command(7, -1, 1, 1, machine.client_operations["Press"]()), 0)
 
 
+class ProcessId(Application):
+    @command
+    def get(self) -> int:
+        return os.getpid()
+
+
+def replay_process_id(model: ReferenceModel) -> None:
+    machine = get_state_machine_class(ProcessId)()
+    model = ReferenceModel(machine)
+    model.start_journal()
+    op = machine.client_operations["Get"]()
+    model.check(Slot(0), Command(ClientId(7), Slot(-1), 1, 1, op), machine.apply(op, 7))
+    model.check_replay()
+
+
 MODEL: Triggers = {
+    "determinism: .* in another process": [replay_process_id],
     r"determinism: .* uses time_ns\(\)": [press_stopwatch],
     "state-equality: a no-op": [call("check", 2, None, BankResult(1, 10))],
     "exactly-once: .* rejects a valid idempotency key": [check_keyed(2, Rejection("key-reused"))],
