@@ -1,6 +1,7 @@
 ---
 # Install the release and the configuration on all hosts, and start stopped nodes. Running nodes are not restarted unless
-# deploy_stop_all is set. deploy.yml and upgrade.yml import this playbook.
+# deploy_stop_all is set, or prepare_may_restart_unavailable is set and none of them is ready. deploy.yml and
+# upgrade.yml import this playbook.
 
 - name: Run the preflight checks and build the release
   ansible.builtin.import_playbook: preflight.yml
@@ -40,20 +41,37 @@
     - role: paxosnode
 
 # Stop the nodes only after the release and the configuration have been validated. Otherwise they might fail to start again.
-- name: Stop all nodes if deploy_stop_all is set
+- name: Stop all nodes if that is requested, or if the cluster is down
   hosts: paxosnodes:&paxos_available
   gather_facts: false
   become: true
   any_errors_fatal: true
   tags: [nodes]
   tasks:
+    # A command can stop or hang every node. Restarting one at a time would then wait forever for the others, and there is
+    # no service to preserve. The retries outlast an election.
+    - name: Find out whether any node is ready
+      ansible.builtin.command:
+        argv: ["{{ prepare_release }}/bin/paxosctl", --config, "{{ cluster_layout.node_dir }}/cluster.yml", --output=json, --timeout=2s, status]
+      register: prepare_status
+      changed_when: false
+      failed_when: false
+      until: not prepare_status | is_cluster_down
+      retries: 4
+      delay: 3
+      ignore_errors: true
+      run_once: true
+      vars:
+        prepare_release: "{{ cluster_layout.install_dir }}/{{ cluster_release.release }}"
+      when: prepare_may_restart_unavailable | default(false) and cluster_machine.facts.unit.exists and not ansible_check_mode
+
     - name: Stop the node
       paxos_service:
         layout: "{{ cluster_layout }}"
         name: "{{ cluster_layout.units.paxosnode }}"
         state: stopped
       when:
-        - deploy_stop_all | default(false) | bool
+        - deploy_stop_all | default(false) | bool or prepare_status | is_cluster_down
         - cluster_machine.facts.unit.exists
 
 # This must follow the node preflight checks. The tools of a release that is too old for the cluster cannot even take a

@@ -1,6 +1,7 @@
 ---
 # Upgrade the nodes one at a time, leader last, without downtime. The playbook fails if the leader changes more than once or,
 # with cluster_test_load_enabled, if any client request fails. Nodes that are up to date are not restarted.
+# If no node is ready, for example because a command stops them, all are restarted at once with the new release.
 #
 #   ansible-playbook ansible/upgrade.yml
 #   ansible-playbook ansible/upgrade.yml -e cluster_source=/somewhere/else   deploy another source tree, such as the previous version
@@ -29,6 +30,8 @@
 
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml
+  vars:
+    prepare_may_restart_unavailable: true
 
 - name: Restart the nodes
   ansible.builtin.import_playbook: rolling_restart.yml

@@ -308,6 +308,18 @@ def readiness_problems(report: str, ignored_ids: Collection[int] = ()) -> list[s
     ]
 
 
+def is_cluster_down(result: Mapping[str, Any]) -> bool:
+    """Return whether a task that ran `paxosctl status` has shown that no node is ready.
+
+    If it was skipped or could not ask the nodes, nothing is known, and the cluster may be serving.
+    """
+    try:
+        nodes = json.loads(result["stdout"])["nodes"]
+    except (KeyError, ValueError):
+        return False
+    return not any(status.get("ready") for status in nodes.values())
+
+
 def has_quorum_without(report: str, node_id: int) -> bool:
     """Return whether a majority of the members would still be ready, given the JSON output of `paxosctl status`."""
     ready = {int(node): status for node, status in json.loads(report)["nodes"].items() if status.get("ready")}
@@ -696,7 +708,7 @@ def _application_problem(variables: Mapping[str, Any]) -> str:
     source = Path(variables.get("cluster_source") or REPOSITORY)
     built_in = sorted(file.parent.name for file in source.glob("paxos_twisted/apps/*/__init__.py"))
     name, has_source = variables.get("cluster_application", "bank"), variables.get("cluster_application_source")
-    if not re.fullmatch(r"\w[\w-]*", str(name)):
+    if not re.fullmatch(r"\w[\w-]*|\w+(\.\w+)+(?<!\.py)", str(name)):
         return f"cluster_application is {name!r}; it must be a name, and a path belongs in cluster_application_source"
     if name == "etcd" and variables.get("cluster_engine") == "epaxos":
         return "the etcd application needs a total order, so cluster_engine must be multipaxos or primary-backup"
@@ -904,6 +916,7 @@ class FilterModule:
             "plan_deployment": plan_deployment,
             "readiness_problems": readiness_problems,
             "has_quorum_without": has_quorum_without,
+            "is_cluster_down": is_cluster_down,
             "port_problems": port_problems,
             "cluster_nodes": cluster_nodes,
             "collect_facts": collect_facts,

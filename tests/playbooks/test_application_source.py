@@ -64,3 +64,12 @@ def test_invalid_source_is_explained(tmp_path: Path, name: str, message: str) ->
     result = subprocess.run([*BUILD, tmp_path / name, tmp_path], capture_output=True, text=True, check=False)
     assert result.returncode == 1
     assert message in result.stderr
+
+
+def test_module_within_a_package_gets_no_entry_point_that_would_hide_it(tmp_path: Path) -> None:
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop" / "__init__.py").touch()
+    shutil.copy(ROOT / "examples" / "counter.py", tmp_path / "shop" / "rules.py")
+    built = json.loads(subprocess.check_output([*BUILD[:2], "shop.rules", tmp_path / "shop", tmp_path / "cache"]))
+    command = [Path(sys.executable).with_name("paxosclient"), "shop.rules", "--help"]
+    assert b"the Add operation" in subprocess.check_output(command, env=os.environ | {"PYTHONPATH": built["unpacked"]})

@@ -30,8 +30,9 @@ def wrap_module(name: str, source: Path, directory: Path) -> None:
     metadata = {
         "METADATA": f"Metadata-Version: 2.1\nName: {distribution}\nVersion: 0\n",
         "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-        "entry_points.txt": f"[paxos_twisted.applications]\n{name} = {source.stem}\n",
     }
+    if "." not in name:  # A dotted name is that of a module within the package.
+        metadata["entry_points.txt"] = f"[paxos_twisted.applications]\n{name} = {source.stem}\n"
     files |= {f"{distribution}-0.dist-info/{file}": text.encode() for file, text in metadata.items()}
     files[f"{distribution}-0.dist-info/RECORD"] = "".join(f'"{file}",,\n' for file in files).encode()
     with ZipFile(directory / f"{distribution}-0-py3-none-any.whl", "w") as wheel:

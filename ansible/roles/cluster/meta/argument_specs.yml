@@ -12,12 +12,12 @@ argument_specs:
         description: Cluster name, from which units, paths and default ports derive. Nodes reject peers and clients that use a different name.
       cluster_application:
         type: str
-        description: Application to replicate, such as bank, kv, chat, auction, etcd or the name of a custom one.
+        description: Application to replicate, such as bank, kv, chat, auction, etcd, or a custom one's name or dotted module.
       cluster_application_source:
         type: str
         description: >-
           Path of a custom application on the controller, relative to the playbook: a Python file, a package directory, a
-          project directory with a pyproject.toml, or a wheel. List its dependencies in cluster_extra_wheels.
+          project directory with a pyproject.toml, or a wheel. The dependencies that a project or wheel declares are downloaded.
       cluster_engine:
         type: str
         choices: [epaxos, multipaxos, primary-backup]
@@ -109,8 +109,8 @@ argument_specs:
         type: list
         elements: path
         description: >-
-          Wheel files on the controller to install with the release. Include any dependencies that this project does not
-          have, because the hosts use no package index.
+          Wheel files on the controller to install with the release. Include any dependencies that neither this project
+          nor cluster_application_source declares, because the hosts use no package index.
       cluster_build_dir:
         type: path
         description: Directory on the controller that caches wheels. It is safe to delete.

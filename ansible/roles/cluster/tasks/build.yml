@@ -73,6 +73,21 @@
   when: item is not file or not item.endswith('.whl')
   run_once: true
 
+- name: Download the custom application's dependencies for each target platform
+  ansible.builtin.command:
+    argv: >-
+      {{ [ansible_playbook_python, cluster_repository ~ '/ansible/roles/cluster/files/download_dependencies.py', item, cluster_lock_file,
+          cluster_cache_dir, cluster_application_build.wheel, cluster_built.stdout] + cluster_extra_wheel_paths }}
+  loop: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_platform') | unique }}"
+  register: cluster_downloaded
+  changed_when: false
+  check_mode: false
+  run_once: true
+  delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
+  when: cluster_application_build | length > 0
+
 - name: Identify the release for the host's platform
   ansible.builtin.set_fact:
     cluster_release:
@@ -82,5 +97,8 @@
       commands: "{{ lookup('ansible.builtin.file', cluster_source_dir ~ '/pyproject.toml') | console_scripts }}"
   vars:
     cluster_inputs: "{{ [cluster_platform, cluster_python.executable | default(''), cluster_lock_digest] }}"
-    cluster_wheels: "{{ [cluster_built.stdout] + ([cluster_application_build.wheel] if cluster_application_build else []) + cluster_extra_wheel_paths }}"
+    cluster_application_wheels: >-
+      {{ [cluster_application_build.wheel] + ((cluster_downloaded.results | selectattr('item', 'equalto', cluster_platform) | first).stdout | from_json)
+         if cluster_application_build else [] }}
+    cluster_wheels: "{{ [cluster_built.stdout] + cluster_application_wheels + cluster_extra_wheel_paths }}"
     cluster_checksums: "{{ cluster_wheels | map('file_digest') | sort }}"

@@ -52,6 +52,7 @@
       {{ cluster_home }}/bin/paxosctl upgrade check {{ cluster_application }} --format {{ paxosnode_now.json.format }}
       {% if paxosnode_now.json.application_version.fingerprint | default('') and paxosnode_now.json.learner is none %}
       --application-version {{ paxosnode_now.json.application_version.number }} {{ paxosnode_now.json.application_version.fingerprint }}
+      {{ '--schema ' ~ paxosnode_now.json.application_version.schema if paxosnode_now.json.application_version.schema is defined else '' }}
       {% endif %}
   changed_when: false
   when: paxosnode_now.json.format is defined
