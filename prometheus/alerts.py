@@ -260,6 +260,28 @@ and on (cluster, node) up{{job="{JOB}"}}""",
         ),
     ),
     AlertRule(
+        name="PaxosTimerDropped",
+        severity="warning",
+        expr='max by (cluster) (increase(paxos_application_failures_total{kind="timer"}[15m])) > 0',
+        for_duration="0s",
+        summary=f"{CLUSTER} has dropped a timer",
+        description=(
+            "A timer of the application raised an exception in the last 15 minutes. Its writes were undone, it will "
+            "not run again, and no client was told. The nodes' logs have the call and the traceback."
+        ),
+    ),
+    AlertRule(
+        name="PaxosUpgradeHookFailed",
+        severity="critical",
+        expr='max by (cluster) (paxos_application_failures_total{kind="upgrade"}) > 0',
+        for_duration="0s",
+        summary=f"{CLUSTER} runs a version whose upgrade hook has failed",
+        description=(
+            "The application's on_upgrade raised an exception, so the new version runs without the rows that it was "
+            "to write. The nodes' logs have the traceback. The alert fires until the nodes restart."
+        ),
+    ),
+    AlertRule(
         name="PaxosDiskNearlyFull",
         severity="warning",
         expr=f"""

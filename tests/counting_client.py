@@ -28,6 +28,9 @@ ACCOUNT = 987_654_321
 
 FINAL_WRITES = 3
 
+SENSITIVE_MODULE = "format_sensitive_application"
+"""The custom application's module, which loading the configuration imports."""
+
 
 async def read(application: str, client: Any) -> int:
     match application:
@@ -39,6 +42,8 @@ async def read(application: str, client: Any) -> int:
             return (await client.history(KEY, -1))[-1][0] + 1
         case "auction":
             return (await client.status(KEY)).bids
+        case "sensitive":
+            return await client.call(sys.modules[SENSITIVE_MODULE].Sensitive.read)
         case _:
             return (await client.execute(Range(KEY.encode()))).kvs[0].version
 
@@ -61,6 +66,8 @@ async def increment(application: str, client: Any) -> int:
                 except RejectedError as error:
                     if error.reason != "low":  # Otherwise, another client was faster.
                         raise
+        case "sensitive":
+            return await client.call(sys.modules[SENSITIVE_MODULE].Sensitive.increment)
         case _:
             previous = (await client.execute(Put(KEY.encode(), prev_kv=True))).prev_kv
             return previous.version + 1 if previous else 1

@@ -216,6 +216,26 @@ groups:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has diverged from a peer"
           description: "Two nodes had different states after the same slot. Consistency is violated, and replies may depend on which node serves them. The alert fires until the node restarts."
           runbook_url: "docs/runbooks.md#paxosstatediverged"
+      - alert: PaxosTimerDropped
+        expr: |-
+          max by (cluster) (increase(paxos_application_failures_total{kind="timer"}[15m])) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has dropped a timer"
+          description: "A timer of the application raised an exception in the last 15 minutes. Its writes were undone, it will not run again, and no client was told. The nodes' logs have the call and the traceback."
+          runbook_url: "docs/runbooks.md#paxostimerdropped"
+      - alert: PaxosUpgradeHookFailed
+        expr: |-
+          max by (cluster) (paxos_application_failures_total{kind="upgrade"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} runs a version whose upgrade hook has failed"
+          description: "The application's on_upgrade raised an exception, so the new version runs without the rows that it was to write. The nodes' logs have the traceback. The alert fires until the nodes restart."
+          runbook_url: "docs/runbooks.md#paxosupgradehookfailed"
       - alert: PaxosDiskNearlyFull
         expr: |-
           max by (cluster, node) (

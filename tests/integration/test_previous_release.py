@@ -25,6 +25,11 @@ CLUSTERS = {
     "monarchical": {"engine": "multipaxos", "application": "bank", "profile": "lab"},
     "epaxos": {"engine": "epaxos", "application": "kv", "extra_config": FREQUENT_SNAPSHOTS},
     "primary-backup": {"engine": "primary-backup", "application": "auction", "extra_config": FREQUENT_SNAPSHOTS},
+    "custom": {
+        "engine": "multipaxos",
+        "application": str(Path(__file__).parents[1] / "format_sensitive_application.py"),
+        "extra_config": FREQUENT_SNAPSHOTS,
+    },
     "no-partitions": {
         "engine": "primary-backup",
         "application": "chat",

@@ -193,6 +193,12 @@ def diverged(cluster: SyntheticCluster) -> None:
     cluster.set("paxos_state_hash_mismatches_total", 1, 60, node=2)
 
 
+def application_failure(kind: str) -> Callable[[SyntheticCluster], None]:
+    return lambda cluster: cluster.set(
+        "paxos_application_failures_total", lambda second: int(second >= 60), node=2, kind=kind
+    )
+
+
 def disk(free: float) -> Callable[[SyntheticCluster], None]:
     return lambda cluster: cluster.set("paxos_disk_free_bytes", free, 60, node=2)
 
@@ -419,6 +425,18 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         [firing("PaxosStateDiverged", "Node 2 of cluster lab has diverged from a peer", **NODE_2)],
     ),
     (
+        "dropped timer",
+        application_failure("timer"),
+        70,
+        [firing("PaxosTimerDropped", "Cluster lab has dropped a timer", cluster="lab")],
+    ),
+    (
+        "failed upgrade hook",
+        application_failure("upgrade"),
+        70,
+        [firing("PaxosUpgradeHookFailed", "Cluster lab runs a version whose upgrade hook has failed", cluster="lab")],
+    ),
+    (
         "nine tenths of the state quota used",
         lambda cluster: cluster.set("paxos_state_size_bytes", 9e8, 60, node=2),
         95,
@@ -531,6 +549,7 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
     ("a node catches up within half a minute", ("PaxosReplicaLagging",), transient_lag, range(60, 180, 5)),
     ("a link is busy for half a minute", ("PaxosPeerLinkSaturated",), queue(stop=90), range(60, 180, 5)),
     ("states were compared and equal", ("PaxosStateDiverged",), healthy, (170,)),
+    ("a query fails", ("PaxosTimerDropped", "PaxosUpgradeHookFailed"), application_failure("read"), (70, 170)),
     ("etcd calls fail briefly", ("PaxosEtcdCallsFailing",), etcd_errors("Unavailable", stop=30), (50, 100)),
     ("etcd locks are contended", ("PaxosEtcdCallsFailing",), etcd_errors("DeadlineExceeded", "Lock"), (100,)),
     ("seven tenths of the state quota used", ("PaxosStateNearlyFull",), healthy, (170,)),
