@@ -66,6 +66,13 @@ class UserWelcome(BaseWelcome, array_like=True, tag=105, frozen=True):
     """As in `ClientWelcome`."""
 
 
+def encode_welcome(welcome: ClientWelcome | UserWelcome) -> bytes:
+    """Encode a welcome, omitting an absent schema. A hand-written client may take the last field for its user ID."""
+    if welcome.schema is not None:
+        return msgspec.msgpack.encode(welcome)
+    return msgspec.msgpack.encode((welcome.__struct_config__.tag, *msgspec.structs.astuple(welcome)[:-1]))
+
+
 class PeerHello(msgspec.Struct, array_like=True, tag=102, frozen=True):
     """The first message on a peer connection. After the handshake, only the dialing node sends."""
 

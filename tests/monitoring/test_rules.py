@@ -24,6 +24,7 @@ PaxosFsyncSlow PaxosReactorBlocked PaxosReplicaLagging PaxosStateDiverged PaxosD
 PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUnverified PaxosStateNearlyFull
 PaxosEtcdCallsFailing PaxosHostSaturated PaxosPeerLinkSaturated PaxosPeerLinkSlow PaxosPeerLinkDown
 PaxosNodeIsolated PaxosNodeNotReady PaxosWritesRefused PaxosClusterUnmonitored
+PaxosTimerDropped PaxosUpgradeHookFailed
 """
 
 

@@ -29,6 +29,7 @@ from paxos_twisted.protocol.handshake import (
     ClientWelcome,
     HandshakeRejected,
     UserWelcome,
+    encode_welcome,
 )
 from paxos_twisted.protocol.json_lines import JsonLineReader
 from paxos_twisted.server.clients.admission import AdmissionController
@@ -165,7 +166,7 @@ class ClientPort:
         contract = self.codec.contract
         schema = None if contract is None or hello.schema in ("", contract.public_digest) else contract.public_schema
         welcome = UserWelcome(*welcome_fields, user_id, schema) if user_id else ClientWelcome(*welcome_fields, schema)
-        connection.send(self.codec.encode(welcome))
+        connection.send(encode_welcome(welcome))
         if self._members.addresses or self._members.revoked:
             connection.send(self.codec.encode(self._members))
         client = ClientId(hello.client)

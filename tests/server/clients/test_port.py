@@ -150,7 +150,7 @@ def test_json_client_receives_json_lines() -> None:
     assert [command.op for _, command in server.requests.submitted] == [Put("k", b"v")]
     assert [read.op for batch in server.requests.read_batches for read in batch.reads] == [Get("k")]
     welcome, result_line, error_line = b"".join(client.written).splitlines()
-    assert welcome == b'[101,2,"demo",1,99,1024,true,"",0,null]'
+    assert welcome == b'[101,2,"demo",1,99,1024,true,"",0]'
     assert result_line == b'[2,7,1,[1,"dg=="]]'
     assert error_line.startswith(b'[7,"invalid or unexpected JSON message')
     assert client.is_half_closed
