@@ -82,16 +82,18 @@ def _list_callers(
     return callers
 
 
-def connection_problems(failures: Mapping[str, list[Mapping[str, Any]]]) -> list[str]:
+def connection_problems(failures: Mapping[str, list[Mapping[str, Any]]], is_running: Mapping[str, bool]) -> list[str]:
     """Describe the ports that could not be reached, with the commands that open them.
 
     Args:
         failures: By calling host, its failed targets, each with a `reason`.
+        is_running: By host, False if its node has exited since it was inspected. Such a host is not reported.
     """
     by_target: dict[str, list[tuple[str, Mapping[str, Any]]]] = {}
     for caller, targets in failures.items():
         for target in targets:
-            by_target.setdefault(target["host"], []).append((caller, target))
+            if is_running[target["host"]]:
+                by_target.setdefault(target["host"], []).append((caller, target))
     problems = []
     for host, attempts in sorted(by_target.items()):
         callers = ", ".join(sorted({caller for caller, _ in attempts}))

@@ -62,7 +62,10 @@ def read_cluster_file(path: Path, first_node: int | None = None, app: App | None
     except ValueError as error:
         raise ClusterFileError(f"{path}: application: {error}") from error
     if app is None:
-        raise ClusterFileError(f"{path}: application: expected one of {', '.join(APPLICATIONS)}, found {application!r}")
+        raise ClusterFileError(
+            f"{path}: application: expected one of {', '.join(APPLICATIONS)}, found {application!r}; install the "
+            "package that provides it, or give its class that `name`"
+        )
     nodes = content.get("nodes")
     if not isinstance(nodes, list) or not 0 < len(nodes) <= ADDRESSES_MAX:
         raise ClusterFileError(f"{path}: nodes: expected a list of 1 to {ADDRESSES_MAX} nodes")

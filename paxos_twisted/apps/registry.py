@@ -249,10 +249,15 @@ def find_application(text: str, base_dir: Path = Path()) -> App | None:
         spec = str(path)
         if not path.exists():
             raise ValueError(f"{path} does not exist")
+        if (path / "pyproject.toml").exists() and not (path / "__init__.py").exists():
+            raise ValueError(f"{path} is a project; install it, and name its entry point or module")
         imported = _import_file(path)
         module = imported.__name__
         if imported.__file__ is not None and not str(Path(imported.__file__).resolve()).startswith(spec):
-            raise ValueError(f"{spec} conflicts with the existing Python module {module}; rename it")
+            raise ValueError(
+                f"{spec} conflicts with the existing Python module {module}; rename it, or if it is another version "
+                "of that module, put its source directory in PYTHONPATH"
+            )
     elif module := _list_entry_points().get(text, ""):
         name = text
     elif _is_installed(text):

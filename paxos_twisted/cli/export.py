@@ -35,6 +35,8 @@ from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.statemachine.adapter import FireTimer
+from paxos_twisted.statemachine.context import TIMERS_TABLE
 from paxos_twisted.statemachine.idempotency import IdempotencyStore
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.row_validation import RowValidator
@@ -43,12 +45,14 @@ from paxos_twisted.storage.backup import BackupHeader
 JSONL_SUFFIX: Final = ".jsonl"
 
 
-class ExportRow(msgspec.Struct, forbid_unknown_fields=True):
+class ExportRow(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """One table row in an export file."""
 
     table: str
     key: Any
     row: Any
+    comment: str = ""
+    """For a timer, the call that its key encodes. An import ignores it."""
 
 
 class _RawRow(msgspec.Struct, forbid_unknown_fields=True):
@@ -57,6 +61,7 @@ class _RawRow(msgspec.Struct, forbid_unknown_fields=True):
     table: str
     key: msgspec.Raw
     row: msgspec.Raw
+    comment: str = ""
 
 
 @click.command()
@@ -85,7 +90,8 @@ def export_rows(restored: RestoredState) -> Iterator[bytes]:
         row_info = inspect.type_info(get_args(table.row_type)[1])
         for key, row in table.items():
             named_row = add_field_names(row_info, msgspec.json.decode(msgspec.json.encode(row)))
-            line = msgspec.json.encode(ExportRow(table.name, key, named_row))
+            comment = state.application.describe(FireTimer(*key)) if table.name == TIMERS_TABLE else ""
+            line = msgspec.json.encode(ExportRow(table.name, key, named_row, comment))
             if b"null" in line:  # That is also how msgspec encodes infinity and NaN.
                 try:
                     json.dumps(msgspec.to_builtins(row), allow_nan=False)

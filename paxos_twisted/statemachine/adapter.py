@@ -52,7 +52,7 @@ from paxos_twisted.statemachine.failures import (
 )
 from paxos_twisted.statemachine.fingerprint import is_custom
 from paxos_twisted.statemachine.guard import MethodGuard
-from paxos_twisted.statemachine.index import ByteCounter
+from paxos_twisted.statemachine.index import ABSENT, ByteCounter
 from paxos_twisted.statemachine.methods import (
     Declined,
     Interface,
@@ -147,6 +147,7 @@ class ApplicationAdapter(StateMachine):
         self._decode_timer = msgspec.msgpack.Decoder(self._timer_type).decode
         self._later_members = find_later_members(self.definition)
         self._hidden_members = HiddenMembers(self._later_members)
+        self._guard = MethodGuard(self.definition, request.scope) if is_custom(self.definition) else None
         construction = ConstructionScope()
         with constructing(construction), self._hidden_members.hide():
             self.application = self.definition()
@@ -167,7 +168,8 @@ class ApplicationAdapter(StateMachine):
             check_derived_attribute(name, getattr(application, name))
         attributes = {name: value for name, value in vars(application).items() if name not in self._indexes}
         helpers = check_attributes(application, attributes)
-        self._guard = MethodGuard(self.definition, helpers) if is_custom(self.definition) else None
+        if self._guard is not None:
+            self._guard.helpers = helpers
         containers = order_containers(attributes, created)
         for container in created:
             for table in list_tables(container):
@@ -223,11 +225,11 @@ class ApplicationAdapter(StateMachine):
     # Execution
 
     def apply(self, op: Any, client: int) -> Any:
+        if type(op) is FireTimer:
+            return self.fire_timer(op, is_over_quota=False)
         self._undo_log.clear()
         request = self._request
         request.time_ms, request.user_id = self.time_ms, extract_user_id(client)
-        if type(op) is FireTimer:
-            return self._fire(op)
         return self._run(op)
 
     def _run(self, op: Any) -> Any:
@@ -296,7 +298,7 @@ class ApplicationAdapter(StateMachine):
     def _call_guarded(
         self, name: str, method: Callable[..., Any], arguments: Mapping[str, Any], *, is_query: bool
     ) -> Any:
-        if self._guard is None or not self._request.scope.rules.isolates_methods:
+        if self._guard is None:
             return method(**arguments)
         return self._guard.run(name, method, arguments, is_query=is_query)
 
@@ -317,21 +319,60 @@ class ApplicationAdapter(StateMachine):
                 self._is_rebuild_due = True
             raise
 
-    def _fire(self, op: FireTimer) -> TimerFired:
-        request, timer = self._request, (op.at_ms, op.call)
-        if timer in request.timers and op.at_ms <= request.time_ms:
-            request.user_id = None
-            del request.timers[timer]  # The method may set it again.
-            try:
-                if not isinstance(result := self._run(self._decode_timer(op.call)), Declined):
-                    return TimerFired()
-                self.on_failure(ApplicationFailed("timer", f"{self.describe(op)}: {result.text}", "Rejected"))
-            except Exception as error:
-                reraise_if_nondeterministic(error)
-                self._roll_back()
-                self.on_failure(ApplicationFailed.from_exception("timer", error, self.describe(op)))
-            request.timers.pop(timer, None)
+    def fire_timer(self, op: FireTimer, *, is_over_quota: bool) -> TimerFired:
+        """Run and delete a timer, if it exists and is due. One that fails is deleted too.
+
+        Args:
+            op: The timer.
+            is_over_quota: Whether the state quota, or that of the user who set the timer, is exhausted.
+        """
+        self._undo_log.clear()
+        request = self._request
+        request.time_ms = self.time_ms
+        request.user_id = None
+        timer = op.at_ms, op.call
+        if timer not in request.timers or op.at_ms > request.time_ms:
+            return TimerFired()
+        del request.timers[timer]  # The method may set it again.
+        try:
+            call = self._decode_timer(op.call)
+            may_grow = is_over_quota and self.would_grow_state(call)
+            result = self._run(call)
+            if not isinstance(result, Declined):
+                if may_grow:
+                    self._check_for_endless_growth()
+                return TimerFired()
+            self.on_failure(ApplicationFailed("timer", f"{self.describe(op)}: {result.text}", "Rejected"))
+        except Exception as error:
+            reraise_if_nondeterministic(error)
+            self._roll_back()
+            self.on_failure(ApplicationFailed.from_exception("timer", error, self.describe(op)))
+        request.timers.pop(timer, None)
         return TimerFired()
+
+    def _check_for_endless_growth(self) -> None:
+        """Raise `LimitError` if the timer that has just run has both enlarged the state and set another timer.
+
+        A timer was admitted together with the command that set it, so it runs even if a quota is exhausted by now.
+        Only a chain of timers could then grow the state without bound.
+        """
+        timers = self._request.timers
+        growth = ByteCounter()
+        has_set_timer = False
+        visited = set()
+        for table, key, old_row in timers.undo_log or ():
+            if (table.name, key) not in visited:  # Only the first entry has the row from before the timer.
+                visited.add((table.name, key))
+                new_row = table.get(key, ABSENT)
+                growth.update(key, old_row, new_row)
+                has_set_timer |= table is timers and new_row is not ABSENT
+        if has_set_timer and growth.total > 0:
+            raise LimitError("a quota is exhausted, so a timer that enlarges the state cannot set another timer")
+
+    @property
+    def derived_tables(self) -> list[str]:
+        """The attributes to which `rebuild_indexes` assigns a table."""
+        return sorted(name for name in self._indexes if list_tables(getattr(self.application, name)))
 
     def _may_have_changed_indexes(self) -> bool:
         return self._has_assigned or any(is_stateful(getattr(self.application, name)) for name in self._indexes)
@@ -398,11 +439,26 @@ class ApplicationAdapter(StateMachine):
         scope.enter(hook, keys, not may_write)
         request.is_active = False
         try:
-            with self._hidden_members.hide():
+            with self._guarding(hook):
                 yield
         finally:
             scope.enter(*outer)
             request.is_active = was_active
+
+    @contextmanager
+    def _guarding(self, hook: str) -> Iterator[None]:
+        """Give a hook the environment of a command. Otherwise, a rebuilt total could differ from a maintained one."""
+        if self._guard is None:
+            yield
+            return
+        outer = self._guard.enter()
+        try:
+            with self._hidden_members.hide():
+                yield
+        finally:
+            if changed := self._guard.leave(outer):  # Raising an exception could stop the node.
+                text = f"{hook} changed {changed}, which has been undone; assign derived data to the application itself"
+                self.on_failure(ApplicationFailed("read", text, "RuntimeError"))
 
     def _check_assignment(self, name: str) -> None:
         if name not in self._indexes:
@@ -434,7 +490,9 @@ class ApplicationAdapter(StateMachine):
         request = self._request
         request.clock.clear()  # It may be far ahead, which is one reason for a restore.
         request.time_ms, request.user_id = time_ms, None
-        self.application.on_recovery()
+        request.scope.method = "on_recovery"
+        with self._guarding("on_recovery"):
+            self.application.on_recovery()
 
     def on_import(self) -> None:
         self.application.on_import()

@@ -15,6 +15,8 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from paxos_twisted.statemachine.context import Context
+from paxos_twisted.statemachine.enums import allow_hiding
+from paxos_twisted.statemachine.scope import require_new_operations
 from paxos_twisted.statemachine.state_machine import MetricSpec
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
@@ -57,6 +59,7 @@ def replace(row: Row, /, **changes: Any) -> Row:
     """
     if isinstance(row, msgspec.Struct):
         return msgspec.structs.replace(row, **changes)
+    require_new_operations("replacing fields of a dataclass")
     return dataclasses.replace(row, **changes)  # type: ignore[type-var]
 
 
@@ -105,7 +108,7 @@ class Application:
     """
 
     added_enum_members: ClassVar[tuple[Enum, ...]] = ()
-    """The members that this version has added to `Enum`s of earlier versions. Those versions do not see them."""
+    """The members that this version has added to an `Enum`. The earlier versions do not see them."""
 
     context: Context
     """The caller, the time and the timers. It is not available in `__init__`."""
@@ -145,8 +148,11 @@ class Application:
     _savepoints: Savepoints | None = None
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
-        """Give a savepoint to each override of a command, which need not repeat the decorator."""
+        """Prepare a new version of an application."""
         super().__init_subclass__(**kwargs)
+        if "added_enum_members" in vars(cls):
+            allow_hiding(cls)
+        # The override of a command needs a savepoint too, but need not repeat the decorator.
         for name, function in list(vars(cls).items()):
             if inspect.isfunction(function) and not hasattr(function, OPTIONS_ATTRIBUTE):
                 inherited = (getattr(vars(base).get(name), OPTIONS_ATTRIBUTE, None) for base in cls.__mro__[1:])

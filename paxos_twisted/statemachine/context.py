@@ -16,6 +16,8 @@ P = ParamSpec("P")
 Timer = tuple[int, bytes]
 """The Unix time in milliseconds at which a call is due, and its encoding."""
 
+TIMERS_TABLE: Final = "paxos.timers"
+
 _LATEST: Final = 0
 """The key of the clock's only row."""
 
@@ -49,7 +51,8 @@ class Context:
 
         A timer runs within about 100 ms of its time while the cluster is available, but other commands can come first.
         If it raises an exception, its writes are undone and it is dropped, which raises an alert.
-        Its writes count against the quota of the user who set it.
+        Its writes count against the quota of the user who set it. It still runs if a quota is exhausted, but then fails
+        if it both enlarges the state and sets another timer.
 
         Args:
             at_ms: The Unix time in milliseconds, such as `self.context.now_ms + 30_000`.
@@ -77,6 +80,8 @@ class Context:
             *args: The same arguments.
             **kwargs: The same keyword arguments.
         """
+        if callable(at_ms):
+            raise TypeError("cancel() takes the time of the timer first, as schedule() does")
         self._request.timers.pop((at_ms, self._request.encode_timer(method, args, kwargs)), None)
 
 
@@ -91,7 +96,7 @@ class Request:
     def __init__(
         self, get_user_name: Callable[[int], str], encode_call: Callable[[Any, tuple[Any, ...], dict[str, Any]], bytes]
     ) -> None:
-        self.timers: Table[Timer, None] = Table("paxos.timers", Timer, None)
+        self.timers: Table[Timer, None] = Table(TIMERS_TABLE, Timer, None)
         self.clock = Table("paxos.clock", int, int, validate=False)
         self.clock.is_charged = False
         self.scope = MethodScope()

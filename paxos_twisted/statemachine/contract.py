@@ -13,6 +13,7 @@ from paxos_twisted.statemachine.methods import Interface, Signature
 from paxos_twisted.statemachine.permission_templates import PermissionTemplate
 from paxos_twisted.statemachine.shapes import describe_type, find_excess, find_member
 from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.table_schema import decode_untyped
 from paxos_twisted.statemachine.topics import TopicDirectory
 
 
@@ -104,11 +105,15 @@ class Contract:
             return ""
         try:
             decode(encoded, type=signature.op_type)
-            untyped = decode(encoded)
+            untyped = decode(encoded) if is_json else decode_untyped(encoded)
             info = self._op_infos[tag]
             problem = find_excess(info, untyped) or find_member(info, untyped, self._later_members)
         except msgspec.ValidationError as error:
             problem = signature.explain(error)
+        except msgspec.DecodeError:
+            raise
+        except Exception as error:  # From a `__post_init__`. msgspec converts only `ValueError` and `TypeError`.
+            problem = f"an argument raised {type(error).__name__}"
         return problem and f"invalid arguments for {signature.name}: {problem:.300}"
 
     def describe_ambiguous_permission(self) -> str:

@@ -10,7 +10,7 @@ The new version therefore lists the member in `added_enum_members`, and for all 
 """
 
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import Enum
 from typing import Any, Final
 
@@ -21,22 +21,46 @@ _LOOKUP_TABLES: Final = ("_member_names_", "_member_map_", "_value2member_map_")
 
 
 def find_later_members(cls: type[Any]) -> list[Enum]:
-    """Return the members that the later versions of an application add.
-
-    Raises:
-        TypeError: `added_enum_members` contains something else than members of an `Enum`.
-    """
+    """Return the members that the later versions of an application add."""
     members: list[Enum] = []
     pending = [cls]
     while pending:
         subclass = pending.pop()
         pending += subclass.__subclasses__()
-        added = vars(subclass).get("added_enum_members", ())
-        if not (isinstance(added, tuple) and all(isinstance(member, Enum) for member in added)):
-            raise TypeError(f"{subclass.__name__}.added_enum_members must be a tuple such as (Kind.EQUITY,)")
         if getattr(subclass, "version", 1) > getattr(cls, "version", 1):
-            members += added
+            members += vars(subclass).get("added_enum_members", ())
     return members
+
+
+def allow_hiding(cls: type[Any]) -> None:
+    """Make msgspec ask an `Enum` each time for the members that a version of an application has added.
+
+    msgspec remembers the members of an `Enum` when it first meets it. It would then decode a hidden member, as when a
+    method stores its value in a row, where a node with the old file raises an error. The added members are therefore
+    kept from that cache, and found through `_missing_` while they are not hidden.
+
+    Raises:
+        TypeError: `added_enum_members` contains something other than members of an `Enum`.
+    """
+    added = cls.added_enum_members
+    if not (isinstance(added, tuple) and all(isinstance(member, Enum) for member in added)):
+        raise TypeError(f"{cls.__name__}.added_enum_members must be a tuple such as (Kind.EQUITY,)")
+    with HiddenMembers([member for base in cls.__mro__ for member in vars(base).get("added_enum_members", ())]).hide():
+        for enum_class in dict.fromkeys(map(type, added)):
+            with suppress(AttributeError):
+                type.__delattr__(enum_class, "__msgspec_cache__")
+            msgspec.msgpack.Decoder(enum_class)
+            _look_up_missing_values(enum_class)
+
+
+def _look_up_missing_values(enum_class: type[Enum]) -> None:
+    find_otherwise = enum_class._missing_
+
+    def find(cls: type[Enum], value: Any) -> Any:
+        member = cls._value2member_map_.get(value) if isinstance(value, int | str) else None
+        return find_otherwise(value) if member is None else member
+
+    type.__setattr__(enum_class, "_missing_", classmethod(find))
 
 
 def is_among(member: object, members: Collection[Enum]) -> bool:
@@ -51,8 +75,6 @@ class HiddenMembers:
         self._depth = 0
         self._replacements: list[tuple[type[Enum], str, Any, Any]] = []  # (class, attribute, complete, reduced)
         for cls in dict.fromkeys(map(type, members)):
-            # msgspec caches the members when it first meets the class, which must not be while some are hidden.
-            msgspec.msgpack.Decoder(cls)
             for attribute in _LOOKUP_TABLES:
                 complete = getattr(cls, attribute)
                 reduced: Any

@@ -134,7 +134,7 @@ class Index(Generic[Key, Row]):
         for entry in self._entries.irange(bounds.start, bounds.stop, inclusive=(True, False), reverse=reverse):
             yield entry[-1], self._table[entry[-1]]
             if self._changes != changes:
-                raise RuntimeError(f"an index of table {self._table.name!r} changed during iteration")
+                raise RuntimeError(f"an index of table {self._table.name!r} changed during iteration; use list() first")
 
     def _convert_bound(self, bound: Any) -> tuple[Any, ...]:
         values = bound if isinstance(bound, tuple) else (bound,)
@@ -189,6 +189,10 @@ def _find_field(table: str, row_type: Any, field: str | int | None) -> tuple[Cal
         raise TypeError(f"the rows of table {table!r} have no field {field!r}; their fields are: {choices}")
     try:
         sort_key = make_sort_key(types[field])
+        for part in getattr(info, "fields", ()):
+            # A default can be left out of the encoding, so it is the only value that the table does not validate.
+            if part.name == field and not part.required and part.default_factory is msgspec.NODEFAULT:
+                sort_key(msgspec.UNSET if part.default is msgspec.NODEFAULT else part.default)
     except TypeError as error:
         raise TypeError(f"table {table!r} cannot be indexed by {field or 'its rows'}: {error}") from None
     if field is None:

@@ -5,7 +5,6 @@ gets new messages. The old ones remain valid and run the new method, so that old
 """
 
 import inspect
-import re
 import string
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, get_type_hints
@@ -111,7 +110,10 @@ class Signature:
     def explain(self, error: Exception) -> str:
         """Return the message of an error from decoding an operation, with the parameter's name instead of its index."""
         names = ("method", *self.op_type.__struct_fields__)
-        return re.sub(r"`\$\[(\d+)\]", lambda index: f"`{names[int(index[1])]}", str(error))
+        message, separator, path = str(error).rpartition(" - at ")  # The message may quote the client's value.
+        for index, name in enumerate(names):
+            path = path.replace(f"`$[{index}]", f"`{name}", 1)
+        return message + separator + path
 
     def copy_op(self, op: Any) -> Any:
         """Return a deep copy of an operation."""
@@ -203,7 +205,10 @@ def list_upgrade_hooks(cls: type[Application], previous_version: int) -> list[Ca
     base = find_previous_version(cls)
     hooks = [] if base is None else list_upgrade_hooks(base, previous_version)
     is_own = cls.on_upgrade is not (base or Application).on_upgrade
-    return [*hooks, cls.on_upgrade] if is_own and "on_upgrade" not in _find_methods(cls) else hooks
+    # Version 0.5.0 had no such hook, so a class from that time may use the name for a method or a helper.
+    is_helper = base is None and len(inspect.signature(cls.on_upgrade).parameters) > 1
+    is_hook = is_own and not is_helper and "on_upgrade" not in _find_methods(cls)
+    return [*hooks, cls.on_upgrade] if is_hook else hooks
 
 
 def read_annotations(function: Callable[..., Any]) -> tuple[list[tuple[Any, ...]], Any]:

@@ -14,18 +14,23 @@ through an operator, a lambda or a callback, and recursion within a library. Tho
 
 import ast
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from types import FrameType
 from typing import Any, Final
 
 from paxos_twisted.common.limits import CALL_DEPTH_MAX
 from paxos_twisted.statemachine.failures import LimitError
-from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.topics import Topic
 
-_LIBRARY_METHODS: Final = frozenset(name for cls in (Table, Topic, dict, list, set, str) for name in dir(cls))
-"""Names such as `get` and `add`. Without this list, a method `get` that calls `self.rows.get` would seem recursive."""
+_TABLE_FACTORIES: Final = frozenset({"Table", "Topic", "Topics", "add_index", "extend_rows"})
+
+PYTHON_FRAMES_MAX: Final = 20 * CALL_DEPTH_MAX
+"""Python's own limit while a command runs.
+
+Each counted call can bring frames that are not counted: two for a savepoint, and more for decorators, comprehensions
+and functions such as `sum`. With the default of 1,000, Python's limit would come first. So would it for a command that
+version 0.5.0, which had no savepoints, has applied.
+"""
 
 
 class DepthLimit:
@@ -82,12 +87,13 @@ def _find_recursive_names(modules: list[ast.Module]) -> frozenset[str]:
     classes = [node for node in nodes if isinstance(node, ast.ClassDef)]
     methods = {statement for cls in classes for statement in cls.body}
     plain_names = {function.name for function in functions if function not in methods} | {cls.name for cls in classes}
+    table_names = _find_table_names(nodes)
     callees: defaultdict[str, set[str]] = defaultdict(set)
     for function in functions:
-        callees[function.name].update(_list_callees(function, plain_names))
+        callees[function.name].update(_list_callees(function, plain_names, table_names))
         if function.name in ("__init__", "__post_init__"):  # These run when their class is called.
             for cls in (cls for cls in classes if function in cls.body):
-                callees[cls.name].update(_list_callees(function, plain_names))
+                callees[cls.name].update(_list_callees(function, plain_names, table_names))
     # Remove the functions that call none of the remaining ones, until only cycles and their callers are left.
     names = set(callees)
     while leaves := {name for name in names if names.isdisjoint(callees[name])}:
@@ -95,8 +101,30 @@ def _find_recursive_names(modules: list[ast.Module]) -> frozenset[str]:
     return frozenset(names)
 
 
-def _list_callees(function: ast.FunctionDef, plain_names: set[str]) -> Iterator[str]:
-    """Yield the names of the functions that a function may call. `plain_names` are those that are not methods."""
+def _find_table_names(nodes: list[ast.AST]) -> set[str]:
+    """Return the names of the attributes to which only tables, topics and indexes are assigned."""
+    assignments: Counter[str] = Counter()
+    table_assignments: Counter[str] = Counter()
+    for node in nodes:
+        match node:
+            case ast.Attribute(attr=name, ctx=ast.Store()):
+                assignments[name] += 1
+            case (
+                ast.Assign(targets=[ast.Attribute(attr=name)], value=ast.Call(func=factory))
+                | ast.AnnAssign(target=ast.Attribute(attr=name), value=ast.Call(func=factory))
+            ) if ast.unparse(factory).rpartition(".")[2] in _TABLE_FACTORIES:
+                table_assignments[name] += 1
+    return {name for name, count in table_assignments.items() if count == assignments[name]}
+
+
+def _list_callees(function: ast.FunctionDef, plain_names: set[str], table_names: set[str]) -> Iterator[str]:
+    """Yield the names of the functions that a function may call.
+
+    Args:
+        function: The caller.
+        plain_names: The names of the application's classes, and of its functions that are not methods.
+        table_names: The attributes that hold tables.
+    """
     for node in (node for statement in function.body for node in ast.walk(statement)):
         match node:
             case ast.Name(id=name) if name in plain_names:
@@ -106,5 +134,7 @@ def _list_callees(function: ast.FunctionDef, plain_names: set[str]) -> Iterator[
             case ast.Call(func=ast.Attribute(value=ast.Call(func=ast.Name(id="super")), attr=name)):
                 if name != function.name:  # A chain of overrides ends at the first base class.
                     yield name
-            case ast.Call(func=ast.Attribute(attr=name)) if name not in _LIBRARY_METHODS:
+            case ast.Call(func=ast.Attribute(value=ast.Attribute(attr=receiver))) if receiver in table_names:
+                pass  # Otherwise, a method `get` that calls `self.rows.get` would seem to call itself.
+            case ast.Call(func=ast.Attribute(attr=name)):
                 yield name

@@ -428,21 +428,22 @@ class ReplicatedState:
             raise _PermissionDeniedError
         if self._is_over_quota(user_id) and self.application.would_grow_state(op):
             raise _QuotaExceededError
-        payer = self._find_timer_owner(op) if type(op) is FireTimer else user_id
+        if type(op) is FireTimer and get_rules(self.application.format).charges_timers:
+            return self._fire_timer(op)
         result = self.application.apply(op, client)
         if self._undo_log and type(op) not in self.application.read_types:  # A read's writes are rolled back.
-            self.quotas.record_writes(payer, self._undo_log)
+            self.quotas.record_writes(user_id, self._undo_log)
         return self._permissions.redact(user_id, op, result) if user_id else result
 
-    def _find_timer_owner(self, op: FireTimer) -> int:
-        """Return the user who has set a timer. As the operator's, its writes would release that user's rows."""
+    def _fire_timer(self, op: FireTimer) -> Any:
+        """Run a timer for the user who set it. As the operator's, its writes would release that user's rows."""
         application = self.application
         assert isinstance(application, ApplicationAdapter)
-        return (
-            self.quotas.get_owner(*application.find_timer_row(op))
-            if get_rules(application.format).charges_timers
-            else 0
-        )
+        owner = self.quotas.get_owner(*application.find_timer_row(op))
+        result = application.fire_timer(op, is_over_quota=self._is_over_quota(owner))
+        if self._undo_log:
+            self.quotas.record_writes(owner, self._undo_log)
+        return result
 
     def _execute_once(self, command: KeyedCommand[Any]) -> Any:
         """Execute a command or return the result stored under its key, subject to the user's current permissions."""

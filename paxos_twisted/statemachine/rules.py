@@ -20,13 +20,16 @@ class Rules(NamedTuple):
     """A row, an event or the call of a timer is rejected if it would lose a field or is nested too deeply, and so is a
     key that would be converted. Otherwise, fields are dropped and keys are converted silently."""
     isolates_methods: bool
-    """A method runs inside a `MethodGuard`."""
+    """A method has a fixed recursion limit and `decimal` context, and cannot write to an unregistered table."""
+    has_new_operations: bool
+    """A table can be reversed, `scan` takes more than a start, and `replace` accepts a dataclass."""
     has_savepoints: bool
     """A command that another one has called undoes its own effects if it raises an exception."""
     continues_positions: bool
     """`Topic.positions` of an empty topic ends at the position of its next event, instead of at 0."""
     charges_timers: bool
-    """A timer's writes count against the quota of the user who set it. Otherwise, they are charged to nobody."""
+    """A timer's writes count against the quota of the user who set it. Otherwise, they are charged to nobody, and
+    no quota stops a timer."""
     measures_rows: bool
     """The state quota of a custom application counts the size of the rows, in addition to their number."""
     separates_permissions: bool

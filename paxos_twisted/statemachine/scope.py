@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 
 from paxos_twisted.common.limits import QUERY_SECONDS_MAX
 from paxos_twisted.statemachine.failures import QueryTimeoutError
-from paxos_twisted.statemachine.rules import LENIENT_RULES, STRICT_RULES, Rules
+from paxos_twisted.statemachine.rules import LENIENT_RULES, STRICT_FORMAT, STRICT_RULES, Rules
 
 CHECK_INTERVAL_S: Final = 0.01
 """The resolution of a `QueryTimer`."""
@@ -157,10 +157,21 @@ class _UnregisteredScope(Scope):
         super().__init__(STRICT_RULES)
         self.checks_writes = True
 
+    @property
+    def rules(self) -> Rules:
+        """The rules of the method that uses the table, which may have created it as a local variable."""
+        return get_running_rules()
+
+    @rules.setter
+    def rules(self, rules: Rules) -> None:
+        """Ignore the initial value."""
+
     def check_write(self, table: ScopedTable, key: Any) -> None:
-        if method := guarded_method.get():
+        scope = running_scope.get()
+        # An exception in `rebuild_indexes` would stop the node, and what it computes need not be replicated.
+        if scope is not None and scope.rules.isolates_methods and scope.method != "rebuild_indexes":
             raise RuntimeError(
-                f"{method} cannot write to {table.name!r}, which is not replicated; create that table in __init__"
+                f"{scope.method} cannot write to {table.name!r}, which is not replicated; create that table in __init__"
             )
 
 
@@ -189,13 +200,25 @@ class ConstructionScope(Scope):
 
 # These are context variables because a process can run several nodes, each in its own thread.
 
-guarded_method: Final[ContextVar[str]] = ContextVar("guarded_method", default="")
-"""The name of the method that is running inside a `MethodGuard`, or ""."""
+running_scope: Final[ContextVar[MethodScope | None]] = ContextVar("running_scope", default=None)
+"""The scope of the custom application whose code is running, if any."""
 
 _construction: Final[ContextVar[ConstructionScope | None]] = ContextVar("construction", default=None)
 
 UNRESTRICTED: Final = Scope(LENIENT_RULES)
 UNREGISTERED: Final = _UnregisteredScope()
+
+
+def get_running_rules() -> Rules:
+    """Return the rules for the running code. Outside of a custom application, they are the latest."""
+    scope = running_scope.get()
+    return STRICT_RULES if scope is None else scope.rules
+
+
+def require_new_operations(name: str) -> None:
+    """Raise `TypeError` if an operation must fail as it did in version 0.5.0, whose log may contain that failure."""
+    if not get_running_rules().has_new_operations:
+        raise TypeError(f"{name} is available once the upgrade to format {STRICT_FORMAT} has been finalized")
 
 
 @contextmanager

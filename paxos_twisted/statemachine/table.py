@@ -24,7 +24,7 @@ from paxos_twisted.common.limits import LIMITS, ROW_OVERHEAD_BYTES
 from paxos_twisted.protocol.command import wrap_in_array
 from paxos_twisted.statemachine.index import ABSENT, Derived, Index
 from paxos_twisted.statemachine.ordering import KeyRange
-from paxos_twisted.statemachine.scope import UNRESTRICTED, Scope, constructing, register
+from paxos_twisted.statemachine.scope import UNRESTRICTED, Scope, constructing, register, require_new_operations
 from paxos_twisted.statemachine.table_schema import (
     check_exact_key,
     check_extension,
@@ -349,7 +349,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         if self.scope.checks_writes:
             self.scope.check_write(self, key)
         if self._normalize is not None:
-            key, row = self._validate(key, row)
+            key, row = self._validate(key, row, self.scope.rules.stores_values_exactly)
         index = bisect_right(self._bounds, key)
         shard = self._copy_shard(index) if self._is_shared[index] else self._shards[index]
         previous = shard.get(key, ABSENT)
@@ -368,7 +368,8 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
             self.scope.check_write(self, key)
         previous = self[key]
         if self._normalize is not None:
-            self._validate(key, previous)  # A rollback could not restore key 1 if it was deleted as 1.0.
+            # A rollback could not restore key 1 if it was deleted as 1.0. The row may predate the strict rules.
+            self._validate(key, previous, is_strict=False)
         index = bisect_right(self._bounds, key)
         shard = self._copy_shard(index) if self._is_shared[index] else self._shards[index]
         if self.undo_log is not None:
@@ -461,6 +462,8 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
             TypeError: A bound cannot be compared with the keys.
             RuntimeError: A key was added or deleted during iteration.
         """
+        if stop is not None or prefix or reverse or limit is not None:
+            require_new_operations("scanning in reverse, or with a stop, a prefix or a limit")
         self._check_bounds(*(bound for bound in (start, stop, prefix or None) if bound is not None))
         if not isinstance(prefix, tuple):
             raise TypeError(f"a prefix must be a tuple, got {prefix!r}; for strings, use start and stop")
@@ -487,7 +490,7 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
             for key in reversed(keys[low:high]) if reverse else keys[low:high]:
                 yield key, shards[index][key]
                 if self._key_changes != key_changes:
-                    raise RuntimeError(f"the keys of table {self.name!r} changed during iteration")
+                    raise RuntimeError(f"the keys of table {self.name!r} changed during iteration; use list() first")
                 if timer is not None:
                     timer.check()
 
@@ -574,10 +577,9 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
             if not is_comparable(get_args(self.row_type)[0], bound):
                 raise TypeError(f"{bound!r} cannot be compared with the keys of table {self.name!r}")
 
-    def _validate(self, key: Key, row: Row) -> tuple[Key, Row]:
+    def _validate(self, key: Key, row: Row, is_strict: bool) -> tuple[Key, Row]:
         """Return the key and row as a snapshot would restore them, or raise `TypeError`."""
         assert self._normalize is not None
-        is_strict = self.scope.rules.stores_values_exactly
         try:
             if self._has_datetime_keys:
                 check_time_zones(key)

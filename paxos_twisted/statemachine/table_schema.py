@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from datetime import date, datetime, timezone
 from itertools import repeat
 from math import isnan
-from types import BuiltinFunctionType
+from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final, get_type_hints
 from uuid import UUID
 
@@ -40,6 +40,8 @@ _IMMUTABLE_TYPES: Final = (
     inspect.NamedTupleType,
 )
 """Frozen sets are excluded because the order of their encoding differs between processes."""
+
+_encode = msgspec.msgpack.Encoder().encode
 
 
 @cache_by_class
@@ -117,9 +119,13 @@ def make_strict_normalizer(annotation: Any, *, may_narrow: bool = False) -> Call
     if may_narrow or not any(hasattr(part, "fields") for part in parts):
         return normalize
 
+    # Most values come back unchanged, which is cheap to check. A handwritten `__eq__` may ignore fields.
+    has_own_equality = any(isinstance(getattr(part, "cls", object).__eq__, FunctionType) for part in parts)
+    is_unchanged = _has_same_encoding if has_own_equality else _is_equal
+
     def normalize_completely(value: Any) -> tuple[Any, int]:
         normalized, size = normalize(value)
-        if not _is_equal(normalized, value) and (problem := find_excess(info, _decode_untyped(value))):
+        if not is_unchanged(normalized, value) and (problem := find_excess(info, decode_untyped(_encode(value)))):
             raise TypeError(problem)
         return normalized, size
 
@@ -158,10 +164,15 @@ def _is_equal(a: Any, b: Any) -> bool:
         return False
 
 
-def _decode_untyped(value: Any) -> Any:
+def _has_same_encoding(a: Any, b: Any) -> bool:
+    return _encode(a) == _encode(b)
+
+
+def decode_untyped(encoded: bytes) -> Any:
+    """Decode a valid value without its type, or return None if that is impossible."""
     try:
-        return msgspec.msgpack.decode(msgspec.msgpack.encode(value))
-    except TypeError:  # A dictionary has dataclasses as its keys, which would become unhashable.
+        return msgspec.msgpack.decode(encoded)
+    except (TypeError, msgspec.DecodeError):  # A dictionary has dataclasses as its keys, which would become unhashable.
         return None
 
 

@@ -124,6 +124,11 @@ class InstalledVersions:
         is_strict = get_rules(format_version).separates_permissions
         if is_strict and (problem := application.contract.describe_ambiguous_permission()):
             return f"in class {name}, {problem}"
+        if get_rules(format_version).isolates_methods and (tables := application.derived_tables):
+            return (
+                f"{name}.rebuild_indexes creates the table {tables[0]}, to which commands cannot write; "
+                "use Table.add_index or a dictionary"
+            )
         if format_version < STRICT_FORMAT and list_upgrade_hooks(application.definition, active):
             return f"{name}.on_upgrade needs format {STRICT_FORMAT}; upgrade all nodes first"
         for old, new in pairwise(each for number, each in self._empty.items() if active <= number <= target):

@@ -19,6 +19,8 @@ from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted_client import CompactedError, OutcomeUnknownError, RejectedError
 from paxos_twisted_lab import testing
 from paxos_twisted_lab.simulator.invariants import InvariantError
+from tests.statemachine.helpers import FAILED
+from tests.statemachine.test_application import Replica
 
 SOURCE = """
 from enum import Enum
@@ -42,6 +44,10 @@ class Ledger(Application):
         self.kinds[source] = kind
         self.legs.publish(legs[0])
         return legs[0]
+
+    @command
+    def store_value(self, value: int) -> None:
+        self.kinds["value"] = value
 
     @query
     def count(self) -> int:
@@ -143,6 +149,12 @@ def test_new_version_adds_an_enum_member(load: Load) -> None:
         transfer(cluster, new, "EQUITY")
         with pytest.raises((RejectedError, OutcomeUnknownError), match="cannot hold the result: Invalid enum value 3"):
             old_client.call(old.Ledger.get, "ann")
+
+
+def test_earlier_version_cannot_store_the_value_of_an_added_member(load: Load) -> None:
+    new = load(WITH_EQUITY)
+    assert Replica(new.Ledger).call(new.Ledger.store_value, 3) == FAILED
+    assert Replica(new.LedgerV2).call(new.Ledger.store_value, 3) is None
 
 
 def test_node_rejects_only_the_call_with_a_member_that_it_lacks(load: Load) -> None:

@@ -75,7 +75,8 @@ def test_stand_in_takes_only_ports_that_a_running_node_does_not_use(
 def test_problem_has_the_firewall_commands() -> None:
     target = {"host": "node1", "address": "10.0.0.1", "reason": "No route to host"}
     failures = {"node2": [target | {"port": 7201}, target | {"port": 7101}], "node3": [target | {"port": 7101}]}
-    (problem,) = network.connection_problems(failures)
+    (problem,) = network.connection_problems(failures, {"node1": True})
+    assert network.connection_problems(failures, {"node1": False}) == []
     assert "node1 (10.0.0.1): node2, node3 cannot connect to port 7101, 7201 (No route to host)" in problem
     assert "firewall-cmd --permanent --add-port=7101/tcp --add-port=7201/tcp && sudo firewall-cmd --reload" in problem
     assert "ufw allow 7101,7201/tcp" in problem

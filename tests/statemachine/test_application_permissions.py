@@ -8,6 +8,7 @@ from paxos_twisted.api import Application, Table, Topics, command
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.statemachine.permission_templates import PermissionTemplate
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import CLUSTER_PERMISSIONS, UserTable, make_session_id
 from tests.statemachine.helpers import OLD_FORMAT
 from tests.statemachine.test_application import T0, Replica
@@ -80,3 +81,41 @@ def test_prefix_grants_no_right_over_the_cluster(granted: str, is_allowed: bool)
     users = UserTable()
     users.apply(UserChange("", 0, "set", "ann", (granted,)))
     assert users.has_cluster_permission(1, "users") == is_allowed
+
+
+class Chain(Application):
+    def __init__(self) -> None:
+        self.rows = Table("rows", int, str)
+
+    @command(permissions=())
+    def start(self, step: int) -> None:
+        self.context.schedule(self.context.now_ms, Chain.tick, 0, step)
+
+    @command(internal=True)
+    def tick(self, key: int, step: int) -> None:
+        self.rows[key] = "x" * 100_000
+        self.context.schedule(self.context.now_ms, Chain.tick, key + step, step)
+
+
+def test_quota_ends_only_a_chain_of_timers_that_grows() -> None:
+    replica = Replica(Chain)
+    replica.state = ReplicatedState(type(replica.state.application)(), 10**6, state_quota_mib=2)
+    replica.state.apply(0, [UserChange("", 0, "set", "ann", ("post",))])  # type: ignore[arg-type]
+    for step in (0, 1):
+        replica.apply(replica.make_op(Chain.start, step), client=make_session_id(1, 1 + step))
+    for _ in range(40):
+        replica.run_timers(T0)
+    assert replica.state.application.size() < 2 * 2**20
+    assert [failure.phase for failure in replica.state.failures] == ["timer"]
+    assert len(replica.state.application.due_operations(T0)) == 1
+
+
+class SortedCopy(Blog):
+    def rebuild_indexes(self) -> None:
+        self.by_text = Table("by_text", str, str)
+
+
+def test_cluster_of_the_old_format_may_keep_a_derived_table() -> None:
+    installed = Replica(SortedCopy).state.installed_versions
+    assert "add_index" in installed.describe_obstacle(1, 1, LATEST_FORMAT)
+    assert not installed.describe_obstacle(1, 1, OLD_FORMAT)

@@ -1,9 +1,10 @@
 """Tests that a request cannot stop a node by accident."""
 
 import errno
+from dataclasses import dataclass
 from datetime import datetime
 from itertools import count
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 import pytest
@@ -185,3 +186,65 @@ def test_caller_learns_the_limit_but_not_the_message_of_an_exception() -> None:
 def test_every_map_can_be_sent_as_json() -> None:
     payload = msgspec.msgpack.encode([2, {None: 1, "a": {(1, "b"): b"c"}, 3: [], True: {}}])
     assert msgspec.json.decode(to_json_line(payload)) == [2, {"null": 1, "a": {'[1,"b"]': "Yw=="}, "3": [], "true": {}}]
+
+
+class Members:
+    """A helper whose method has the same name as one of a list."""
+
+    def __init__(self, application: "Cyclic") -> None:
+        self.application = application
+
+    def remove(self, key: int) -> None:
+        self.application.members.remove(key)
+
+
+class Cyclic(Application):
+    def __init__(self) -> None:
+        self.rows = Table("rows", int, int)
+        self.members = Members(self)
+
+    @command
+    def count(self, depth: int) -> int:
+        return 1 + sum(self.count(depth - 1) for _ in range(depth > 1))
+
+    @command
+    def cascade(self) -> None:
+        self.members.remove(1)
+
+
+def test_frames_that_are_not_counted_do_not_stop_the_node() -> None:
+    replica = Replica(Cyclic)
+    assert replica.call(Cyclic.count, CALL_DEPTH_MAX) == CALL_DEPTH_MAX
+    assert "nested calls" in replica.call(Cyclic.count, 10**6).detail
+    assert "nested calls" in replica.call(Cyclic.cascade).detail
+    replica.state.application.format = OLD_FORMAT
+    assert replica.call(Cyclic.count, 300) == 300
+
+
+@dataclass(frozen=True)
+class Point:
+    x: int
+
+    def __post_init__(self) -> None:
+        assert self.x >= 0
+
+
+class Shapes(Application):
+    @query
+    def count(self, points: dict[Point, int], axis: Literal["x"]) -> int:
+        return len(points)
+
+
+@pytest.mark.parametrize(
+    ("points", "axis", "message"),
+    [
+        (b"\x81\x81\xa1x\x01\x02", "x", ""),
+        (b"\x81\x81\xa1x\xff\x02", "x", "AssertionError"),
+        (b"\x80", "`$[9]", "`axis`"),
+    ],
+)
+def test_any_argument_gets_an_answer(points: bytes, axis: str, message: str) -> None:
+    encoded = msgspec.msgpack.encode(["count", msgspec.Raw(points), axis])
+    problem = Replica(Shapes).state.application.contract.describe_invalid_call(encoded)
+    assert message in problem
+    assert bool(message) == bool(problem)

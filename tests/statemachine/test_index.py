@@ -7,6 +7,7 @@ from enum import Enum
 from typing import Any
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -159,3 +160,11 @@ def test_method_with_keys_updates_an_index_but_cannot_read_it() -> None:
     assert replica.call(Board.newest, "red") == [2, 1]
     assert replica.call(Board.peek, "red") == FAILED
     assert replica.restore().call(Board.count, "ann") == 3
+
+
+def test_field_that_can_be_unset_cannot_be_indexed() -> None:
+    class Sparse(msgspec.Struct, frozen=True):
+        rank: int | msgspec.UnsetType = msgspec.UNSET
+
+    with pytest.raises(TypeError, match="cannot be indexed by rank"):
+        Table("sparse", int, Sparse).add_index("rank")

@@ -263,3 +263,49 @@ def test_mutable_dataclass_is_not_a_row() -> None:
 
 def test_positions_of_a_deleted_topic_end_where_it_continues() -> None:
     assert Replica(Books).call(Books.restart_topic) == (1, 1)
+
+
+@dataclass(frozen=True, eq=False)
+class Entity:
+    id: int
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Entity) and other.id == self.id
+
+    def __hash__(self) -> int:
+        return self.id
+
+
+@dataclass(frozen=True, eq=False)
+class NamedEntity(Entity):
+    name: str
+
+
+def test_equality_that_ignores_a_field_does_not_hide_its_loss() -> None:
+    with pytest.raises(TypeError, match="'name', which Entity would drop"):
+        Table("entities", int, Entity)[1] = NamedEntity(1, "ann")
+
+
+class Derived(Application):
+    def __init__(self) -> None:
+        self.amounts = Table("amounts", int, Decimal)
+        self.counters = Counters("counters")
+
+    def rebuild_indexes(self) -> None:
+        self.total = sum(self.amounts.values(), Decimal(0))
+        self.counters.step = 1 + len(self.amounts)
+
+    @command
+    def add(self, amount: Decimal) -> tuple[Decimal, int]:
+        self.amounts[len(self.amounts)] = amount
+        self.total += amount
+        return self.total, self.counters.step
+
+
+def test_rebuild_runs_in_the_environment_of_a_command() -> None:
+    with decimal.localcontext(prec=50):
+        replica = Replica(Derived)
+        replica.call(Derived.add, Decimal(10**20))
+        replica.call(Derived.add, Decimal("1e-20"))
+        restored = replica.restore()
+        assert restored.call(Derived.add, Decimal(-(10**20))) == replica.call(Derived.add, Decimal(-(10**20)))

@@ -266,6 +266,7 @@ FIXED_LIMITS = {
     # Limits on what applications may declare, store and return.
     "COST_MAX", "COUNTER_MAX", "DUE_OPERATIONS_MAX", "EVENT_BYTES_MAX", "NATIVE_COMMAND_BYTES_MAX",
     "REJECTION_CHARACTERS_MAX", "RESULT_BYTES_MAX", "TOPIC_CHARACTERS_MAX", "CALL_DEPTH_MAX", "VALUE_NESTING_MAX",
+    "PYTHON_FRAMES_MAX",
     # The length of a logged traceback, and of a call in a trace.
     "_FRAMES_MAX", "DESCRIPTION_CHARACTERS_MAX",
     # Limits on metrics and on features that random runs do not use.

@@ -27,11 +27,21 @@
     stop: "{{ cluster_stand_in.name }}"
   when: cluster_stand_in.name is defined
 
+# A node that keeps crashing had its ports open when the host was inspected, and may refuse connections by now. That says
+# nothing about the network, and must not block the upgrade that delivers the fix.
+- name: Check whether the node is still the same process
+  ansible.builtin.stat:
+    path: /proc/{{ cluster_machine.facts.unit.pid }}
+  register: cluster_node_process
+  when:
+    - cluster_machine.facts.unit.pid is not none
+    - ansible_play_hosts | map('extract', hostvars, 'cluster_probe') | map(attribute='failures', default=[]) | select | length > 0
+
 - name: Refuse to deploy to hosts that cannot reach each other
   ansible.builtin.fail:
     msg: |-
       The hosts cannot reach each other. No changes were made. If a host has a firewall, run one of its commands there:
-      {% for problem in cluster_failures | connection_problems %}
+      {% for problem in cluster_problems %}
       - {{ problem }}
       {% endfor %}
       These commands admit everyone, so restrict the sources on a public network. In a cloud, also check the security groups.
@@ -39,5 +49,8 @@
   vars:
     cluster_probes: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_probe') }}"
     cluster_failures: "{{ dict(ansible_play_hosts | zip(cluster_probes | map(attribute='failures', default=[]))) }}"
-  when: cluster_failures.values() | select | length > 0
+    cluster_processes: "{{ ansible_play_hosts | map('extract', hostvars, 'cluster_node_process') }}"
+    cluster_is_running: "{{ dict(ansible_play_hosts | zip(cluster_processes | map(attribute='stat.exists', default=true))) }}"
+    cluster_problems: "{{ cluster_failures | connection_problems(cluster_is_running) }}"
+  when: cluster_problems | length > 0
   run_once: true
