@@ -19,7 +19,7 @@ from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted_client import CompactedError, OutcomeUnknownError, RejectedError
 from paxos_twisted_lab import testing
 from paxos_twisted_lab.simulator.invariants import InvariantError
-from tests.statemachine.helpers import FAILED
+from tests.statemachine.helpers import FAILED, OLD_FORMAT
 from tests.statemachine.test_application import Replica
 
 SOURCE = """
@@ -124,6 +124,12 @@ def test_client_with_other_types_is_told_which_field_differs(load: Load, old: st
     installed = load(SOURCE.replace(old, new) + declared).installed
     assert "never a harmless edit" in installed.describe_incompatibility(recorded)
     assert not installed.describe_incompatibility(ApplicationVersion(1, recorded.fingerprint)), "declared under 0.5.0"
+
+
+def test_schema_is_recorded_only_in_the_new_format(load: Load) -> None:
+    installed = load(SOURCE).installed
+    assert installed.add_schema(installed.newest, LATEST_FORMAT).schema
+    assert not installed.add_schema(installed.newest, OLD_FORMAT).schema
 
 
 def test_subscriber_whose_class_would_truncate_events_is_refused(load: Load) -> None:

@@ -70,6 +70,7 @@ class BenchClient:
         self.reads = 0  # Completed reads that bypassed the log.
         self.rejected = 0  # Operations rejected by the application.
         self.failed = 0  # Requests that failed without being applied.
+        self.unsupported = 0  # Those among them that the active version of the application does not have.
         self.unknown = 0  # Requests that may or may not have been applied.
         self._bench = bench
         self._next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next
@@ -164,6 +165,7 @@ class BenchClient:
         self._bench.last_failure = request
         if request.outcome == FAILED:
             self.failed += 1
+            self.unsupported += request.reason == "unsupported"
         else:
             self.unknown += 1
         # Replace the session if it has expired.

@@ -206,6 +206,7 @@ def _count_outcomes(bench: Bench, clients: list[BenchClient]) -> dict[str, int]:
         "reads_without_slots": sum(client.reads for client in clients),
         bench.app_cli.rejected_key: sum(client.rejected for client in clients),
         "failed": sum(client.failed for client in clients),
+        "unsupported": sum(client.unsupported for client in clients),
         "unknown": sum(client.unknown for client in clients),
     }
 
