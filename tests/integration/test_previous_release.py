@@ -41,8 +41,14 @@ CLUSTERS = {
 
 def create_cluster(release: Release, directory: Path, options: dict[str, str]) -> LocalCluster:
     options = options | {"extra_config": RELAXED_CONFIG + options.get("extra_config", "")}
-    create = f"LocalCluster.create({str(directory)!r}, **{options!r})"
-    release.run("python", "-c", f"from paxos_twisted_lab.local.cluster import LocalCluster; {create}")
+    program = f"""
+from paxos_twisted.apps.registry import find_application
+from paxos_twisted_lab.local.cluster import LocalCluster
+options = {options!r}
+options["application"] = find_application(options.get("application", "bank")).name
+LocalCluster.create({str(directory)!r}, **options)
+"""
+    release.run("python", "-c", program)
     return LocalCluster(directory)
 
 
