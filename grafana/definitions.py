@@ -206,7 +206,7 @@ def application_dashboard(application: StateMachine) -> DashboardSpec:
 
 
 def etcd_dashboard(application: StateMachine) -> DashboardSpec:
-    """Build the dashboard of the etcd application, whose clients use a port of their own."""
+    """Build the dashboard of the etcd application, whose clients use the etcd port or the native one."""
     store = [p.STATE_QUOTA_USED, *(p.application_metric_panel("etcd", metric) for metric in application.metrics)]
     return DashboardSpec(
         uid="paxos-etcd",
@@ -215,9 +215,13 @@ def etcd_dashboard(application: StateMachine) -> DashboardSpec:
         sections=(
             section("Current status", panel_row(3, (6, p.HEALTH), (6, p.LEADER), (6, p.THROUGHPUT_NOW), (6, p.ALERTS))),
             section(
-                "Clients",
+                "Clients of the etcd port",
                 panel_row(8, (8, p.ETCD_CALLS), (8, p.ETCD_LATENCY), (8, p.ETCD_ERRORS)),
                 panel_row(8, (8, p.ETCD_CONNECTIONS), (8, p.ETCD_STREAMS), (8, p.ETCD_TRAFFIC)),
+            ),
+            section(
+                "Requests on both ports, including the Python client",
+                panel_row(8, (8, p.REQUESTS_BY_OP), (8, p.LATENCY_BY_OP), (8, p.CONNECTIONS)),
             ),
             grid_section("Store", store),
             section("Failovers", panel_row(7, (12, p.KNOWN_LEADER), (12, p.REPLICA_LAG))),

@@ -106,6 +106,7 @@ OPERATIONS: dict[str, list[tuple[Any, list[set[str]]]]] = {
 
 HTTP_REQUESTS = {
     "/admin/archive": "backup",
+    "/admin/locks": "backup",
     "/admin/log": "backup",
     "/admin/audit": "observe",
     "/admin/backup": "backup",

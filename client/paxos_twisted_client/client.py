@@ -14,6 +14,7 @@ from paxos_twisted.statemachine.methods import Declined, unwrap_result
 from paxos_twisted_client.core.codec import Codec, validate_idempotency_key
 from paxos_twisted_client.core.executor import EventsCall, OperationCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_recovery
+from paxos_twisted_client.core.timeouts import Timeouts
 from paxos_twisted_client.exceptions import (
     ClusterRecoveredError,
     ConfigurationError,
@@ -41,10 +42,17 @@ class BaseClient(Generic[Runner]):
     `ClusterRecoveredError` if the cluster may have lost writes.
     """
 
-    def __init__(self, runner: Runner, codec: Codec, incarnations: IncarnationTracker) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        codec: Codec,
+        incarnations: IncarnationTracker,
+        default_timeout_s: float = Timeouts().request_s,
+    ) -> None:
         self.runner: Runner = runner
         self._codec = codec
         self._incarnations = incarnations
+        self._default_timeout_s = default_timeout_s
         self._timeout_s: float | None = None
         self._idempotency_key: str | None = None
 

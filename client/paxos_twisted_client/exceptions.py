@@ -53,7 +53,11 @@ class CompactedError(RejectedError):
 
 
 class LockTimeoutError(RejectedError):
-    """A lock or leadership was not acquired in time. The request has been withdrawn."""
+    """A lock or leadership is taken, and has not become free in time. An outage raises `UnavailableError` instead."""
+
+
+class LockCanceledError(RejectedError):
+    """The wait for a lock or leadership was ended by its `cancel` method."""
 
 
 class ClientClosedError(RejectedError):
@@ -92,6 +96,7 @@ class LockLostError(LeaseLostError):
 
 
 _REJECTION_TYPES: dict[str, type[RejectedError]] = {
+    "canceled": LockCanceledError,
     "closed": ClientClosedError,
     "compacted": CompactedError,
     "different": CompareFailedError,

@@ -15,7 +15,7 @@ from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.sanitize import redact_tokens
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.protocol.client import ANY_STALENESS
-from paxos_twisted.security.identity import Identity, load_client_identity
+from paxos_twisted.security.identity import CERT_DIR_NAME, Identity, load_client_identity
 from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.auctions import AuctionClient
 from paxos_twisted_client.bank import BankClient
@@ -99,7 +99,9 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
         return cast(AsyncioClientT, self._attach(AsyncioRunner(self._create_pool)))
 
     async def __aexit__(self, *exc_info: object) -> None:
-        self.close()
+        runner, self._runner = self._runner, None
+        if runner is not None:
+            await runner.shut_down()
 
     def with_reactor(self, reactor: Any) -> TwistedConnection[TwistedClientT]:
         """Open the client on a Twisted reactor.
@@ -120,7 +122,7 @@ class Connection(Generic[BlockingClientT, AsyncioClientT, TwistedClientT]):
 
     def _create_client(self, runner: Any) -> Any:
         client_class = CLIENT_CLASSES.get(self._app.spec, Client)
-        return client_class(runner, Codec(self._app), self._view.incarnations)
+        return client_class(runner, Codec(self._app), self._view.incarnations, self._timeouts.request_s)
 
     def _create_pool(self, io: PoolIO) -> Pool:
         return Pool(
@@ -284,10 +286,14 @@ def _load_target(
         plaintext = options.get("plaintext", False)
         if plaintext and options.get("identity"):
             raise ValueError("identity and plaintext are mutually exclusive")
-        if not plaintext and not identity_path:
-            raise ValueError("endpoints requires identity=FILE, or plaintext=True if the cluster does not use TLS")
+        if not plaintext and not identity_path and not os.environ.get("PAXOS_TOKEN"):
+            raise ValueError(
+                "endpoints requires identity=FILE or PAXOS_TOKEN, or plaintext=True if the cluster does not use TLS"
+            )
         addresses = tuple(parse_address(part.strip()) for part in parts)
-        target = ClusterTarget(options.get("cluster", "local"), name, addresses, None if plaintext else Path())
+        target = ClusterTarget(
+            options.get("cluster", "local"), name, addresses, None if plaintext else Path(CERT_DIR_NAME)
+        )
     else:
         target = _read_config(config, name, app)
     identity = None if target.certs is None else load_client_identity(target.certs, identity_path)

@@ -278,6 +278,27 @@ class LogPage(msgspec.Struct, frozen=True):
     entries: list[LogEntry]
 
 
+class Contender(msgspec.Struct, frozen=True):
+    """A client that holds or awaits a lock of the etcd application."""
+
+    lock: str
+    token: int
+    """The create revision of its key. The lowest one holds the lock."""
+    identifier: str
+    user: str
+    lease: str
+    ttl_s: int
+    expires_in_s: int
+
+
+class ContenderPage(msgspec.Struct, frozen=True):
+    """The /admin/locks response."""
+
+    contenders: list[Contender]
+    next: int | None
+    """The `start` of the next page, if there is one."""
+
+
 class _EventsResponse(msgspec.Struct, frozen=True):
     events: list[NodeEvent]
 

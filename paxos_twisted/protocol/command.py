@@ -298,6 +298,6 @@ class Rejection(msgspec.Struct, frozen=True, gc=False):
     reason: str
     """Error code: a key of `paxos_twisted.protocol.client.REJECTION_MESSAGES`."""
     permissions: tuple[str, ...] = ()
-    """The permissions that the operation requires, if the reason is "forbidden"."""
+    """The permissions that the user lacks, if the reason is "forbidden"."""
     detail: str = ""
     """An addition to the reason's message. It is not stored, so the reply to a retry may lack it."""

@@ -435,12 +435,14 @@ def load_client_identity(directory: Path, path: str | None = None) -> Identity:
 
     The first available source is used: the certificate or token file `path`, the file in PAXOS_IDENTITY, the token in
     PAXOS_TOKEN, and finally `directory`. In `directory`, the operator's credentials are preferred, then those of the
-    only user, then those of a node.
+    only user, then those of a node. If `directory` does not exist, the files may be in its parent, next to cluster.yml.
 
     Raises:
         IdentityError: No readable credentials exist, or the choice is ambiguous.
     """
     path = path or os.environ.get("PAXOS_IDENTITY")
+    if not os.path.exists(directory) and os.path.exists(directory.parent / f"{CA_NAME}.crt"):
+        directory = directory.parent
     if not path and (token := os.environ.get("PAXOS_TOKEN")):
         return make_token_identity(directory, _parse_token(token, "PAXOS_TOKEN"))
     if path and not path.endswith((".crt", TOKEN_SUFFIX)) and not os.access(path, os.F_OK):

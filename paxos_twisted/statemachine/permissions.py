@@ -5,7 +5,7 @@ from typing import Any
 from paxos_twisted.protocol.command import Rejection
 from paxos_twisted.statemachine.sessions import FORBIDDEN
 from paxos_twisted.statemachine.state_machine import StateMachine
-from paxos_twisted.statemachine.users import UserTable
+from paxos_twisted.statemachine.users import UserTable, extract_user_id
 
 
 class PermissionFilter:
@@ -24,9 +24,11 @@ class PermissionFilter:
             else application.redact(op, result)
         )
 
-    def make_rejection(self, op: Any) -> Rejection:
-        """Build a "forbidden" rejection that lists the permissions required by `op`."""
-        return Rejection("forbidden", tuple(dict.fromkeys(self._application.required_permissions(op))))
+    def make_rejection(self, user_id: int, op: Any) -> Rejection:
+        """Build a "forbidden" rejection that lists the permissions that a user lacks for `op`."""
+        required = tuple(dict.fromkeys(self._application.required_permissions(op)))
+        missing = tuple(each for each in required if not self._users.has_permission(user_id, (each,)))
+        return Rejection("forbidden", missing or required)  # They may have been granted before this retry.
 
     def annotate_rejection(self, command: Any, result: Any) -> Any:
         """Add the required permissions to a `FORBIDDEN` result, and return other results unchanged.
@@ -35,4 +37,4 @@ class PermissionFilter:
         """
         if result is not FORBIDDEN:
             return result
-        return self.make_rejection(command.op)
+        return self.make_rejection(extract_user_id(command.client), command.op)

@@ -291,7 +291,7 @@ class ReplicatedState:
             if client > CLIENT_ID_MAX and not self.users.has_permission(
                 extract_user_id(client), self.application.required_permissions(op)
             ):
-                return self._permissions.make_rejection(op)
+                return self._permissions.make_rejection(extract_user_id(client), op)
             result = self.application.apply(op, client)
             assert not self._undo_log, "a read-only operation modified the state"
             return result if client <= CLIENT_ID_MAX else self._permissions.redact(extract_user_id(client), op, result)

@@ -37,7 +37,8 @@ REVIEWED = {
         PendingRequests.send_read_results EtcdApi._on_election EtcdApi._on_result EtcdApi._read_range
         EtcdApi._read_short_range EtcdApi._start_lock""",
     "follows a check of the outlet": """ApplicationMetrics.refresh EtcdApi.on_tick StateHasher.get
-        SubscriptionManager._build_frame SubscriptionManager.can_subscribe""",
+        SubscriptionManager._build_frame SubscriptionManager.can_subscribe list_contenders""",
+    "writes only to the node's own log": "report_expiries",
     "shows commands, but not their effects": """list_log _iter_runs TraceFormatter.on_applied TraceFormatter.on_send
         TraceStream.__init__ TraceStream.stop ChatLog._describe""",
     "reports positions and sizes": "_is_new _refresh_components describe_status",

@@ -9,11 +9,12 @@ from random import Random
 from time import monotonic_ns
 from typing import Any, TypeVar
 
+from paxos_twisted_client.adapters.clock import lease_clock_ns
 from paxos_twisted_client.adapters.sockets import SocketTransport
 from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO
 from paxos_twisted_client.core.pool import Pool
-from paxos_twisted_client.core.tasks import BackgroundJob, CancelScope
+from paxos_twisted_client.core.tasks import BackgroundExecutor, BackgroundJob, CancelScope
 from paxos_twisted_client.exceptions import make_rejection
 
 T = TypeVar("T")
@@ -27,21 +28,28 @@ class _TaskScope(CancelScope):
     def __init__(self) -> None:
         task = asyncio.current_task()
         assert task is not None
-        self._task, self._earlier_count = task, task.cancelling()
+        self._task = task
+        self._earlier_count = task.cancelling()
+        self._own_count = 0
         task.add_done_callback(self._on_task_done)
 
-    def cancel(self) -> None:
-        self.is_canceled = self._task.cancel()
+    def cancel(self) -> bool:
+        is_running = self._task.cancel()
+        self._own_count += is_running
+        return is_running
 
     def exit(self, error: BaseException | None) -> bool:
         self._task.remove_done_callback(self._on_task_done)
-        is_only_cause = self.is_canceled and self._task.uncancel() <= self._earlier_count
+        own_count, self._own_count = self._own_count, 0
+        for _ in range(own_count):
+            self._task.uncancel()
+        is_only_cause = own_count > 0 and self._task.cancelling() <= self._earlier_count
         return is_only_cause and isinstance(error, asyncio.CancelledError)
 
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self.misuse = (
             f"{task.get_name()} entered a lock or lease and has ended, so the block could not be canceled after a "
-            "loss; enter it in the task that runs it, and use its timeout argument instead of asyncio.wait_for"
+            "loss; enter it in the task that runs it, or use acquire() and release()"
         )
         _log.error(self.misuse)
 
@@ -54,7 +62,7 @@ class AsyncioRunner:
         self._pid = os.getpid()
         io = PoolIO(loop.call_later, partial(SocketTransport, loop), monotonic_ns, Random(), self._report_error)
         self._executor = RequestExecutor(create_pool(io))
-        self._background = RequestExecutor(create_pool(io))  # Renewals must not wait behind the program's data.
+        self._background = BackgroundExecutor(create_pool(io._replace(lease_clock_ns=lease_clock_ns)))
 
     def run(self, method: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         """Return `method` unchanged."""
@@ -74,15 +82,31 @@ class AsyncioRunner:
             self._executor.cancel(call)
             raise
 
-    async def run_in_background(self, job: BackgroundJob) -> None:
+    async def run_in_background(self, job: BackgroundJob, limit_s: float | None) -> None:
         """Start `job` and wait for its callback. Canceling the task does not affect the job."""
+        del limit_s  # The job runs on the caller's loop, so it meets its deadline.
         done, wake = self._create_waiter()
         job(self._background, wake)
         await done
 
+    def post(self, job: BackgroundJob) -> None:
+        """Start `job` without waiting."""
+        job(self._background, lambda: None)
+
     def open_scope(self) -> CancelScope:
         """Return the means to cancel the caller."""
         return _TaskScope()
+
+    async def shut_down(self) -> None:
+        """Close the client, once its waiters and holders have revoked their leases or `LINGER_S` has passed."""
+        try:
+            if os.getpid() == self._pid and asyncio.get_running_loop() is self._loop:
+                self._executor.close()
+                is_idle, wake = self._create_waiter()
+                self._background.shut_down(wake)
+                await is_idle
+        finally:
+            self.close()
 
     def close(self) -> None:
         """Fail all pending calls and close the connections, unless they belong to a parent process."""

@@ -15,6 +15,7 @@ import math
 import os
 import queue
 import select
+import sys
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
@@ -277,19 +278,21 @@ class BlockingRunner:
             raise make_closed_error()
         (subscriptions if isinstance(call, EventsCall) else requests).perform(call)
 
-    async def run_in_background(self, job: BackgroundJob) -> None:
-        """Start `job` in this process's background thread, and block until its callback."""
+    async def run_in_background(self, job: BackgroundJob, limit_s: float | None) -> None:
+        """Start `job` in this process's background thread, and block until its callback, or at most for `limit_s`."""
+        if sys.is_finalizing():  # Daemon threads no longer run. A suspended generator can still end its block now.
+            raise make_closed_error()
         self._enter_process()
         pid = os.getpid()
         if pid not in self._threads:
             thread = BackgroundThread(self._create_pool)
             if self._threads.setdefault(pid, thread) is not thread or self._is_closed:
                 thread.close()
-        self._threads[pid].run(job)
+        self._threads[pid].run(job, limit_s)
 
-    def post(self, pid: int, job: BackgroundJob) -> None:
-        """Start `job` in the background thread of process `pid`, if that runs here. A finalizer may call this."""
-        if thread := self._threads.get(pid):
+    def post(self, job: BackgroundJob) -> None:
+        """Start `job` in this process's background thread, if it has one. A finalizer may call this."""
+        if thread := self._threads.get(os.getpid()):
             thread.post(job, lambda: None)
 
     def open_scope(self) -> CancelScope:

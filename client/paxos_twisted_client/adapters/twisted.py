@@ -20,11 +20,12 @@ from paxos_twisted.common.principal import Principal
 from paxos_twisted.security.identity import Identity, TlsError
 from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.transport import TcpEndpoint
+from paxos_twisted_client.adapters.clock import lease_clock_ns
 from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO, Transport, TransportObserver
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Request, Session
-from paxos_twisted_client.core.tasks import BackgroundJob, CancelScope
+from paxos_twisted_client.core.tasks import BackgroundExecutor, BackgroundJob, CancelScope
 from paxos_twisted_client.exceptions import make_rejection
 
 P = ParamSpec("P")
@@ -137,7 +138,8 @@ def make_reactor_io(
         target = TcpEndpoint(reactor, address, identity) if endpoint is None else endpoint(address)
         return EndpointTransport(reactor, target, observer)
 
-    return PoolIO(reactor.callLater, create_transport, now_ns, rng or Random(), _log_error, loss)
+    io = PoolIO(reactor.callLater, create_transport, now_ns, rng or Random(), _log_error, loss)
+    return io._replace(lease_clock_ns=lease_clock_ns) if now_ns is monotonic_ns else io
 
 
 def _log_error(error: Exception) -> None:
@@ -204,18 +206,20 @@ class _DeferredScope(CancelScope):
                 "this block could not be canceled if its lease were lost; decorate the coroutine function with "
                 "@paxos_twisted_client.adapters.twisted.cancelable"
             )
+        self._coroutine = coroutine
 
-    def cancel(self) -> None:
-        self.is_canceled = True
+    def cancel(self) -> bool:
         self._canceled_scopes.add(self)
         self._cancel()
+        return self._coroutine.cr_frame is not None
 
     def exit(self, error: BaseException | None) -> bool:
+        was_canceled = self in self._canceled_scopes
         self._canceled_scopes.discard(self)
         while isinstance(error, FirstError):  # `gatherResults` wraps the cancellation.
             error = error.subFailure.value
         is_cancellation = isinstance(error, CancelledError | ConnectingCancelledError)
-        return is_cancellation and self.is_canceled and not self._canceled_scopes
+        return is_cancellation and was_canceled and not self._canceled_scopes
 
 
 class TwistedRunner:
@@ -223,7 +227,7 @@ class TwistedRunner:
 
     def __init__(self, create_pool: Callable[[], Pool]) -> None:
         self._executor = RequestExecutor(create_pool())
-        self._background = RequestExecutor(create_pool())  # Renewals must not wait behind the program's data.
+        self._background = BackgroundExecutor(create_pool())
         self._pid = os.getpid()
 
     def run(self, method: Coroutine[Any, Any, T]) -> Deferred[T]:
@@ -242,12 +246,17 @@ class TwistedRunner:
         self._executor.start(call, self._executor.pool.now_ns())
         await done
 
-    async def run_in_background(self, job: BackgroundJob) -> None:
+    async def run_in_background(self, job: BackgroundJob, limit_s: float | None) -> None:
         """Start `job` and wait for its callback. Canceling the caller does not affect the job."""
+        del limit_s  # The job runs on the caller's reactor, so it meets its deadline.
         self._check_process()
         done: Deferred[None] = Deferred()
         job(self._background, lambda: self._background.pool.call_later(0, done.callback, None))
         await done
+
+    def post(self, job: BackgroundJob) -> None:
+        """Start `job` without waiting."""
+        job(self._background, lambda: None)
 
     def open_scope(self) -> CancelScope:
         """Return the means to cancel the caller, or raise `RuntimeError` if it is not `cancelable`."""
@@ -258,7 +267,13 @@ class TwistedRunner:
             raise make_rejection("closed", "the client belongs to another process; open a new one")
 
     async def close(self) -> None:
-        """Fail all pending calls and close the connections, unless they belong to a parent process."""
-        if os.getpid() == self._pid:
-            for closed in close_pool(self._executor), close_pool(self._background):
-                await closed
+        """Fail all pending calls, let the leases be revoked, and close the connections of this process."""
+        if os.getpid() != self._pid:
+            return
+        executor_closed = close_pool(self._executor)
+        try:
+            await self.run_in_background(BackgroundExecutor.shut_down, None)
+        finally:
+            background_closed = close_pool(self._background)
+        await executor_closed
+        await background_closed

@@ -17,6 +17,7 @@ from paxos_twisted.common.click_support import FractionRange, output_options
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, DEFAULT_CONFIG_HELP, AmbiguousClusterError, find_config
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.security.identity import (
+    CERT_DIR_NAME,
     Identity,
     IdentityError,
     check_user_name,
@@ -38,8 +39,8 @@ DESTRUCTIVE_COMMANDS: Final = frozenset({"delete", "remove", "close"})
 LOSS_MAX: Final = 0.9
 """The maximum simulated message loss. Above it, almost no request would complete."""
 
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m)")
-_UNITS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0}
+_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
+_UNITS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
 
 
 def parse_addresses(text: str) -> tuple[Address, ...]:
@@ -281,12 +282,12 @@ class ClientSettings:
         if self._get_endpoints() and self._is_plaintext():
             return None
         config = self._find_config(self._options.get("config"), self._application)
-        if config is None and not identity_path:
+        if config is None and not identity_path and not os.environ.get("PAXOS_TOKEN"):
             raise click.UsageError(
                 "--endpoints requires --identity FILE, or --plaintext if the cluster does not use TLS"
             )
         try:
-            certs = Path() if config is None else read_cluster_file(config).certs
+            certs = Path(CERT_DIR_NAME) if config is None else read_cluster_file(config).certs
             if certs is None:
                 return None
             user = self._options.get("user")

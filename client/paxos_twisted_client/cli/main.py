@@ -142,6 +142,8 @@ def _make_hints(app_cli: AppCli) -> dict[str, str]:
     """Return the advice for unknown commands. See `HintingGroup`."""
     names = {command.name for command in app_cli.commands}
     hints = {synonyms: f"Did you mean {name!r}?" for name, synonyms in COMMAND_SYNONYMS.items() if name in names}
+    if app_cli.application == "etcd":  # `kvclient` refers its users here.
+        hints |= {"get|read": "To read a key, use `range KEY`.", "delete|del|rm": "Use `delete-range KEY`."}
     return hints | {r"\d+": "To benchmark that many requests, use: --bench -n {}"}
 
 

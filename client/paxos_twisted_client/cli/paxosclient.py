@@ -7,6 +7,7 @@ from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.cli_option import ApplicationType
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.stdio import standard_streams
+from paxos_twisted_client.cli.lock_command import lock_command
 from paxos_twisted_client.cli.main import build_cli
 
 
@@ -18,10 +19,13 @@ def cli(application: str, args: tuple[str, ...]) -> None:
     """Run the client for a custom application.
 
     APPLICATION is the path to a Python file or the name of an installed module; see docs/new-application.md. Run
-    `paxosclient APPLICATION --help` to list its commands.
+    `paxosclient APPLICATION --help` to list its commands. With `etcd`, they include `lock`.
     """
     app = APPLICATIONS[application]
-    build_cli(load_app_cli(app)).main(args, prog_name=app.program)
+    group = build_cli(load_app_cli(app))
+    if app.name == "etcd":
+        group.add_command(lock_command)
+    group.main(args, prog_name=app.program)
 
 
 @standard_streams()

@@ -78,11 +78,15 @@ class EventsCall(_BaseCall):
 class WatchCall(EventsCall):
     """A call that waits for the next changes in a key range. Its result is (cursor, events)."""
 
-    def __init__(self, key: bytes, range_end: bytes, cursor: WatchCursor, incarnation: str) -> None:
+    def __init__(
+        self, key: bytes, range_end: bytes, cursor: WatchCursor, incarnation: str, open_revision: int = 0
+    ) -> None:
         super().__init__("", 0, incarnation)
         self.range = key, range_end
         self.cursor = cursor
         """The point from which to continue. It also advances while there are no events."""
+        self.open_revision = open_revision
+        """A revision that the caller has received in part, or 0. The call also ends once the cursor has passed it."""
 
 
 class SleepCall(_BaseCall):
@@ -100,8 +104,6 @@ class RequestExecutor:
 
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
-        self.lost_leases: set[int] = set()
-        """The leases that are no longer renewed, and whose blocks must end before they expire."""
         self._session = pool.open_session()
         self._running = 0
         # Waiting calls need no timer, because the running ones have earlier deadlines. Calls with their own
@@ -224,7 +226,7 @@ class RequestExecutor:
             call.incarnation = subscription.incarnation
             if isinstance(call, WatchCall):
                 call.cursor = first
-            if events:
+            if events or (isinstance(call, WatchCall) and 0 < call.open_revision < first[0]):
                 subscription.close()
                 call.finish((first, events))
             elif not isinstance(call, WatchCall):

@@ -110,3 +110,5 @@ class PoolIO(NamedTuple):
     """Whether timers and sockets are served between requests, which standby connections require."""
     tunnel: Mapping[Address, Address] = {}
     """The local address through which to reach each tunneled address, including the target of a redirect."""
+    lease_clock_ns: Callable[[], int] | None = None
+    """A monotonic clock that also counts a system suspend, if `now_ns` does not."""

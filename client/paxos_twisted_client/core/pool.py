@@ -155,6 +155,7 @@ class Pool:
         assert addresses
         self.timeouts = timeouts or Timeouts()
         self.now_ns, self.call_later, self.rng = io.now_ns, io.call_later, io.rng
+        self.lease_clock_ns = io.lease_clock_ns or io.now_ns
         self.max_staleness_ms = max_staleness_ms
         self.codec = Codec(application)
         self.sessions: dict[int, Session] = {}

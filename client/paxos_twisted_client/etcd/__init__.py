@@ -1,7 +1,7 @@
 """The client for the etcd application: keys, transactions, watches, leases, locks and elections."""
 
 from paxos_twisted_client.etcd.client import EtcdClient
-from paxos_twisted_client.etcd.coordination import Acquisition, Lease, Lock
+from paxos_twisted_client.etcd.coordination import Acquisition, Lease, Lock, Mutex, Once, Run
 from paxos_twisted_client.etcd.election import Election
 from paxos_twisted_client.etcd.types import Compare, Delete, Entry, Event, Get, Put, TransactionResult
 
@@ -16,6 +16,9 @@ __all__ = [
     "Get",
     "Lease",
     "Lock",
+    "Mutex",
+    "Once",
     "Put",
+    "Run",
     "TransactionResult",
 ]

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator
+from contextlib import suppress
+from datetime import timedelta
+from itertools import groupby
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, overload
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.client import BaseClient
 from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.incarnation import describe_recovery
-from paxos_twisted_client.etcd.coordination import Acquisition, Lease, Lock, check_ttl, prepare_lock
+from paxos_twisted_client.etcd.coordination import Acquisition, Lease, Lock, Mutex, Once, check_lock_options, check_ttl
 from paxos_twisted_client.etcd.election import Election
 from paxos_twisted_client.etcd.keeper import LeaseKeeper
 from paxos_twisted_client.etcd.requests import (
@@ -36,6 +40,7 @@ from paxos_twisted_client.etcd.types import (
 )
 from paxos_twisted_client.exceptions import (
     ClusterRecoveredError,
+    CompactedError,
     LockLostError,
     PaxosError,
     RejectedError,
@@ -270,14 +275,78 @@ class EtcdClient(BaseClient[Runner]):
             UnavailableError: The watch could not be started in time.
             ClusterRecoveredError: The cluster was restored or recreated.
         """
-        if (key is None) == (prefix is None):
-            raise TypeError("watch() requires either a key or prefix=")
-        if type(start_revision) is not int or not 0 <= start_revision < 2**63:
-            raise ValueError(f"start_revision must be a revision or 0, got {start_revision!r}")
-        keys = make_range(prefix or "") if key is None else (encode_key(key), b"")
-        current = await self._execute(ops.Range(*keys, count_only=True))
-        async for event in self._iter_changes(keys, start_revision or current.revision + 1, self.incarnation):
+        keys, start_revision = await self._start_watch(key, prefix, start_revision)
+        async for event in self._iter_changes(keys, start_revision, self.incarnation):
             yield event
+
+    @runner_iterator
+    async def watch_transactions(
+        self, key: str | None = None, *, prefix: str | None = None, start_revision: int = 0
+    ) -> AsyncIterator[list[Event]]:
+        """Like `watch`, but keep the changes of each transaction together.
+
+        Args:
+            key: See `watch`.
+            prefix: See `watch`.
+            start_revision: See `watch`.
+
+        Yields:
+            All watched changes of one revision.
+        """
+        keys, start_revision = await self._start_watch(key, prefix, start_revision)
+        async for events in self._iter_transactions(keys, start_revision, self.incarnation):
+            yield events
+
+    @runner_iterator
+    async def follow(self, prefix: str) -> AsyncIterator[dict[str, bytes]]:
+        """Follow the contents of a prefix indefinitely, as for a configuration or a list of services.
+
+        A consumer that falls behind the retained history skips to the current contents.
+
+        Args:
+            prefix: The key prefix.
+
+        Yields:
+            The values by key, now and after each transaction that changes any. Each is a new dictionary.
+
+        Raises:
+            UnavailableError: The prefix could not be listed in time.
+            ClusterRecoveredError: The cluster was restored or recreated.
+        """
+        keys = make_range(prefix)
+        while True:
+            with suppress(CompactedError):
+                revision, values = await self._list(keys)
+                transactions = self._iter_transactions(keys, revision + 1, self.incarnation)
+                yield values.copy()
+                async for events in transactions:
+                    for key, value, _ in events:
+                        if value is None:
+                            del values[key]
+                        else:
+                            values[key] = value
+                    yield values.copy()
+
+    @overload
+    def get_and_watch(self: EtcdClient[BlockingRunner], key: str) -> tuple[bytes | None, Iterator[Event]]: ...
+    @overload
+    def get_and_watch(
+        self: EtcdClient[AsyncioRunner], key: str
+    ) -> Coroutine[Any, Any, tuple[bytes | None, AsyncIterator[Event]]]: ...
+    @overload
+    def get_and_watch(
+        self: EtcdClient[TwistedRunner], key: str
+    ) -> Deferred[tuple[bytes | None, AsyncIterator[Event]]]: ...
+    def get_and_watch(self, key: str) -> Any:
+        """Get a key, and follow it from exactly that point. This raises the errors of `watch`.
+
+        Args:
+            key: The key to read.
+
+        Returns:
+            The value or None, and an iterator over all later changes.
+        """
+        return self.runner.run(self._get_and_watch(key))
 
     @overload
     def list_and_watch(self: EtcdClient[BlockingRunner], prefix: str) -> tuple[dict[str, bytes], Iterator[Event]]: ...
@@ -314,24 +383,58 @@ class EtcdClient(BaseClient[Runner]):
             LeaseLostError: On exit, the lease was lost during the block.
         """
         check_ttl(ttl)
-        return Acquisition(self.runner, Lease, lambda: LeaseKeeper(ttl, self._timeout_s or 0))
+        return Acquisition(self.runner, Lease, lambda: LeaseKeeper(ttl, self._request_timeout_s))
 
-    def lock(self, name: str, *, ttl: int = 10, timeout: float | None = None) -> Acquisition[Runner, Lock]:
-        """Hold a lock for the duration of a block. Waiters are served in order, and the lock is not reentrant.
+    def lock(
+        self, name: str, identifier: str | None = None, *, ttl: int = 10, timeout: float | None = None
+    ) -> Mutex[Runner]:
+        """Refer to a lock, without sending a request. Waiters are served in order, and the lock is not reentrant.
 
         Args:
             name: The lock's name. No other keys may have the prefix `NAME/`.
+            identifier: The name under which others see this contender. The default is `HOST:PID`.
             ttl: The seconds after which the lock is released if this process dies. The minimum is 2.
             timeout: The maximum wait in seconds. With 0, fail if the lock is taken. With None, also wait out outages.
 
         Returns:
-            A context manager that acquires, keeps and finally releases the lock.
+            A context manager that acquires, keeps and finally releases the lock. It also has methods for that.
 
         Raises:
-            LockTimeoutError: On entry, the lock was not acquired in time.
+            LockTimeoutError: On entry, the lock was still taken after the timeout.
+            UnavailableError: On entry, the cluster has not answered within the timeout.
+            RejectedError: On entry, another key has the prefix `NAME/`.
             LockLostError: On exit, the lock was lost during the block.
         """
-        return prepare_lock(self.runner, name, b"", ttl, timeout)
+        options = check_lock_options(name, identifier, ttl, timeout, self._request_timeout_s)
+        return Mutex(self.runner, options, self._execute)
+
+    def once(
+        self,
+        name: str,
+        identifier: str | None = None,
+        *,
+        every: timedelta | float,
+        ttl: int = 10,
+        timeout: float | None = None,
+    ) -> Once[Runner]:
+        """Run a block under a lock, at most once per period on all hosts together. This raises the errors of `lock`.
+
+        The period is recorded in the key `NAME.last-run` before the block starts. It is not repeated if the block
+        fails or its host dies.
+
+        Args:
+            name: The lock's name.
+            identifier: See `lock`.
+            every: The length of a period, as a `timedelta` or in seconds. Periods count from midnight UTC on January 1,
+                1970, by the clock of this host.
+            ttl: See `lock`.
+            timeout: The maximum wait in seconds for the cluster, or for the run of an earlier period. The default is
+                the rest of the period, but at least the client's timeout.
+
+        Returns:
+            A context manager that yields a `Run`, or None if this period has had its run.
+        """
+        return Once(self.runner, check_lock_options(name, identifier, ttl, timeout, self._request_timeout_s), every)
 
     def election(self, name: str) -> Election[Runner]:
         """Refer to an election, without sending a request.
@@ -342,7 +445,11 @@ class EtcdClient(BaseClient[Runner]):
         Returns:
             The election, in which this client can campaign or observe.
         """
-        return Election(self.runner, name, self._execute, self._incarnations)
+        return Election(self.runner, name, self._execute, self._incarnations, self._request_timeout_s)
+
+    @property
+    def _request_timeout_s(self) -> float:
+        return self._timeout_s or self._default_timeout_s
 
     async def _transact(
         self,
@@ -395,10 +502,28 @@ class EtcdClient(BaseClient[Runner]):
                 return page
         raise make_rejection("timeout", f"the node has not reached revision {op.revision}")
 
-    async def _list_and_watch(self, keys: KeyRange) -> tuple[dict[str, bytes], Any]:
+    async def _list(self, keys: KeyRange) -> tuple[int, dict[str, bytes]]:
+        """Return a revision, and the values of a range at that revision."""
         pages = [page async for page in self._iter_pages(keys)]
-        events = self._iter_changes(keys, pages[0][0] + 1, self.incarnation)
-        return {key: value for _, page in pages for key, value in page.items()}, self.runner.iterate(events)
+        return pages[0][0], {key: value for _, page in pages for key, value in page.items()}
+
+    async def _list_and_watch(self, keys: KeyRange) -> tuple[dict[str, bytes], Any]:
+        revision, values = await self._list(keys)
+        return values, self.runner.iterate(self._iter_changes(keys, revision + 1, self.incarnation))
+
+    async def _get_and_watch(self, key: str) -> tuple[bytes | None, Any]:
+        values, events = await self._list_and_watch((encode_key(key), b""))
+        return values.get(key), events
+
+    async def _start_watch(self, key: str | None, prefix: str | None, start_revision: int) -> tuple[KeyRange, int]:
+        """Check the arguments of a watch and the user's permission, and return the range and the first revision."""
+        if (key is None) == (prefix is None):
+            raise TypeError("a watch requires either a key or prefix=")
+        if type(start_revision) is not int or not 0 <= start_revision < 2**63:
+            raise ValueError(f"start_revision must be a revision or 0, got {start_revision!r}")
+        keys = make_range(prefix or "") if key is None else (encode_key(key), b"")
+        current = await self._execute(ops.Range(*keys, count_only=True))
+        return keys, start_revision or current.revision + 1
 
     async def _iter_changes(self, keys: KeyRange, start_revision: int, incarnation: str) -> AsyncIterator[Event]:
         cursor = start_revision, 0
@@ -406,9 +531,30 @@ class EtcdClient(BaseClient[Runner]):
             call = await wait_for_changes(self.runner.perform, WatchCall(*keys, cursor, incarnation))
             cursor, events = call.result
             for key, value, revision in events:
-                if self._incarnations.is_outdated(incarnation):
-                    raise ClusterRecoveredError(describe_recovery(self.incarnation))
+                self._check_incarnation(incarnation)
                 yield Event(decode_key(key), value, revision)
+
+    async def _iter_transactions(
+        self, keys: KeyRange, start_revision: int, incarnation: str
+    ) -> AsyncIterator[list[Event]]:
+        cursor = start_revision, 0
+        incomplete: list[Event] = []  # A reply can end in the middle of a large transaction.
+        while True:
+            # The rest of that transaction may concern other keys, so the call must not wait for a further event.
+            call = WatchCall(*keys, cursor, incarnation, incomplete[0].revision if incomplete else 0)
+            cursor, changes = (await wait_for_changes(self.runner.perform, call)).result
+            events = incomplete + [Event(decode_key(key), value, revision) for key, value, revision in changes]
+            incomplete = []
+            for revision, transaction in groupby(events, attrgetter("revision")):
+                self._check_incarnation(incarnation)
+                if revision < cursor[0]:
+                    yield list(transaction)
+                else:
+                    incomplete = list(transaction)
+
+    def _check_incarnation(self, incarnation: str) -> None:
+        if self._incarnations.is_outdated(incarnation):
+            raise ClusterRecoveredError(describe_recovery(self.incarnation))
 
     def _get_rejection(self, op: ops.EtcdOp, result: ops.EtcdResult) -> PaxosError | None:
         return convert_failure(result)

@@ -1,13 +1,14 @@
 """Leader election. A campaign is a lock whose key has a value, as in etcd's `concurrency.Election`."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Any, Generic
+from typing import Generic
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker
-from paxos_twisted_client.etcd.coordination import Acquisition, Lock, prepare_lock
+from paxos_twisted_client.etcd.coordination import Execute, Mutex, check_lock_options
+from paxos_twisted_client.etcd.queue import read_queue
 from paxos_twisted_client.etcd.requests import execute_until_done, make_range, wait_for_changes
 from paxos_twisted_client.exceptions import CompactedError
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
@@ -20,17 +21,19 @@ class Election(Generic[Runner]):
         self,
         runner: Runner,
         name: str,
-        execute: Callable[[ops.EtcdOp], Awaitable[Any]],
+        execute: Execute,
         incarnations: IncarnationTracker,
+        request_timeout_s: float,
     ) -> None:
         self.runner: Runner = runner
         self._name = name
         self._incarnations = incarnations
         self._execute = execute
         self._queue = make_range(name + "/")
-        self._read_leader = ops.Range(*self._queue, 1, 0, ops.SortOrder.ASCEND, ops.SortTarget.CREATE)
+        self._read_leader = read_queue(name, limit=1)
+        self._request_timeout_s = request_timeout_s
 
-    def campaign(self, value: bytes | str, *, ttl: int = 10, timeout: float | None = None) -> Acquisition[Runner, Lock]:
+    def campaign(self, value: bytes | str, *, ttl: int = 10, timeout: float | None = None) -> Mutex[Runner]:
         """Lead for the duration of a block. This works like `EtcdClient.lock`, and raises the same errors.
 
         Args:
@@ -41,7 +44,8 @@ class Election(Generic[Runner]):
         Returns:
             A context manager that waits to be elected, and resigns on exit.
         """
-        return prepare_lock(self.runner, self._name, value, ttl, timeout)
+        options = check_lock_options(self._name, value, ttl, timeout, self._request_timeout_s)
+        return Mutex(self.runner, options, self._execute)
 
     @runner_method
     async def leader(self) -> bytes | None:

@@ -84,7 +84,7 @@ async def wait_for_changes(perform: Perform, call: WatchCall) -> WatchCall:
             await sleep(perform, RETRY_DELAY_S)
         else:
             await _back_off(perform, call.error)
-        call = WatchCall(*call.range, call.cursor, call.incarnation)
+        call = WatchCall(*call.range, call.cursor, call.incarnation, call.open_revision)
 
 
 async def _back_off(perform: Perform, error: Exception) -> None:

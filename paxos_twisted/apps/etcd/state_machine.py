@@ -5,7 +5,7 @@ automatic compaction enforces.
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -119,11 +119,16 @@ class Etcd(StateMachine):
         MetricSpec("etcd_history_bytes", "Accounted size of the retained changes."),
         MetricSpec("etcd_changes_total", "Keys written or deleted."),
         MetricSpec("etcd_lease_renewals_total", "Leases granted or renewed."),
+        MetricSpec("etcd_lease_expiries_total", "Leases that have expired while this node was the leader."),
     )
 
     def __init__(self) -> None:
         self.store = Store()
         self.leases = LeaseManager(lambda: self.local_clock())  # noqa: PLW0108 - the node replaces the clock
+        self.on_expiry: Callable[[int], None] = lambda lease_id: None
+        """Called just before an expired lease is revoked. It must not change the state."""
+        self.reported_expiries = 0
+        """A count that `on_expiry` maintains. It is not replicated."""
         self._users = UserTable()
         self._recent_positions: deque[tuple[float, int]] = deque()  # Samples of (local time, end of the history).
         self._aged_position = 0
@@ -227,6 +232,7 @@ class Etcd(StateMachine):
                 executor.revoke(op.id)
             case Expire():
                 if op.id in leases.table and leases.table[op.id].renewal == op.renewal:
+                    self.on_expiry(op.id)
                     executor.revoke(op.id)
         return Done(self.store.revision)
 
@@ -362,6 +368,7 @@ class Etcd(StateMachine):
             store.history.index.size,
             store.end_position,
             self.leases.renewals.get(0, 0),
+            self.reported_expiries,
         )
 
 

@@ -47,6 +47,7 @@ from paxos_twisted.server.clients.watches.native import NativeWatches
 from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
 from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.lock_reports import report_expiries
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 BUSY_KEEPALIVE: Final = msgspec.msgpack.encode(ReplyBatch(()))
@@ -129,6 +130,7 @@ class ClientPort:
         self._state.on_incarnation_change = self._close_streams
         self.users.on_change = self._reauthorize_streams
         self.connections.limiter.external_memory_usage = self._memory_usage
+        report_expiries(self._state, lambda: self.request_sink.leader == self.local_node.node)
 
     def accept_client(self, connection: FrameConnection, hello: ClientHello) -> ClientProtocol | None:
         """Complete a client's handshake and return its stream, or reject the connection and return None."""

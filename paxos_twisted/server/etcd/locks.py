@@ -19,7 +19,8 @@ from twisted.internet.defer import Deferred
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED, TOO_MANY_SCANNED, RequestError
-from paxos_twisted.apps.etcd.permissions import format_permission
+from paxos_twisted.apps.etcd.locks import make_lock_key
+from paxos_twisted.apps.etcd.permissions import list_lock_permissions
 from paxos_twisted.common.limits import CLIENT_MEMORY_BYTES_MAX
 from paxos_twisted.server.clients.watches.hub import ChangeDispatcher
 from paxos_twisted.server.etcd import failures, pb
@@ -54,13 +55,13 @@ class LockRequest:
         self._dispatcher = dispatcher
         self._needs_lease = not request.lease
         self._lease = request.lease or generate_lease_id()
-        self._key = b"%s/%x" % (request.name, self._lease)
+        self._key = make_lock_key(request.name, self._lease)
         self._queue: tuple[bytes, bytes] = request.name + b"/", request.name + b"0"
         self._wakeup: Deferred[None] | None = None
 
-    def list_permissions(self) -> tuple[str, str]:
+    def list_permissions(self) -> tuple[str, ...]:
         """Return the permissions that the request requires."""
-        return format_permission("read", *self._queue), format_permission("write", self._key)
+        return list_lock_permissions(self._name, self._lease)
 
     def wake(self) -> None:
         """Reevaluate the wait, because a key has changed or the call has ended."""

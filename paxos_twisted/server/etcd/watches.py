@@ -143,7 +143,8 @@ class WatchStream(BaseWatchStream):
 
     def _create(self, request: pb.WatchCreateRequest) -> None:
         self._check_state(self.call)
-        store, key, range_end = self._store, request.key or b"\0", request.range_end
+        store = self._store
+        key, range_end = request.key, request.range_end
         if problem := self._find_problem(request, key, range_end):
             response = pb.WatchResponse(watch_id=NO_WATCH_ID, created=True, canceled=True, cancel_reason=problem)
             self._send(store.revision, response)

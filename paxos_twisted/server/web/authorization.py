@@ -21,6 +21,7 @@ from paxos_twisted.statemachine.users import UserTable
 ACTION_PERMISSIONS: Final = {
     "watch": "backup",  # Traces include command payloads.
     "log": "backup",
+    "locks": "backup",  # The names and holders of locks are keys and values.
     "audit": "observe",
     "prepare": "members",
     "members": "members",
@@ -34,10 +35,10 @@ ACTION_PERMISSIONS: Final = {
 }
 """The permission that each admin action requires."""
 
-UNAUDITED_ACTIONS: Final = ("watch", "log", "audit", "archive")
+UNAUDITED_ACTIONS: Final = ("watch", "log", "locks", "audit", "archive")
 """Read-only actions that are polled frequently, and are therefore not audited."""
 
-DATA_ACTIONS: Final = ("watch", "log", "backup", "archive")
+DATA_ACTIONS: Final = ("watch", "log", "locks", "backup", "archive")
 """Actions whose responses contain application data."""
 
 ARCHIVE_GRACE_MS: Final = 60_000

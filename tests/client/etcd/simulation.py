@@ -8,15 +8,24 @@ import sys
 from collections import Counter
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 from unittest.mock import patch
 
+import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.address import parse_address
-from paxos_twisted_client import EtcdClient, LockLostError, LockTimeoutError, OutcomeUnknownError, UnavailableError
+from paxos_twisted_client import (
+    ClientClosedError,
+    EtcdClient,
+    LockLostError,
+    LockTimeoutError,
+    OutcomeUnknownError,
+    UnavailableError,
+)
 from paxos_twisted_client.adapters.twisted import TwistedRunner, cancelable, make_reactor_io
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.pool import ClusterView, Pool
@@ -32,6 +41,15 @@ from paxos_twisted_lab.simulator.wan import Wan
 
 FAULTS = "kill", "power", "power_all", "stop", "admin_request", "pause", "partition", "one_way", "messages", "members"
 MIX = FaultMix(**{name: 0.0 for name in FaultMix.__struct_fields__ if name not in FAULTS})
+
+EXPECTED_ERRORS = (
+    CancelledError,
+    ClientClosedError,
+    LockLostError,
+    LockTimeoutError,
+    OutcomeUnknownError,
+    UnavailableError,
+)
 
 Store = EtcdClient[TwistedRunner]
 
@@ -114,6 +132,8 @@ class Contention(Simulation):
         self.holder: Lock | None = None
         self.token = 0
         self.events: list[Event] = []
+        self.deposed: list[Lock] = []
+        """The locks of blocks that went on after their loss, and whose guards have not been tried yet."""
 
     async def main(self) -> None:
         cluster, rng, duration_s = self.cluster, self.rng, 2 * self.ttl + 3
@@ -135,7 +155,10 @@ class Contention(Simulation):
         revision = await stores[0].put("end", "")
         while not self.events or self.events[-1].revision < revision:
             await self.sleep(0.05)
-        assert not self.state.scan(b"lock/", b"lock0")[0], "a key was left behind"
+        deadline_ms = cluster.scheduler.now_ms + 3000 * self.ttl  # The keys of closed clients may have to expire.
+        while self.state.scan(b"lock/", b"lock0")[0]:
+            assert cluster.scheduler.now_ms < deadline_ms, "a key was left behind"
+            await self.sleep(0.05)
 
     def supervise(self, work: Coroutine[Any, Any, None]) -> Deferred[None]:
         return self.start(work).addErrback(lambda failure: self.errors.append(failure.value))
@@ -157,28 +180,75 @@ class Contention(Simulation):
         while True:
             is_last = self.cluster.is_healed
             timeout = None if is_last else rng.choice((None, None, None, 0, rng.random()))
-            attempt = self.start(self.hold(store, timeout))
-            if not is_last and rng.random() < 0.3:
-                self.cluster.scheduler.after(int(2000 ** rng.random()), attempt.cancel)
+            fault = "" if is_last else rng.choice(("", "", "cancel", "cancel", "close", "interrupt", "swallow"))
+            client = self.connect() if fault == "close" else store
+            attempt = self.start(self.hold(client, timeout, fault))
+            delay_ms = int(2000 ** rng.random())
+            if fault == "cancel":
+                self.cluster.scheduler.after(delay_ms, attempt.cancel)
+            elif fault == "close":
+                self.cluster.scheduler.after(delay_ms, partial(self.close, client))
             try:
                 await attempt
                 if is_last:
                     return
-            except (CancelledError, LockLostError, LockTimeoutError, OutcomeUnknownError, UnavailableError) as error:
+            except EXPECTED_ERRORS as error:
                 self.counts[type(error).__name__] += 1
             await self.sleep(0.1 * rng.random())
 
-    async def hold(self, store: Store, timeout: float | None) -> None:
+    def close(self, client: Store) -> None:
+        self.counts["closed"] += 1
+        self.supervise(client.runner.close())
+
+    async def hold(self, store: Store, timeout: float | None, fault: str) -> None:
         async with store.lock("lock", ttl=self.ttl, timeout=timeout) as lock:
             assert self.holder is None, "two clients hold the lock"
             assert lock.token > self.token, "the token did not increase"
             self.holder, self.token = lock, lock.token
             self.counts["acquired"] += 1
+            while self.deposed:
+                self.supervise(self.write_as(self.deposed.pop()))
+            if fault == "swallow" and self.rng.random() < 0.5:
+                self.disconnect(store, self.ttl)
             try:
                 await store.put("token", str(lock.token), guard=lock)
                 await self.sleep(0 if self.cluster.is_healed else self.rng.choice((0, 0.1, 0.3, 1.5 * self.ttl)))
+            except CancelledError:
+                if fault != "swallow":
+                    raise
             finally:
                 self.holder = None
+            if fault == "swallow" and not lock.is_held:
+                await self.swallow_cancellations(store, lock)
+            if fault == "interrupt":  # A signal comes before the release is posted.
+                self.counts["interrupted"] += 1
+                lock._hold.release = partial(self.sleep, 0)
+
+    async def swallow_cancellations(self, store: Store, lock: Lock) -> None:
+        """Continue a block after its first cancellation, and check when the next ones come."""
+        self.counts["swallowed"] += 1
+        self.deposed.append(lock)
+        with pytest.raises(LockLostError):
+            await store.put("token", "late", guard=lock)
+        for _ in range(3):
+            try:
+                await self.sleep(lock.expires_in + 0.15)
+            except CancelledError:
+                assert lock.expires_in == 0, "the block had no time to clean up"
+            else:
+                raise AssertionError("the block was not canceled again")
+
+    async def write_as(self, lock: Lock) -> None:
+        """Check that the cluster rejects a guard that has a successor, even if its client is unaware of that."""
+        unaware = cast(Lock, SimpleNamespace(check=lambda: None, key=lock.key, token=lock.token))
+        try:
+            await self.clients[0].put("token", "late", guard=unaware)
+        except LockLostError:
+            self.counts["fenced"] += 1
+        except EXPECTED_ERRORS:
+            pass
+        else:
+            raise AssertionError("the write of a deposed holder was applied")
 
 
 def run_seed(seed: int) -> Counter[str]:

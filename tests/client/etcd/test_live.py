@@ -1,20 +1,26 @@
 """The blocking and asyncio etcd clients on real nodes."""
 
 import asyncio
+import gc
+import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager
-from itertools import islice
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from itertools import count, islice
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import pytest
 
+from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client import (
     BlockingRunner,
     ClientClosedError,
@@ -156,6 +162,8 @@ def test_large_values_can_be_listed_and_watched(store: Store) -> None:
 
 def test_forked_child_neither_holds_nor_releases(cluster: LocalCluster) -> None:
     program = """
+import gc
+import json
 import os
 from paxos_twisted_client import LockLostError, connect
 store = connect(application="etcd", timeout=60).open()
@@ -188,10 +196,128 @@ with connect(application="etcd") as store, store.lock("greenlet", ttl=4):
         wait_for_queue(cluster, store, "greenlet", 0)
 
 
-def test_lock_is_released_if_a_signal_prevents_the_exit(cluster: LocalCluster, store: Store) -> None:
-    lock = store.lock("interrupted", ttl=600).__enter__()
-    wait_for_queue(cluster, store, "interrupted", 0)
-    assert not lock.is_held
+@core
+def test_lock_on_an_exit_stack_lasts_while_the_program_refers_to_it(
+    cluster: LocalCluster, store: Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    lock = ExitStack().enter_context(store.lock("collected", ttl=600))
+    gc.collect()
+    store.put("still-held", "", guard=lock)
+    lost = lock.lost
+    del lock
+    gc.collect()
+    assert lost.wait(60)
+    wait_for_queue(cluster, store, "collected", 0)
+    assert "lock 'collected' is released" in caplog.text
+
+
+@core
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_interruption_at_any_line_releases_the_lock(cluster: LocalCluster, store: Store) -> None:
+    def trace(frame: FrameType, event: str, _: object) -> Any:
+        if event == "line" and next(countdown) == 0:
+            raise KeyboardInterrupt
+        return trace if "paxos_twisted_client" in frame.f_code.co_filename else None
+
+    mutex = store.lock("interrupted", ttl=600, timeout=60)
+    interruptions = []  # Their tracebacks keep every frame alive.
+    previous_trace = sys.gettrace()
+    with mutex:  # This starts the background thread.
+        pass
+    for line in count():
+        countdown = count(line, -1)
+        sys.settrace(trace)
+        try:
+            with mutex:
+                pass
+            break
+        except KeyboardInterrupt as error:
+            interruptions.append(error)
+        finally:
+            sys.settrace(previous_trace)
+        wait_for_queue(cluster, store, "interrupted", 0)
+    assert len(interruptions) > 50
+    interruptions.clear()
+    gc.collect()
+
+
+@core
+def test_holder_learns_of_its_loss_while_the_background_thread_is_stuck(store: Store) -> None:
+    resume = threading.Event()
+    try:
+        with pytest.raises(LockLostError, match="no renewal"), store.lock("stuck", ttl=4) as lock:
+            lost = lock.lost
+            store.runner.post(lambda *_: resume.wait())
+            assert lost.wait(60)
+    finally:
+        resume.set()
+
+
+@core
+def test_asyncio_block_that_swallows_cancellations_is_canceled_again(cluster: LocalCluster) -> None:
+    async def main() -> None:
+        async with connect(cluster.config_path, "etcd", timeout=60) as store:
+            with pytest.raises(LockLostError):
+                async with store.lock("swallowed", ttl=4) as lock:
+                    for attempt in range(3):
+                        with pytest.raises(asyncio.CancelledError):
+                            if attempt == 0:
+                                await store.delete(lock.key)
+                            await asyncio.sleep(60)
+                    await asyncio.sleep(60)
+            assert not asyncio.current_task().cancelling()
+            mutex = store.lock("fixture", ttl=600)
+            assert await asyncio.create_task(mutex.acquire())
+            assert await asyncio.create_task(mutex.release())
+
+    asyncio.run(main())
+
+
+def test_exit_neither_hangs_nor_leaves_a_waiter(cluster: LocalCluster, store: Store) -> None:
+    program = """
+import threading, time
+from paxos_twisted_client import connect
+
+def generate():
+    with connect(application="etcd", timeout=60) as store, store.lock("generator"):
+        yield
+
+next(suspended := generate())
+with connect(application="etcd", timeout=60) as store:
+    lock = store.lock("exit", ttl=600)
+    threading.Thread(target=lock.acquire, daemon=True).start()
+    while len(lock.contenders()) < 2:
+        time.sleep(0.05)
+"""
+    setup = "from paxos_twisted_client.adapters import background; background.EXIT_WAIT_S = 30"
+    with store.lock("exit", ttl=600), start_python(cluster, "-c", setup + program) as process:
+        assert process.wait(120) == 0
+        wait_for_queue(cluster, store, "exit", 1)
+
+
+@core
+def test_operator_sees_holders_waiters_and_expiries(cluster: LocalCluster, store: Store) -> None:
+    def list_locks() -> Any:
+        return json.loads(paxosctl(cluster.config_path, "locks", "listed", "--output", "json"))
+
+    waiters = [store.lock("listed", name, ttl=600) for name in ("bob", "ann")]
+    with store.lock("listed", ttl=600), ThreadPoolExecutor(2) as threads:
+        for length, waiter in enumerate(waiters, 2):
+            threads.submit(waiter.acquire)
+            wait_for_queue(cluster, store, "listed", length)
+        try:
+            (lock,) = list_locks()
+        finally:
+            for waiter in waiters:
+                waiter.cancel()
+    assert lock["holder"]["identifier"] == f"{socket.gethostname()}:{os.getpid()}"
+    assert [waiter["identifier"] for waiter in lock["waiters"]] == ["bob", "ann"]
+    store.execute(ops.LeaseGrant(0xDEAD, 4))
+    store.execute(ops.Put(b"expired/dead", b"eve", 0xDEAD))
+    wait_for_queue(cluster, store, "expired", 0)
+    logs = "".join(cluster.log_path(node).read_text() for node in cluster.members)
+    assert logs.count("its keys were: 'expired/dead' of 'eve'") == 1
+    assert float(paxosctl(cluster.config_path, "metrics", cluster.leader(), "--match", "expiries_total").split()[-1])
 
 
 def test_guarded_write_of_a_paused_holder_fails(cluster: LocalCluster, store: Store) -> None:
@@ -227,10 +353,10 @@ def test_scheduler_keeps_its_lock_through_leader_kills_and_a_rolling_restart(
                 stopped = cluster.kill(cluster.leader()) if node is None else cluster.stop(node)
                 cluster.start(*stopped)
                 cluster.wait_ready()
-            next(store.watch("last-run"))
+            next(store.watch("results/heartbeat"))
             assert list(store.items("scheduler/")) == queue
             leader.send_signal(signal.SIGINT)
-            assert set(leader.stdout) == {first_line}
+            assert {line.split()[-1] for line in leader.stdout} == {first_line.split()[-1]}
             assert int(standby.stdout.readline().split()[-1]) > int(first_line.split()[-1])
 
 

@@ -14,18 +14,23 @@ from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.protocol.client import ANY_STALENESS
 from paxos_twisted.server.clients.watches import hub, native
 from paxos_twisted_client import (
+    ClientClosedError,
     CompactedError,
     CompareFailedError,
     EtcdClient,
     KeyExistsError,
     LeaseLostError,
+    LockCanceledError,
     LockLostError,
     LockTimeoutError,
     RejectedError,
     UnavailableError,
 )
-from paxos_twisted_client.etcd import Acquisition, Compare, Delete, Get, Lock, Put
-from paxos_twisted_client.etcd.keeper import LeaseKeeper, LockKeeper
+from paxos_twisted_client.core.executor import WatchCall
+from paxos_twisted_client.etcd import Compare, Delete, Get, Lock, Put, periods
+from paxos_twisted_client.etcd.hold import Hold
+from paxos_twisted_client.etcd.keeper import LeaseKeeper
+from paxos_twisted_client.etcd.queue import LockKeeper
 from paxos_twisted_lab.simulator import sockets
 from paxos_twisted_lab.simulator.invariants import InvariantError
 from tests.client.etcd.simulation import Simulation, Store, run_seed
@@ -363,6 +368,164 @@ async def test_locks_work_without_room_for_watchers(sim: Simulation, store: Stor
     await gatherResults([sim.start(hold(sim, store, 0.3)) for _ in range(2)])
 
 
+@simulated
+async def test_suspend_counts_toward_the_loss(sim: Simulation, store: Store) -> None:
+    pool = store.runner._background.pool
+    with pytest.raises(LockLostError, match="no renewal"):
+        async with store.lock("l", ttl=600) as lock:
+            pool.lease_clock_ns = lambda: pool.now_ns() + 600 * 10**9
+            assert lock.lost.is_set()
+            await sim.sleep(1)
+            pytest.fail("the block was not canceled")
+
+
+@simulated
+async def test_acquire_release_cancel_and_contenders(sim: Simulation, store: Store) -> None:
+    ann, bob, eve = (store.lock("l", name) for name in ("ann", "bob", "eve"))
+    assert not await ann.release()
+    assert await ann.acquire() is True
+    await store.put("a", "", guard=ann)
+    assert await bob.acquire(blocking=False) is await bob.acquire(timeout=0.5) is False
+    bob_waits = bob.acquire()
+    await sim.sleep(0.1)
+    eve_waits = eve.acquire()
+    await sim.sleep(0.1)
+    assert await eve.contenders() == ["ann", "bob", "eve"]
+    ann.cancel()
+    bob.cancel()
+    with pytest.raises(LockCanceledError):
+        await bob_waits
+    assert [await ann.release(), await ann.release(), await eve_waits] == [True, False, True]
+    assert ann.lost.is_set()
+    await store.delete(eve.key)
+    await sim.sleep(0.3)
+    assert not eve.is_held
+    assert await eve.acquire(timeout=0), "a lost lock need not be released first"
+
+
+@simulated
+async def test_try_gets_a_free_lock_in_a_crowd(sim: Simulation, store: Store) -> None:
+    revision = sim.state.revision
+    outcomes = await gatherResults([store.lock("l").acquire(timeout=0) for _ in range(30)])
+    assert outcomes.count(True) == 1
+    assert sim.state.revision == revision + 1, "the others have joined the queue"
+    renewals = sim.cluster.model.application.leases.renewals[0]
+    assert not await store.lock("l").acquire(timeout=0)
+    assert sim.cluster.model.application.leases.renewals[0] == renewals, "a refusal needs no lease"
+
+
+@simulated
+async def test_outage_is_not_reported_as_a_taken_lock(sim: Simulation, store: Store) -> None:
+    assert await sim.connect().lock("l", ttl=600).acquire()
+    waiter = store.lock("l", ttl=2).acquire(timeout=5)
+    await sim.sleep(0.2)
+    sim.disconnect(store, 60)
+    for attempt in waiter, store.lock("l").acquire(timeout=0), store.lock("l").acquire(timeout=1):
+        with pytest.raises(UnavailableError):
+            await attempt
+
+
+@simulated
+async def test_foreign_key_is_named(sim: Simulation, store: Store) -> None:
+    async with store.lease() as lease:
+        for options in {}, {"lease": lease}:
+            await store.put("l/last", "", **options)
+            for attempt in hold(sim, store), hold(sim, store, timeout=0), store.lock("l").contenders():
+                with pytest.raises(RejectedError, match="'l/last' blocks lock 'l'"):
+                    await attempt
+            assert [key async for key, _ in store.items()] == ["l/last"]
+
+
+def test_long_wait_and_loss_are_logged(caplog: pytest.LogCaptureFixture) -> None:
+    async def run() -> None:
+        holder = store.lock("l", "ann")
+        await holder.acquire()
+        assert not await store.lock("l").acquire(timeout=25)
+        await store.delete(holder.key)
+        await sim.sleep(0.5)
+
+    sim = Simulation()
+    store = sim.connect()
+    sim.run(run())
+    assert [record.message for record in caplog.records if record.name.startswith("paxos_twisted_client.etcd")] == [
+        "waiting for lock 'l' for 10 s, which is held by 'ann'",
+        "waiting for lock 'l' for 20 s, which is held by 'ann'",
+        "lock 'l' was lost: its key was deleted",
+    ]
+
+
+@simulated
+async def test_closing_withdraws_waiters_and_lets_blocks_release(sim: Simulation, store: Store) -> None:
+    holder, waiter = sim.start(hold(sim, store, 60, ttl=60)), sim.start(hold(sim, store, ttl=60))
+    await sim.sleep(0.2)
+    await store.runner.close()
+    assert not sim.state.scan(b"l/", b"l0")[0]
+    with pytest.raises(LockLostError, match="closed"):
+        await holder
+    with pytest.raises(ClientClosedError):
+        await waiter
+
+
+@simulated
+async def test_job_runs_once_per_period(sim: Simulation, store: Store) -> None:
+    async def run_job(seconds: float = 0) -> float | None:
+        async with store.once("job", every=10) as run:
+            await sim.sleep(seconds if run else 0)
+            return run and run.period.timestamp()
+
+    start_ms, skew_ms = sim.cluster.scheduler.now_ms, 0
+    with patch.object(periods, "read_wall_clock_ms", lambda: sim.cluster.scheduler.now_ms - start_ms + skew_ms):
+        slow_job, *others = (sim.start(run_job(12)) for _ in range(3))
+        await sim.sleep(1)
+        assert sum(job.called for job in (slow_job, *others)) == 2, "the others do not wait for the job to end"
+        await sim.sleep(9)
+        assert await run_job() == 10, "the next run waits for the previous one"
+        assert sorted(await gatherResults([slow_job, *others]), key=str) == [0, None, None]
+        assert await run_job() is None
+        skew_ms = 3_600_000
+        assert await run_job()
+        skew_ms = 0
+        with pytest.raises(RejectedError, match=r"in the future.*'job\.last-run'"):
+            await run_job()
+
+
+@simulated
+async def test_watcher_sees_whole_transactions(sim: Simulation, store: Store) -> None:
+    states = store.follow("k/")
+    assert await anext(states) == {}
+    transactions = store.watch_transactions(prefix="k/", start_revision=sim.state.revision + 1)
+    large = bytes(100_000)
+    await store.transaction(success=[Put(f"k/{index}", large) for index in range(5)])
+    # The first reply is full after the last change that matches, but before the end of the transaction.
+    await store.transaction(success=[*(Put(f"k/{index}", large) for index in range(3)), Put("other", "")])
+    assert [len(events) for events in await take(transactions, 2)] == [5, 3]
+    assert [len(state) for state in await take(states, 2)] == [5, 5]
+    await store.delete("k/0")
+    await store.execute(ops.Compact(await store.put("k/new", "")))
+    assert sorted(await anext(states)) == ["k/1", "k/2", "k/3", "k/4", "k/new"]
+
+
+@simulated
+async def test_old_key_is_read_and_followed(sim: Simulation, store: Store) -> None:
+    await store.put("a", "1")
+    await store.put("b", "")
+    await store.execute(ops.Compact(await store.put("b", "")))
+    value, events = await store.get_and_watch("a")
+    await store.put("a", "2")
+    assert (value, (await anext(events)).value) == (b"1", b"2")
+
+
+@simulated
+async def test_empty_key_grants_no_watch_and_errors_list_what_is_missing(sim: Simulation, store: Store) -> None:
+    sim.cluster.operator.change_users("set", "ann", ("read ", "read l/*", "write l/*"))
+    await sim.sleep(0.1)
+    ann = sim.connect("ann")
+    await ann.runner.perform(call := WatchCall(b"", ops.OPEN_END, (1, 0), ""))
+    assert "permission denied" in str(call.error)
+    with pytest.raises(RejectedError, match=r"requires 'write a'$"):
+        await ann.transaction(success=[Get("l/1"), Put("a", "")])
+
+
 @slow
 def test_random_faults() -> None:
     for seed in range(20):
@@ -370,14 +533,36 @@ def test_random_faults() -> None:
 
 
 MUTANTS = {
-    "gives-up-late": (LeaseKeeper._get_time_to_age, "age * self.ttl", "2 * age * self.ttl", test_random_faults),
+    "gives-up-late": (LeaseKeeper.get_time_to_age, "age * self.ttl", "2 * age * self.ttl", test_random_faults),
     "counts-from-reply": (
         LeaseKeeper._renew,
-        "call.started_ns",
-        "self._executor.pool.now_ns()",
+        "or 0, sent_ns",
+        "or 0, self._executor.pool.now_ns()",
         test_late_reply_does_not_extend_the_lease,
     ),
-    "block-not-canceled": (Acquisition._enter, "scope.cancel()", "pass", test_random_faults),
+    "block-not-canceled": (Hold._on_lost, "self.scope.cancel()", "False", test_random_faults),
+    "canceled-once": (LeaseKeeper._report_expiry, "self._report_loss()", "pass", test_random_faults),
+    "no-time-to-clean-up": (LeaseKeeper._report_expiry, "remaining_s > 0", "False", test_random_faults),
+    "interrupted-release-renews": (LeaseKeeper._keep_alive, "not self.is_released", "True", test_random_faults),
+    "try-ignores-the-holder": (LockKeeper._take_if_free, "(is_empty,)", "()", test_try_gets_a_free_lock_in_a_crowd),
+    "closing-leaves-the-key": (
+        LeaseKeeper.acquire,
+        "executor.keep_open(self, self._on_closing)",
+        "pass",
+        test_closing_withdraws_waiters_and_lets_blocks_release,
+    ),
+    "period-is-not-recorded": (
+        periods.PeriodKeeper._write_record,
+        "(put,)",
+        "()",
+        test_job_runs_once_per_period,
+    ),
+    "transaction-is-split": (
+        EtcdClient._iter_transactions,
+        "revision < cursor[0]",
+        "True",
+        test_watcher_sees_whole_transactions,
+    ),
     "revokes-on-loss": (
         LeaseKeeper._fail,
         "self._cancel_tasks()",
@@ -385,12 +570,17 @@ MUTANTS = {
         test_lost_lock_is_not_released_while_its_block_cleans_up,
     ),
     "skips-the-queue": (LockKeeper._wait_for_turn, "await self._find_predecessor()", "None", test_random_faults),
-    "misses-a-release": (LockKeeper._wait_for_change, "self._revision + 1", "self._revision + 3", test_random_faults),
-    "token-is-not-ordered": (Lock.token.fget, "self._keeper.token", "self.id", test_random_faults),
+    "misses-a-release": (LockKeeper._wait_for_change, "(revision + 1", "(revision + 3", test_random_faults),
+    "token-is-not-ordered": (
+        Lock.token.fget,
+        "cast(LockKeeper, self._hold.keeper).token",
+        "self.id",
+        test_random_faults,
+    ),
     "leaves-its-key": (
         LeaseKeeper._abandon_lease,
-        "self.lease_id",
-        "0",
+        "LeaseRevoke(self.lease_id)",
+        "LeaseRevoke(0)",
         test_timeout_and_cancellation_at_any_time_leave_no_key,
     ),
     "guard-is-only-local": (

@@ -28,7 +28,7 @@ from twisted.logger import Logger
 from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED, Code
 from paxos_twisted.apps.etcd.executor import measure_result
 from paxos_twisted.apps.etcd.operations import OPEN_END, Failure
-from paxos_twisted.apps.etcd.permissions import format_permission
+from paxos_twisted.apps.etcd.permissions import list_watch_permissions
 from paxos_twisted.apps.etcd.store import Change
 from paxos_twisted.common.limits import CLIENT_MEMORY_BYTES_MAX
 from paxos_twisted.server.clients.round_robin import RoundRobinQueue
@@ -69,6 +69,9 @@ WATCH_MEMORY_BYTES_MAX: Final = CLIENT_MEMORY_BYTES_MAX // 2
 
 MATCHES_MAX: Final = 32
 """Number of matching positions that a range remembers. A watcher that is further behind scans the history."""
+
+_LOWEST_KEY: Final = b"\0"
+"""The key that stands for the empty one in a watch, as in etcd."""
 
 EMPTY_RANGE: Final = Failure(Code.INVALID_ARGUMENT, "mvcc: watcher range is empty")
 TOO_MANY_WATCHERS: Final = Failure(
@@ -299,7 +302,7 @@ class BaseWatchStream(ABC):
     def list_permissions(self) -> Iterator[str]:
         """Yield the permissions that the current watchers require."""
         for watched in {watcher.range for watcher in self._watchers.values()}:
-            yield format_permission("read", watched.key, watched.range_end)
+            yield from list_watch_permissions(watched.key, watched.range_end)
 
     def list_positions(self) -> Iterator[int]:
         """Yield the positions of the watchers that are behind."""
@@ -336,7 +339,8 @@ class BaseWatchStream(ABC):
 
     def _check_range(self, key: bytes, range_end: bytes) -> Failure | None:
         """Return the reason to reject a new watcher, if any."""
-        if not self._users.has_permission(self._user_id, (format_permission("read", key, range_end),)):
+        key = key or _LOWEST_KEY
+        if not self._users.has_permission(self._user_id, list_watch_permissions(key, range_end)):
             return PERMISSION_DENIED
         if range_end not in (b"", OPEN_END) and key >= range_end:
             return EMPTY_RANGE
@@ -344,7 +348,9 @@ class BaseWatchStream(ABC):
 
     def _add(self, watch_id: int, key: bytes, range_end: bytes, start_revision: int) -> Watcher:
         """Create a watcher, which receives no events until `_start`."""
-        store, watched = self._store, self._dispatcher.acquire_range(key, range_end)
+        key = key or _LOWEST_KEY
+        store = self._store
+        watched = self._dispatcher.acquire_range(key, range_end)
         position = store.end_position if start_revision > store.revision else store.find_position(start_revision)
         watcher = self._watchers[watch_id] = Watcher(watch_id, watched, start_revision, position, self._wake)
         self._charge(_measure_watcher(key, range_end))

@@ -1,0 +1,84 @@
+"""`paxosclient etcd lock`, which runs a command under a lock, as `flock` and `consul lock` do."""
+
+import shutil
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from paxos_twisted.apps.etcd.limits import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S
+from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
+
+if TYPE_CHECKING:
+    from paxos_twisted_client.cli import locked_job
+else:
+    locked_job = LazyModule("paxos_twisted_client.cli.locked_job")
+
+EXIT_NOT_FOUND: Final = 127
+
+_EXIT_CODES_HELP: Final = """\b
+The exit code is that of COMMAND, or one of these:
+  0    with --once-per, this period has had its run
+  69   the cluster is unreachable, so the lock may be free
+  75   the lock is taken
+  124  the lock was lost, and COMMAND was terminated
+  125  the request was rejected
+  126  COMMAND cannot be executed
+  127  COMMAND was not found
+"""
+
+
+@click.command("lock", epilog=_EXIT_CODES_HELP)
+@click.argument("name")
+@click.argument("command", nargs=-1, required=True, metavar="-- COMMAND [ARG]...")
+@click.option(
+    "--ttl",
+    type=click.IntRange(LEASE_TTL_MIN_S, LEASE_TTL_MAX_S),
+    default=10,
+    show_default=True,
+    metavar="SECONDS",
+    help="Time after which the lock is released if this host dies.",
+)
+@click.option(
+    "--wait",
+    type=DurationType(),
+    help="Maximum time to wait for the lock. Default: no limit, or with --once-per, the rest of the period.",
+)
+@click.option("--no-wait", is_flag=True, help="Fail at once if the lock is taken.")
+@click.option(
+    "--once-per",
+    type=DurationType(),
+    help="Do nothing if any host has started the command in the current period, such as 1h.",
+)
+@click.option("--identifier", metavar="TEXT", help="The name under which others see this holder. Default: HOST:PID.")
+@shared_options
+@click.pass_obj
+def lock_command(
+    settings: ClientSettings,
+    /,
+    *,
+    name: str,
+    command: tuple[str, ...],
+    ttl: int,
+    wait: float | None,
+    no_wait: bool,
+    once_per: float | None,
+    identifier: str | None,
+    **params: Any,
+) -> None:
+    """Run a command while holding a lock.
+
+    COMMAND gets the fencing token in PAXOS_LOCK_TOKEN. If the lock is lost, COMMAND and its children get SIGTERM, and
+    then SIGKILL before the lease can expire. Children that remain when COMMAND exits are killed too.
+    """
+    settings.update(params)
+    if no_wait and wait is not None:
+        raise click.UsageError("--wait and --no-wait are mutually exclusive")
+    if not name:
+        raise click.UsageError("NAME must not be empty")
+    if "/" not in command[0] and shutil.which(command[0]) is None:  # A typo should not use up the period.
+        click.echo(f"{command[0]}: command not found", err=True)
+        sys.exit(EXIT_NOT_FOUND)
+    request = locked_job.LockRequest(name, identifier, ttl, 0 if no_wait else wait, once_per)
+    sys.exit(locked_job.run_under_lock(settings, request, command))

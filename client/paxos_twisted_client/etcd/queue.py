@@ -1,0 +1,196 @@
+"""The background work of one lock.
+
+A lock is a queue of keys NAME/LEASE, ordered by their create revisions, as in etcd's `concurrency.Mutex`. The oldest
+key holds the lock, and each key's value names its client. Each waiter watches only its predecessor [ZooKeeper, 2.4].
+Each attempt has its own lease, so revoking that both removes the key and invalidates a put that is still in transit.
+"""
+
+import logging
+from typing import Final
+
+from paxos_twisted.apps.etcd import operations as ops
+from paxos_twisted.apps.etcd.locks import describe_contender, find_lock_name, make_lock_key
+from paxos_twisted_client.core.executor import WatchCall
+from paxos_twisted_client.core.tasks import perform
+from paxos_twisted_client.etcd.keeper import LOSS_AGE, LeaseKeeper
+from paxos_twisted_client.etcd.requests import (
+    RETRY_DELAY_S,
+    decode_key,
+    encode_key,
+    make_range,
+    sleep,
+    wait_for_changes,
+)
+from paxos_twisted_client.exceptions import LeaseLostError, LockTimeoutError, PaxosError, RejectedError
+
+FALLBACK_POLL_S: Final = 1.0
+"""Interval at which the queue is read if it cannot be watched."""
+
+MONITOR_DELAY_S: Final = 0.1
+"""Time after which a holder starts to watch its own key, which saves the work for brief holds."""
+
+LONG_WAIT_S: Final = 10.0
+"""Time after which a waiter logs whom it is waiting for. It does so again whenever the time has doubled."""
+
+_log = logging.getLogger(__name__)
+
+
+def read_queue(name: str, *, limit: int = 0) -> ops.Range:
+    """Return the query for the keys of a lock, with the holder first."""
+    return ops.Range(*make_range(name + "/"), limit, 0, ops.SortOrder.ASCEND, ops.SortTarget.CREATE)
+
+
+def check_contender(name: str, kv: ops.KeyValue) -> None:
+    """Raise `RejectedError` if a key in the queue of a lock does not stand for a contender.
+
+    Every client takes such a key for the holder, and it is never released. Skipping it is no option, because
+    `etcdctl lock` and clients of version 0.5.0 wait for it.
+    """
+    if find_lock_name(kv.key, kv.lease) != encode_key(name):
+        raise RejectedError(
+            "foreign-key",
+            f"the key {decode_key(kv.key)!r} blocks lock {name!r}; delete it, and store nothing under {name + '/'!r}",
+        )
+
+
+class LockKeeper(LeaseKeeper):
+    """A lease whose key waits in the queue of a lock.
+
+    Args:
+        name: The lock's name.
+        value: The value of the key.
+        ttl: The lease's TTL in seconds.
+        timeout_s: The time limit for acquiring, or None.
+        may_wait: Whether to join the queue if the lock is taken.
+    """
+
+    def __init__(self, name: str, value: bytes, ttl: int, timeout_s: float | None, *, may_wait: bool) -> None:
+        super().__init__(ttl, timeout_s)
+        self.name = name
+        self.key = b""
+        self.token = 0
+        """The create revision of `key`."""
+        self._value = value
+        self._may_wait = may_wait
+        self._queue = make_range(name + "/")
+        self._revision = 0  # The revision at which the queue was last read.
+        self._has_predecessor = False
+
+    def describe(self) -> str:
+        return f"lock {self.name!r}"
+
+    @property
+    def _is_queued(self) -> ops.Compare:
+        """The condition that the key has not been deleted since it was created."""
+        return ops.Compare(self.key, target=ops.CompareTarget.CREATE, number=self.token)
+
+    async def _prepare(self) -> None:
+        self._has_predecessor = False
+        # A stale read could report a holder that has left.
+        if not self._may_wait and not self._executor.pool.max_staleness_ms and (holder := await self._find_holder()):
+            raise self._make_taken_error(holder)
+
+    async def _wait_for_turn(self) -> None:
+        self.key = make_lock_key(encode_key(self.name), self.lease_id)
+        if not self._may_wait:
+            await self._take_if_free()
+            return
+        predecessor = await self._enqueue()
+        if predecessor is None:
+            return
+        reporter = self._spawn(self._report_long_wait())
+        while predecessor is not None:
+            await self._wait_for_change(predecessor, self._revision)
+            predecessor = await self._find_predecessor()  # A waiter may have left, rather than the holder.
+        reporter.cancel()
+
+    async def _monitor(self) -> None:
+        await sleep(perform, MONITOR_DELAY_S)
+        while True:
+            await self._wait_for_change(self.key, self._revision)
+            await self._find_predecessor()
+
+    async def _take_if_free(self) -> None:
+        """Create the key only if the queue is empty.
+
+        If failing attempts joined the queue, they would make each other fail while nobody holds the lock.
+        """
+        is_empty = ops.Compare(*self._queue, target=ops.CompareTarget.CREATE)
+        put = ops.Put(self.key, self._value, self.lease_id)
+        result = (await self._execute(ops.Txn((is_empty,), (put,), (read_queue(self.name, limit=1),)))).result
+        self._revision = self.token = result.revision
+        if not result.succeeded:
+            (holder,) = result.responses[0].kvs
+            if holder.key != self.key:  # Otherwise, an attempt whose reply was lost has created it.
+                check_contender(self.name, holder)
+                raise self._make_taken_error(holder)
+            self.token = holder.create_revision
+
+    async def _enqueue(self) -> bytes | None:
+        """Create the key, unless an attempt whose reply was lost has done so, and return the key before it."""
+        is_absent = ops.Compare(self.key, target=ops.CompareTarget.CREATE)
+        create = self._read_newest(), ops.Put(self.key, self._value, self.lease_id)
+        result = (await self._execute(ops.Txn((is_absent,), create, (ops.Range(self.key, keys_only=True),)))).result
+        self._revision = self.token = result.revision
+        if result.succeeded:
+            return self._accept_predecessor(result.responses[0])
+        self.token = result.responses[0].kvs[0].create_revision
+        return await self._find_predecessor()
+
+    async def _find_predecessor(self) -> bytes | None:
+        """Return the key before this one, or raise `LeaseLostError` if this one was deleted."""
+        op = ops.ReadTxn((self._is_queued,), (self._read_newest(self.token - 1),))
+        while (result := (await self._execute(op)).result).revision < self._revision:  # `max_staleness` allows this.
+            await sleep(perform, RETRY_DELAY_S)
+        if not result.succeeded:
+            raise LeaseLostError("its key was deleted")
+        self._revision = result.revision
+        return self._accept_predecessor(result.responses[0])
+
+    def _accept_predecessor(self, newest: ops.RangeResult) -> bytes | None:
+        self._has_predecessor = bool(newest.kvs)
+        if not newest.kvs:
+            return None
+        check_contender(self.name, newest.kvs[0])
+        return newest.kvs[0].key
+
+    async def _find_holder(self) -> ops.KeyValue | None:
+        result: ops.RangeResult = (await self._execute(read_queue(self.name, limit=1))).result
+        if not result.kvs:
+            return None
+        check_contender(self.name, result.kvs[0])
+        return result.kvs[0]
+
+    async def _report_long_wait(self) -> None:
+        waited_s = 0.0
+        while True:
+            delay_s = waited_s or LONG_WAIT_S
+            await sleep(perform, delay_s)
+            waited_s += delay_s
+            holder = await self._find_holder()
+            if holder is not None and holder.key != self.key:
+                name = describe_contender(holder)
+                _log.warning("waiting for %s for %g s, which is held by %r", self.describe(), waited_s, name)
+
+    async def _wait_for_change(self, key: bytes, revision: int) -> None:
+        """Return when a key may have changed after a revision."""
+        try:
+            await wait_for_changes(perform, WatchCall(key, b"", (revision + 1, 0), self._incarnation))
+        except RejectedError as error:
+            if error.reason == "limit":  # Other clients have taken all of the node's watchers.
+                await sleep(perform, FALLBACK_POLL_S)
+            elif error.reason != "compacted":
+                raise
+
+    def _read_newest(self, max_revision: int = 0) -> ops.Range:
+        order, target = ops.SortOrder.DESCEND, ops.SortTarget.CREATE
+        return ops.Range(*self._queue, 1, 0, order, target, max_create_revision=max_revision)
+
+    def _make_taken_error(self, holder: ops.KeyValue) -> PaxosError:
+        return LockTimeoutError("timeout", f"{self.describe()} is held by {describe_contender(holder)!r}")
+
+    def _make_timeout_error(self, timeout_s: float) -> PaxosError:
+        # A program may skip its work if the lock is taken, so that must be known, and the knowledge must be recent.
+        if self._has_predecessor and self.get_time_to_age(LOSS_AGE) > 0:
+            return LockTimeoutError("timeout", f"{self.describe()} was still taken after {timeout_s:g} s")
+        return super()._make_timeout_error(timeout_s)
