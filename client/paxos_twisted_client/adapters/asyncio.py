@@ -34,6 +34,8 @@ class _TaskScope(CancelScope):
         task.add_done_callback(self._on_task_done)
 
     def cancel(self) -> bool:
+        if self._own_count:
+            _cancel_awaited_group(self._task)
         is_running = self._task.cancel()
         self._own_count += is_running
         return is_running
@@ -52,6 +54,22 @@ class _TaskScope(CancelScope):
             "loss; enter it in the task that runs it, or use acquire() and release()"
         )
         _log.error(self.misuse)
+
+
+def _cancel_awaited_group(task: asyncio.Task[Any]) -> None:
+    """Cancel the children of the `TaskGroup` for which a task is waiting, if any, and theirs in turn.
+
+    A group passes on only the first cancellation, and absorbs the others. If a child has swallowed that one, the block
+    would never end. asyncio has no public way to find the group or its children.
+    """
+    coroutine: Any = task.get_coro()
+    while frame := getattr(coroutine, "cr_frame", None):
+        if frame.f_globals is vars(asyncio.taskgroups):
+            for child in list(getattr(frame.f_locals.get("self"), "_tasks", ())):
+                _cancel_awaited_group(child)
+                child.cancel()
+            return
+        coroutine = coroutine.cr_await
 
 
 class AsyncioRunner:

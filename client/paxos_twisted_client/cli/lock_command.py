@@ -43,7 +43,8 @@ The exit code is that of COMMAND, or one of these:
 @click.option(
     "--wait",
     type=DurationType(),
-    help="Maximum time to wait for the lock. Default: no limit, or with --once-per, the rest of the period.",
+    help="Maximum time to wait for the lock. Default: no limit, or with --once-per, the rest of the period, but at "
+    "least --timeout.",
 )
 @click.option("--no-wait", is_flag=True, help="Fail at once if the lock is taken.")
 @click.option(
@@ -77,8 +78,8 @@ def lock_command(
         raise click.UsageError("--wait and --no-wait are mutually exclusive")
     if not name:
         raise click.UsageError("NAME must not be empty")
-    if "/" not in command[0] and shutil.which(command[0]) is None:  # A typo should not use up the period.
-        click.echo(f"{command[0]}: command not found", err=True)
+    if shutil.which(command[0]) is None:  # A host that lacks the command must not use up the period.
+        click.echo(f"{command[0]}: no such executable", err=True)
         sys.exit(EXIT_NOT_FOUND)
     request = locked_job.LockRequest(name, identifier, ttl, 0 if no_wait else wait, once_per)
-    sys.exit(locked_job.run_under_lock(settings, request, command))
+    locked_job.run_under_lock(settings, request, command)

@@ -5,8 +5,8 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from types import FrameType
 from typing import Final, NamedTuple, NoReturn
 
@@ -53,8 +53,19 @@ class LockRequest(NamedTuple):
     period_s: float | None
 
 
-def run_under_lock(settings: ClientSettings, request: LockRequest, command: Sequence[str]) -> int:
-    """Acquire the lock, run a command, and return the exit code."""
+def run_under_lock(settings: ClientSettings, request: LockRequest, command: Sequence[str]) -> NoReturn:
+    """Acquire the lock, run a command, and exit."""
+    try:
+        code = _run(settings, request, command)
+    except KeyboardInterrupt:
+        code = EXIT_SIGNAL_BASE + signal.SIGINT
+    if code == EXIT_SIGNAL_BASE + signal.SIGINT:  # A shell aborts its script only if this process dies of the signal.
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGINT)
+    sys.exit(code)
+
+
+def _run(settings: ClientSettings, request: LockRequest, command: Sequence[str]) -> int:
     logging.basicConfig(format="%(message)s")
     timeout_s = settings.get_timeouts().request_s
     runner = BlockingRunner(make_silent_pool_factory(load_app_cli(APPLICATIONS["etcd"]), settings), timeout_s)
@@ -66,17 +77,15 @@ def run_under_lock(settings: ClientSettings, request: LockRequest, command: Sequ
         else store.once(name, identifier, every=period_s, ttl=ttl, timeout=wait_s)
     )
     _handle_stop_signals(_exit_on_signal)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If that is ignored, the kernel discards the job's exit status.
     try:
         # The watchdog starts first, so that its startup does not count as part of the hold.
-        with ProcessGroup() as group, acquisition as lock:
+        with Watchdog() as guard, acquisition as lock:
             if lock is None:
                 if settings.is_verbose:
                     click.echo(f"{name!r} has already been started in this period", err=True)
                 return 0
-            try:
-                return _supervise(group, lock, ttl, command)
-            finally:
-                group.kill()  # No process may outlive the lock.
+            return _supervise(guard, lock, ttl, command)
     except LockLostError:  # The client has logged the reason.
         return EXIT_LOST
     except PaxosError as error:
@@ -88,111 +97,92 @@ def run_under_lock(settings: ClientSettings, request: LockRequest, command: Sequ
         store.close()
 
 
-class ProcessGroup:
-    """A process group for the job, which a watchdog leads."""
+class Watchdog:
+    """The handle of the watchdog process."""
 
-    def __enter__(self) -> "ProcessGroup":
-        self._watchdog = subprocess.Popen(
+    def __enter__(self) -> "Watchdog":
+        self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", watchdog.__name__],
-            bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
-            process_group=0,
+            start_new_session=True,  # Signals for this process's group or terminal must not reach it.
         )
-        self.id = self._watchdog.pid
+        assert self._process.stdin is not None
+        self._pipe = self._process.stdin.fileno()
+        os.set_blocking(self._pipe, False)  # A stopped watchdog must not stop this process too.
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.kill()
-        # Until the watchdog is reaped here, its ID cannot be reused, so no signal can reach another group.
-        self._watchdog.communicate()
+        self._process.kill()
+        self._process.communicate()
 
     def wait_until_ready(self) -> None:
-        """Wait until the watchdog ignores the signals that are sent to its group."""
-        assert self._watchdog.stdout is not None
-        self._watchdog.stdout.read()
-        assert self._watchdog.stdin is not None
-        os.set_blocking(self._watchdog.stdin.fileno(), False)  # A stopped watchdog must not stop this process too.
+        """Wait until the watchdog has started."""
+        assert self._process.stdout is not None
+        self._process.stdout.read()
 
-    def set_deadline(self, deadline_ns: int) -> bool:
-        """Tell the watchdog when to kill the group, and return whether it is still alive."""
-        assert self._watchdog.stdin is not None
-        try:
-            self._watchdog.stdin.write(watchdog.DEADLINE.pack(deadline_ns))
-        except BrokenPipeError:
-            return False
-        return True
+    def check(self) -> None:
+        """Raise `PaxosError` if the watchdog has exited."""
+        if self._process.poll() is not None:
+            raise PaxosError("the watchdog process has exited, so the command cannot be allowed to run")
 
-    def send_signal(self, number: int) -> None:
-        """Send a signal to all processes in the group."""
-        with suppress(ProcessLookupError, PermissionError):  # They have exited. macOS then reports the latter error.
-            os.killpg(self.id, number)
-
-    def kill(self) -> None:
-        """Kill all processes in the group."""
-        self.send_signal(signal.SIGKILL)
+    def set_deadline(self, session_id: int, deadline_ns: int) -> None:
+        """Tell the watchdog when to kill a session."""
+        with suppress(BrokenPipeError, BlockingIOError):
+            os.write(self._pipe, watchdog.MESSAGE.pack(session_id, deadline_ns))
 
 
-def _supervise(group: ProcessGroup, lock: Lock, ttl: int, command: Sequence[str]) -> int:
+def _supervise(guard: Watchdog, lock: Lock, ttl: int, command: Sequence[str]) -> int:
     """Run the job until it exits or is killed, and return its exit code."""
 
-    def extend_deadline() -> bool:
-        """Return whether the job may still run."""
+    def get_deadline_ns() -> int:
         now_ns = lease_clock_ns()  # This comes first, so that a pause in between makes the deadline earlier.
-        remaining_s = lock.expires_in - KILL_MARGIN * ttl
-        return group.set_deadline(now_ns + int(remaining_s * NS_PER_S)) and remaining_s > 0
+        return now_ns + int((lock.expires_in - KILL_MARGIN * ttl) * NS_PER_S)
 
-    group.wait_until_ready()
+    guard.wait_until_ready()
+    guard.check()
     lock.check()
-    if not extend_deadline():
-        raise PaxosError("the watchdog process has failed")
-    with _lend_terminal(group.id):
-        try:
-            job = _start_job(group, lock, command)
-        except OSError as error:
-            click.echo(f"{command[0]}: {error.strerror}", err=True)
-            return EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_EXECUTABLE
-        _handle_stop_signals(lambda number, _: group.send_signal(number))
-        is_terminating = False
-        while extend_deadline() and job.poll() is None:
+    # Signals are passed on by the loop below. An exception from a handler could leave a job that nobody supervises.
+    received: list[int] = []
+    _handle_stop_signals(lambda number, _: received.append(number))
+    try:
+        job = _start_job(guard, lock, command, get_deadline_ns())
+    except OSError as error:
+        click.echo(f"{command[0]}: {error.strerror}", err=True)
+        return EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_EXECUTABLE
+    signal.signal(signal.SIGTSTP, signal.SIG_IGN)  # Ctrl-Z would stop the renewals, but not the job.
+    is_terminating = False
+    try:
+        while (deadline_ns := get_deadline_ns()) > lease_clock_ns():
+            guard.set_deadline(job.pid, deadline_ns)
             if not lock.is_held and not is_terminating:
                 is_terminating = True
-                group.send_signal(signal.SIGTERM)
+                received.append(signal.SIGTERM)
+            while received:
+                watchdog.signal_session(job.pid, received.pop(0))
             with suppress(subprocess.TimeoutExpired):
                 job.wait(POLL_INTERVAL_S)
-        group.kill()
+                break
+            guard.check()
+    finally:
+        watchdog.signal_session(job.pid, signal.SIGKILL)  # No process may outlive the lock.
         status = job.wait()
     return status if status >= 0 else EXIT_SIGNAL_BASE - status
 
 
-def _start_job(group: ProcessGroup, lock: Lock, command: Sequence[str]) -> "subprocess.Popen[bytes]":
+def _start_job(guard: Watchdog, lock: Lock, command: Sequence[str], deadline_ns: int) -> "subprocess.Popen[bytes]":
     variables = {"PAXOS_LOCK_TOKEN": str(lock.token), "PAXOS_LOCK_KEY": str(lock.key)}
     if isinstance(lock, Run):
         variables["PAXOS_LOCK_PERIOD"] = str(int(lock.period.timestamp()))
-    # The job inherits this. After Ctrl-Z, it would hold the lock forever, and the shell would not get its terminal.
-    signal.signal(signal.SIGTSTP, signal.SIG_IGN)
-    return subprocess.Popen(command, env=os.environ | variables, process_group=group.id, close_fds=False)
-
-
-@contextmanager
-def _lend_terminal(group_id: int) -> Iterator[None]:
-    """Make a group the foreground of this process's terminal, if it has one. Only that group may read from it."""
-    stdin = 0
-    try:
-        is_foreground = os.tcgetpgrp(stdin) == os.getpgrp()
-    except OSError:
-        is_foreground = False
-    if not is_foreground:
-        yield
-        return
-    os.tcsetpgrp(stdin, group_id)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # This process is in the background now.
-        with suppress(OSError):
-            os.tcsetpgrp(stdin, os.getpgrp())
+    return subprocess.Popen(
+        command,
+        env=os.environ | variables,
+        close_fds=False,
+        start_new_session=True,
+        # The child registers itself, because this process can be killed right after it has forked.
+        preexec_fn=lambda: guard.set_deadline(os.getpid(), deadline_ns),  # noqa: PLW1509 - it takes no locks
+    )
 
 
 def _handle_stop_signals(handler: "signal._HANDLER") -> None:
@@ -202,4 +192,4 @@ def _handle_stop_signals(handler: "signal._HANDLER") -> None:
 
 
 def _exit_on_signal(number: int, _: FrameType | None) -> NoReturn:
-    sys.exit(EXIT_SIGNAL_BASE + number)
+    raise KeyboardInterrupt if number == signal.SIGINT else SystemExit(EXIT_SIGNAL_BASE + number)

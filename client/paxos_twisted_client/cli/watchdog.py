@@ -1,20 +1,24 @@
 """The process that kills a job before its lease can expire, whatever becomes of the program that holds the lock.
 
 That program cannot be trusted with this. After SIGKILL or SIGSTOP, it would renew nothing, and its job would continue
-beside the next holder. The watchdog therefore leads the job's process group, and reads deadlines from its standard
-input. When the latest one passes, it kills the group, including itself.
+beside the next holder. The watchdog therefore reads deadlines from its standard input, and kills the job when the
+latest one passes.
+
+A job is a session. A process group would not do, because `timeout` and shells with job control start their own.
 """
 
 import os
 import select
 import signal
 import struct
+import subprocess
+from contextlib import suppress
 from typing import Final
 
 from paxos_twisted_client.adapters.clock import lease_clock_ns
 
-DEADLINE: Final = struct.Struct("q")
-"""A time on the lease clock, in nanoseconds."""
+MESSAGE: Final = struct.Struct("qq")
+"""The ID of the job's session, and a time on the lease clock in nanoseconds."""
 
 CHECK_INTERVAL_S: Final = 0.1
 """The longest sleep. A timeout does not count a system suspend."""
@@ -23,29 +27,51 @@ _STDIN: Final = 0
 _STDOUT: Final = 1
 
 
+def signal_session(session_id: int, number: int) -> None:
+    """Send a signal to every process group in a session, as far as this user may."""
+    signaled: set[int] = set()
+    groups = {session_id}
+    while groups:
+        for group_id in groups:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(group_id, number)
+        signaled |= groups
+        groups = _list_groups(session_id) - signaled  # A process may have started a new one meanwhile.
+
+
+def _list_groups(session_id: int) -> set[int]:
+    if os.path.exists("/proc/self"):
+        names = os.listdir("/proc")
+    else:
+        names = subprocess.run(["/bin/ps", "-Ao", "pid="], capture_output=True, text=True, check=False).stdout.split()
+    groups = set()
+    for pid in map(int, filter(str.isdecimal, names)):
+        with suppress(OSError):  # It has exited.
+            if os.getsid(pid) == session_id:
+                groups.add(os.getpgid(pid))
+    return groups
+
+
 def main() -> None:
     """Run the watchdog. It reports that it is ready by closing its standard output."""
-    for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:  # Those are meant for the job.
+    for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:  # A service manager sends these to all processes.
         signal.signal(number, signal.SIG_IGN)
     os.close(_STDOUT)
-    deadline_ns = _read_deadline()
+    if not (message := os.read(_STDIN, MESSAGE.size)):
+        return
+    session_id, deadline_ns = MESSAGE.unpack(message)
     inputs = [_STDIN]
-    while deadline_ns is not None:
+    while True:
         remaining_s = (deadline_ns - lease_clock_ns()) / 1e9
-        if select.select(inputs, [], [], max(0, min(remaining_s, CHECK_INTERVAL_S)))[0]:
-            if (next_deadline_ns := _read_deadline()) is not None:
-                deadline_ns = next_deadline_ns
-            else:  # The holder has died. The job may use the rest of the lease to clean up.
-                inputs.clear()
-                os.killpg(0, signal.SIGTERM)
-        elif remaining_s <= 0:
-            break
-    os.killpg(0, signal.SIGKILL)
-
-
-def _read_deadline() -> int | None:
-    data = os.read(_STDIN, DEADLINE.size)
-    return DEADLINE.unpack(data)[0] if data else None
+        if not select.select(inputs, [], [], max(0, min(remaining_s, CHECK_INTERVAL_S)))[0]:
+            if remaining_s <= 0 or not (inputs or _list_groups(session_id)):
+                break
+        elif message := os.read(_STDIN, MESSAGE.size):
+            _, deadline_ns = MESSAGE.unpack(message)
+        else:  # The holder has died. The job may use the rest of the lease to clean up.
+            inputs.clear()
+            signal_session(session_id, signal.SIGTERM)
+    signal_session(session_id, signal.SIGKILL)
 
 
 if __name__ == "__main__":

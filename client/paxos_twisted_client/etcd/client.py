@@ -428,8 +428,8 @@ class EtcdClient(BaseClient[Runner]):
             every: The length of a period, as a `timedelta` or in seconds. Periods count from midnight UTC on January 1,
                 1970, by the clock of this host.
             ttl: See `lock`.
-            timeout: The maximum wait in seconds for the cluster, or for the run of an earlier period. The default is
-                the rest of the period, but at least the client's timeout.
+            timeout: The maximum wait in seconds for the cluster, or for the run of an earlier period. The minimum is
+                2. The default is the rest of the period, but at least the client's timeout.
 
         Returns:
             A context manager that yields a `Run`, or None if this period has had its run.

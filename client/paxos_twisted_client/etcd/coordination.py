@@ -12,7 +12,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.limits import LEASE_TTL_MAX_S, LEASE_TTL_MIN_S
@@ -28,6 +28,9 @@ from paxos_twisted_client.kv import to_bytes
 from paxos_twisted_client.runners import Runner, runner_method
 
 Execute = Callable[[ops.EtcdOp], Awaitable[Any]]
+
+ONCE_TIMEOUT_MIN_S: Final = 2.0
+"""The shortest wait of `once`. A host that has just taken the lock needs a moment to record the period."""
 
 
 class Lease:
@@ -197,6 +200,7 @@ class Acquisition(Generic[Runner, LeaseT]):
                 hold.scope = self.runner.open_scope()
             lease.check()
         except BaseException:
+            hold.scope.exit(None)
             await hold.release()
             raise
 
@@ -329,6 +333,7 @@ class Once(Acquisition[Runner, Run | None]):
         def create_keeper() -> LockKeeper:
             remaining_s = (period_ms - read_wall_clock_ms() % period_ms) / 1000
             timeout_s = max(remaining_s, options.request_timeout_s) if options.timeout_s is None else options.timeout_s
+            timeout_s = max(timeout_s, ONCE_TIMEOUT_MIN_S)
             return options._replace(timeout_s=timeout_s).create_keeper(partial(PeriodKeeper, period_ms=period_ms))
 
         super().__init__(cast(Any, runner), Run, create_keeper)

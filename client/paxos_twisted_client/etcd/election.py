@@ -8,7 +8,7 @@ from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker
 from paxos_twisted_client.etcd.coordination import Execute, Mutex, check_lock_options
-from paxos_twisted_client.etcd.queue import read_queue
+from paxos_twisted_client.etcd.queue import check_contender, read_queue
 from paxos_twisted_client.etcd.requests import execute_until_done, make_range, wait_for_changes
 from paxos_twisted_client.exceptions import CompactedError
 from paxos_twisted_client.runners import Runner, runner_iterator, runner_method
@@ -55,7 +55,7 @@ class Election(Generic[Runner]):
             The value of its campaign, or None if there is no candidate.
         """
         result: ops.RangeResult = await self._execute(self._read_leader)
-        return result.kvs[0].value if result.kvs else None
+        return self._get_leader(result)
 
     @runner_iterator
     async def observe(self) -> AsyncIterator[bytes | None]:
@@ -71,10 +71,16 @@ class Election(Generic[Runner]):
         incarnation = self._incarnations.latest
         while True:
             if (kvs := result.kvs) != previous:
-                yield kvs[0].value if kvs else None
+                yield self._get_leader(result)
             key, range_end = (kvs[0].key, b"") if kvs else self._queue
             with suppress(CompactedError):
                 await wait_for_changes(
                     self.runner.perform, WatchCall(key, range_end, (result.revision + 1, 0), incarnation)
                 )
             result, previous = (await execute_until_done(self.runner.perform, self._read_leader)).result, kvs
+
+    def _get_leader(self, result: ops.RangeResult) -> bytes | None:
+        if not result.kvs:
+            return None
+        check_contender(self._name, result.kvs[0])
+        return result.kvs[0].value

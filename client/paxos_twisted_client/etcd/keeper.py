@@ -11,6 +11,16 @@ The *age* of a lease is the fraction of its TTL that has passed since the last c
 
 Loss is a state, which any thread can derive from the clock with `find_failure`. The tasks in this module only make the
 news travel faster, so a holder learns of a loss even if they are stuck.
+
+A keeper serves one attempt, and its flags are only ever set:
+
+    waiting  --is_acquired-->  held  --error-->  lost
+       |                        |                 |
+       +--error-->  failed      |                 |
+                      |         |                 |
+                      +---------+-----------------+--is_released-->  ending  --has_started_release-->  ended
+
+The program's thread sets `is_released` and `is_canceled`, and then posts the matching job.
 """
 
 import logging
@@ -268,7 +278,7 @@ class LeaseKeeper:
         if self.is_acquired and not self.is_released:
             _log.warning("%s was lost: %s", self.describe(), self.error)
             was_removed = isinstance(error, LeaseLostError) and self.get_time_to_age(LOSS_AGE) > 0
-            if not was_removed:  # After a third party's removal, there is no expiry to stay ahead of.
+            if self.is_block and not was_removed:  # After a removal, there is no expiry to stay ahead of.
                 self._executor.lost_leases.add(self.lease_id)
             # The block may be on the stack, for example if it closes the client, so it cannot be canceled from here.
             self._loss_timer = self._executor.pool.call_later(0, self._report_loss)

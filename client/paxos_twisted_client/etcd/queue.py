@@ -12,7 +12,7 @@ from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.locks import describe_contender, find_lock_name, make_lock_key
 from paxos_twisted_client.core.executor import WatchCall
 from paxos_twisted_client.core.tasks import perform
-from paxos_twisted_client.etcd.keeper import LOSS_AGE, LeaseKeeper
+from paxos_twisted_client.etcd.keeper import LeaseKeeper
 from paxos_twisted_client.etcd.requests import (
     RETRY_DELAY_S,
     decode_key,
@@ -31,6 +31,9 @@ MONITOR_DELAY_S: Final = 0.1
 
 LONG_WAIT_S: Final = 10.0
 """Time after which a waiter logs whom it is waiting for. It does so again whenever the time has doubled."""
+
+RECENT_S: Final = 2.0
+"""Maximum age of the reply on which a `LockTimeoutError` is based."""
 
 _log = logging.getLogger(__name__)
 
@@ -161,6 +164,25 @@ class LockKeeper(LeaseKeeper):
         check_contender(self.name, result.kvs[0])
         return result.kvs[0]
 
+    async def _time_out(self, timeout_s: float) -> None:
+        """Fail with `LockTimeoutError` only if a recent reply has shown that the lock is taken.
+
+        A program may then skip its work. If the cluster has gone down during the wait, nobody may be doing it.
+        """
+        if timeout_s > RECENT_S:
+            await sleep(perform, timeout_s - RECENT_S)
+            if self._has_predecessor:
+                self._has_predecessor = False
+                self._spawn(self._confirm_predecessor())
+        await sleep(perform, min(timeout_s, RECENT_S))
+        if self._has_predecessor:
+            raise LockTimeoutError("timeout", f"{self.describe()} was still taken after {timeout_s:g} s")
+        raise self._make_timeout_error(timeout_s)
+
+    async def _confirm_predecessor(self) -> None:
+        holder = await self._find_holder()
+        self._has_predecessor = holder is not None and holder.key != self.key
+
     async def _report_long_wait(self) -> None:
         waited_s = 0.0
         while True:
@@ -188,9 +210,3 @@ class LockKeeper(LeaseKeeper):
 
     def _make_taken_error(self, holder: ops.KeyValue) -> PaxosError:
         return LockTimeoutError("timeout", f"{self.describe()} is held by {describe_contender(holder)!r}")
-
-    def _make_timeout_error(self, timeout_s: float) -> PaxosError:
-        # A program may skip its work if the lock is taken, so that must be known, and the knowledge must be recent.
-        if self._has_predecessor and self.get_time_to_age(LOSS_AGE) > 0:
-            return LockTimeoutError("timeout", f"{self.describe()} was still taken after {timeout_s:g} s")
-        return super()._make_timeout_error(timeout_s)

@@ -16,14 +16,19 @@ from typing import Any
 import pytest
 
 from paxos_twisted_client import connect
+from paxos_twisted_client.cli.watchdog import signal_session
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.server.etcd.conftest import etcd_cluster  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.integration
 
 PAXOSCLIENT = Path(sys.executable).with_name("paxosclient")
-STUBBORN_JOB = "trap 'echo terminated' TERM; (trap '' TERM; exec sleep 600) & echo $! $PAXOS_LOCK_KEY; wait; wait"
-"""A script whose own child ignores SIGTERM."""
+STUBBORN_JOB = """
+trap 'echo terminated' TERM
+timeout 600 sh -c 'trap "" TERM; echo $$ $PAXOS_LOCK_KEY; exec sleep 600' &
+wait; wait
+"""
+"""A script whose grandchild is in another process group, and ignores SIGTERM."""
 
 
 @pytest.fixture
@@ -67,6 +72,8 @@ def test_exit_codes(cluster: LocalCluster) -> None:
         assert holder.wait(60) == 3
     assert run(cluster, "codes --no-wait", "true") == (0, "")
     assert run(cluster, "codes --no-wait --timeout 1s --endpoints 127.0.0.1:1", "true")[0] == 69
+    missing = [*make_command(cluster, "codes --once-per 36500d", "")[:-3], "/missing"]
+    assert subprocess.run(missing, check=False).returncode == 127
     assert [run(cluster, "codes --once-per 36500d", "echo ran") for _ in range(2)] == [(0, "ran\n"), (0, "")]
 
 
@@ -95,6 +102,14 @@ def test_job_can_read_the_terminal(cluster: LocalCluster) -> None:
         os.close(terminal)
 
 
+def signal_host(process: "subprocess.Popen[bytes]", number: int) -> None:
+    """Send a signal to the program, its watchdog and its job."""
+    process.send_signal(number)
+    children = subprocess.run(["pgrep", "-P", str(process.pid)], capture_output=True, check=False).stdout.split()
+    for child in children:
+        signal_session(int(child), number)
+
+
 def run_cron(cluster: LocalCluster, log: Path, periods: int, period_s: int) -> list[int]:
     """Start the same job on three hosts in each period, while faults occur. Return the periods' start times."""
     rng = random.Random(0)
@@ -112,10 +127,10 @@ def run_cron(cluster: LocalCluster, log: Path, periods: int, period_s: int) -> l
             time.sleep(rng.uniform(0, 0.4))
             if host == 0 and number % 5 == 2:
                 paused.append(processes[-1])
-                subprocess.run(["pkill", "-STOP", "--session", str(paused[-1].pid)], check=False)
+                signal_host(paused[-1], signal.SIGSTOP)
         if number % 5 == 3 or start_s == starts[-1]:
             while paused:
-                subprocess.run(["pkill", "-CONT", "--session", str(paused.pop().pid)], check=False)
+                signal_host(paused.pop(), signal.SIGCONT)
         if killed:
             time.sleep(1)
             cluster.start(*killed)

@@ -12,7 +12,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from itertools import count, islice
 from pathlib import Path
 from types import FrameType
@@ -255,6 +255,12 @@ def test_holder_learns_of_its_loss_while_the_background_thread_is_stuck(store: S
 
 @core
 def test_asyncio_block_that_swallows_cancellations_is_canceled_again(cluster: LocalCluster) -> None:
+    async def swallow_once(store: Any, key: str) -> None:
+        with suppress(asyncio.CancelledError):
+            await store.delete(key)
+            await asyncio.sleep(60)
+        await asyncio.sleep(30)
+
     async def main() -> None:
         async with connect(cluster.config_path, "etcd", timeout=60) as store:
             with pytest.raises(LockLostError):
@@ -266,6 +272,10 @@ def test_asyncio_block_that_swallows_cancellations_is_canceled_again(cluster: Lo
                             await asyncio.sleep(60)
                     await asyncio.sleep(60)
             assert not asyncio.current_task().cancelling()
+            with pytest.raises(LockLostError):
+                async with store.lock("group", ttl=4) as lock, asyncio.TaskGroup() as group:
+                    child = group.create_task(swallow_once(store, lock.key))
+            assert child.cancelled()
             mutex = store.lock("fixture", ttl=600)
             assert await asyncio.create_task(mutex.acquire())
             assert await asyncio.create_task(mutex.release())

@@ -417,7 +417,7 @@ async def test_try_gets_a_free_lock_in_a_crowd(sim: Simulation, store: Store) ->
 @simulated
 async def test_outage_is_not_reported_as_a_taken_lock(sim: Simulation, store: Store) -> None:
     assert await sim.connect().lock("l", ttl=600).acquire()
-    waiter = store.lock("l", ttl=2).acquire(timeout=5)
+    waiter = store.lock("l", ttl=600).acquire(timeout=5)
     await sim.sleep(0.2)
     sim.disconnect(store, 60)
     for attempt in waiter, store.lock("l").acquire(timeout=0), store.lock("l").acquire(timeout=1):
@@ -426,11 +426,21 @@ async def test_outage_is_not_reported_as_a_taken_lock(sim: Simulation, store: St
 
 
 @simulated
+async def test_lost_lock_without_a_block_does_not_hurry_later_releases(sim: Simulation, store: Store) -> None:
+    assert await store.lock("lost", ttl=2).acquire()
+    sim.disconnect(store, 3)
+    await sim.sleep(5)
+    await hold(sim, store)
+    assert not sim.state.scan(b"l/", b"l0")[0]
+
+
+@simulated
 async def test_foreign_key_is_named(sim: Simulation, store: Store) -> None:
     async with store.lease() as lease:
         for options in {}, {"lease": lease}:
             await store.put("l/last", "", **options)
-            for attempt in hold(sim, store), hold(sim, store, timeout=0), store.lock("l").contenders():
+            queries = store.lock("l").contenders(), store.election("l").leader()
+            for attempt in hold(sim, store), hold(sim, store, timeout=0), *queries:
                 with pytest.raises(RejectedError, match="'l/last' blocks lock 'l'"):
                     await attempt
             assert [key async for key, _ in store.items()] == ["l/last"]
@@ -469,7 +479,7 @@ async def test_closing_withdraws_waiters_and_lets_blocks_release(sim: Simulation
 @simulated
 async def test_job_runs_once_per_period(sim: Simulation, store: Store) -> None:
     async def run_job(seconds: float = 0) -> float | None:
-        async with store.once("job", every=10) as run:
+        async with store.once("job", every=10, timeout=0 if seconds else None) as run:
             await sim.sleep(seconds if run else 0)
             return run and run.period.timestamp()
 
