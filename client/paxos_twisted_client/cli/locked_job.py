@@ -79,7 +79,7 @@ def _run(settings: ClientSettings, request: LockRequest, command: Sequence[str])
     _handle_stop_signals(_exit_on_signal)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If that is ignored, the kernel discards the job's exit status.
     try:
-        # The watchdog starts first, so that its startup does not count as part of the hold.
+        # The watchdog starts first. A fault between recording a period and starting its job wastes that period.
         with Watchdog() as guard, acquisition as lock:
             if lock is None:
                 if settings.is_verbose:
@@ -111,16 +111,13 @@ class Watchdog:
         assert self._process.stdin is not None
         self._pipe = self._process.stdin.fileno()
         os.set_blocking(self._pipe, False)  # A stopped watchdog must not stop this process too.
+        assert self._process.stdout is not None
+        self._process.stdout.read()  # It closes that once it is ready.
         return self
 
     def __exit__(self, *_: object) -> None:
         self._process.kill()
         self._process.communicate()
-
-    def wait_until_ready(self) -> None:
-        """Wait until the watchdog has started."""
-        assert self._process.stdout is not None
-        self._process.stdout.read()
 
     def check(self) -> None:
         """Raise `PaxosError` if the watchdog has exited."""
@@ -140,7 +137,6 @@ def _supervise(guard: Watchdog, lock: Lock, ttl: int, command: Sequence[str]) ->
         now_ns = lease_clock_ns()  # This comes first, so that a pause in between makes the deadline earlier.
         return now_ns + int((lock.expires_in - KILL_MARGIN * ttl) * NS_PER_S)
 
-    guard.wait_until_ready()
     guard.check()
     lock.check()
     # Signals are passed on by the loop below. An exception from a handler could leave a job that nobody supervises.
