@@ -195,7 +195,7 @@ generate: $(DEV) $(VENV)/.protoc ## regenerate the protobuf stubs, reference pag
 	@$(BIN)/python -m paxos_twisted.server.etcd.codegen
 	@$(BIN)/python -m paxos_twisted.cli.docgen
 	@$(BIN)/python -m paxos_twisted.config.reference docs/configuration.md
-	@$(BIN)/python -m paxos_twisted.observability.metrics > docs/metrics.md
+	@$(BIN)/python -m paxos_twisted.observability.metrics.catalog > docs/metrics.md
 	@$(BIN)/python -m prometheus
 	@$(BIN)/python -m grafana
 	@cd webui; if npm ci --silent --engine-strict --prefer-offline --ignore-scripts --no-audit; then npm run --silent build; \

@@ -3,7 +3,7 @@
 from msgspec import Meta
 
 from paxos_twisted.common.names import is_valid_name
-from paxos_twisted.statemachine.application import (
+from paxos_twisted.statemachine.applications.application import (
     Application,
     Message,
     MetricsProvider,
@@ -14,12 +14,12 @@ from paxos_twisted.statemachine.application import (
     query,
     replace,
 )
-from paxos_twisted.statemachine.context import Context
-from paxos_twisted.statemachine.index import Index
-from paxos_twisted.statemachine.methods import Declined, get_operation_type
-from paxos_twisted.statemachine.row_validation import InvalidRow, RowValidator, are_valid_counters
+from paxos_twisted.statemachine.applications.context import Context
+from paxos_twisted.statemachine.applications.methods import Declined, get_operation_type
 from paxos_twisted.statemachine.state_machine import MetricSpec
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.index import Index
+from paxos_twisted.statemachine.tables.row_validation import InvalidRow, RowValidator, are_valid_counters
+from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.topics import Topic, Topics
 
 __all__ = [

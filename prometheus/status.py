@@ -3,7 +3,7 @@
 from enum import IntEnum
 from typing import Final
 
-from paxos_twisted.consensus.readiness import NotReadyCause
+from paxos_twisted.consensus.base.readiness import NotReadyCause
 
 
 class Status(IntEnum):

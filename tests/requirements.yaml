@@ -25,7 +25,7 @@
   says: "`ansible-playbook failover_test.yml`: kills the leader under load, waits, verifies, writes a report, exits non-zero on any violated property"
   tests:
     - tests/lab/test_checkers.py
-    - tests/lab/simulator/test_backend.py::test_crash_test_causes_one_leader_change
+    - tests/lab/simulator/world/test_backend.py::test_crash_test_causes_one_leader_change
   lab:
     - tests/playbooks/virtual_lab/test_deployment.py::test_cluster_survives_leader_crash_and_partition
     - tests/playbooks/virtual_lab/test_monitoring.py::test_failover_scenarios_pass
@@ -463,7 +463,7 @@
   kind: M
   says: "Server tracks the highest decided slot"
   tests:
-    - tests/observability/test_metrics.py::test_catalog_contains_stable_names
+    - tests/observability/metrics/test_catalog.py::test_catalog_contains_stable_names
     - tests/server/test_service.py::test_status_contains_required_fields
   documents:
     - docs/metrics.md
@@ -546,7 +546,7 @@
   says: "Send the response if the client is connected; ignore send errors"
   tests:
     - tests/server/clients/test_port.py::test_reply_to_disconnected_client_is_dropped
-    - tests/server/test_turn.py::test_write_failure_aborts_only_that_connection
+    - tests/server/net/test_turn.py::test_write_failure_aborts_only_that_connection
 - id: L5-87
   kind: C
   says: "(implied) define what is sent when no leader is known: not in the text; see TR-04"
@@ -1158,8 +1158,8 @@
   kind: M
   says: "Server option `-skip_slots 1,2,3,4`: the initial master leaves these slots out; accepted on server 0 only"
   tests:
-    - tests/server/test_service_address.py::test_only_initial_multipaxos_leader_may_skip_slots
-    - tests/server/test_service_address.py::test_proposer_skips_slots_until_deposed
+    - tests/server/services/test_service_address.py::test_only_initial_multipaxos_leader_may_skip_slots
+    - tests/server/services/test_service_address.py::test_proposer_skips_slots_until_deposed
     - tests/integration/test_chat.py::test_course_experiments_pass
 - id: CH-14
   kind: M
@@ -1311,7 +1311,7 @@
   tests:
     - tests/integration/test_auction.py::test_first_server_serves_alone_and_last_survivor_finishes
     - tests/integration/test_chat.py::test_subscriber_misses_no_messages_across_failover
-    - tests/server/test_service_address.py
+    - tests/server/services/test_service_address.py
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
 - id: AU-05
   kind: M
@@ -1465,7 +1465,7 @@
     - tests/integration/test_auction.py::test_twelve_step_course_scenario_passes
     - tests/integration/test_auction.py::test_waiting_client_finds_the_auction_open_and_a_restart_does_not_reopen_it
     - tests/apps/test_auction.py::test_expired_auction_is_due_and_close_is_idempotent
-    - tests/replica/test_proposer_time.py
+    - tests/replica/clocks/test_proposer_time.py
     - tests/integration/test_auction.py::test_acknowledged_bids_survive_primary_crash
 - id: AU-31
   kind: M
@@ -1498,7 +1498,7 @@
   tests:
     - tests/integration/test_auction.py::test_first_server_serves_alone_and_last_survivor_finishes
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
-    - tests/server/test_service_address.py
+    - tests/server/services/test_service_address.py
 - id: AV-04
   kind: M
   says: "Several standbys can wait at once"
@@ -1563,7 +1563,7 @@
   kind: M
   says: "Server listens on port 8000 while the auction runs"
   tests:
-    - tests/server/test_service_address.py::test_leader_binds_service_address
+    - tests/server/services/test_service_address.py::test_leader_binds_service_address
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
 - id: AV-16
   kind: M
@@ -1590,13 +1590,13 @@
   kind: M
   says: "If the poll fails the standby tries to listen on the port; success makes it primary"
   tests:
-    - tests/server/test_service_address.py::test_leader_binds_service_address
+    - tests/server/services/test_service_address.py::test_leader_binds_service_address
     - tests/integration/test_chat.py::test_subscriber_misses_no_messages_across_failover
 - id: AV-21
   kind: M
   says: "If the port is taken it goes back to standby"
   tests:
-    - tests/server/test_service_address.py::test_new_leader_retries_until_port_is_free
+    - tests/server/services/test_service_address.py::test_new_leader_retries_until_port_is_free
 - id: AV-22
   kind: M
   says: "The new primary continues with the replicated start time and highest bid (the auction does not restart)"
@@ -1700,7 +1700,7 @@
   kind: M
   says: "Auctions: port takeover works on one host only; on three machines the address must move → three interchangeable front doors: same-host port takeover (parity), floating address, client-side endpoint list. Twisted 26.10 lets user code set SO_REUSEADDR/SO_REUSEPORT (release notes, twisted#9101)"
   tests:
-    - tests/server/test_service_address.py
+    - tests/server/services/test_service_address.py
     - tests/integration/test_chat.py::test_subscriber_misses_no_messages_across_failover
     - tests/integration/test_virtual_ip.py
     - tests/test_doc_examples.py::test_page_examples_run_successfully[docs/teaching*
@@ -1733,7 +1733,7 @@
   says: "Auction B: end time from local clocks of different nodes → closing is a replicated command carrying the leader's deadline; monotonic clocks for waiting, wall clock only for display (LS-11)"
   tests:
     - tests/apps/test_auction.py::test_auction_stays_closed_under_leader_with_slower_clock
-    - tests/replica/test_proposer_time.py
+    - tests/replica/clocks/test_proposer_time.py
   documents:
     - docs/applications.md#deadlines
 - id: TR-12
@@ -1760,5 +1760,5 @@
   kind: M
   says: "Chat: loss is injected at clients too, so a client must retry; with TCP \"loss\" means dropping whole messages above the transport → one fault layer at message level, seeded, same code in simulation and in live nodes"
   tests:
-    - tests/lab/simulator/test_network.py::test_production_fault_rules_apply
+    - tests/lab/simulator/world/test_network.py::test_production_fault_rules_apply
     - tests/server/peers/test_faults.py

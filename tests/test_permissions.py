@@ -21,7 +21,7 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.common.types import NO_SLOT, Slot
 from paxos_twisted.protocol.command import Command, Rejection, UserChange
 from paxos_twisted.security.identity import make_token_identity
-from paxos_twisted.statemachine.adapter import FireTimer
+from paxos_twisted.statemachine.applications.adapter import FireTimer
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import hash_token, make_session_id
 from paxos_twisted_lab.local.cluster import LocalCluster

@@ -30,7 +30,7 @@ export default defineConfig({
     target: "es2022",
     assetsInlineLimit: 1_000_000,
     modulePreload: false,
-    outDir: "../paxos_twisted/observability",
+    outDir: "../paxos_twisted/observability/recording",
     emptyOutDir: false,
   },
 });

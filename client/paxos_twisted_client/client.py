@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, Self, overload
 import msgspec
 
 from paxos_twisted.protocol.client import Subscribe
-from paxos_twisted.statemachine.methods import Declined, unwrap_result
+from paxos_twisted.statemachine.applications.methods import Declined, unwrap_result
 from paxos_twisted_client.core.codec import Codec, validate_idempotency_key
 from paxos_twisted_client.core.executor import EventsCall, OperationCall
 from paxos_twisted_client.core.incarnation import IncarnationTracker, describe_recovery

@@ -13,7 +13,7 @@ from paxos_twisted.checker.failover.model import Event
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.trace_types import TraceLine
+from paxos_twisted.observability.traces.trace_types import TraceLine
 from paxos_twisted.security.identity import Identity
 from paxos_twisted_lab.faults import Fault, InjectedFault
 from paxos_twisted_lab.host_load import HostSample

@@ -20,7 +20,7 @@ from paxos_twisted.common.clock import monotonic_reactor, to_wall_time_ns
 from paxos_twisted.common.process import tune_garbage_collection
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.trace_types import TraceBatch, TraceLine
+from paxos_twisted.observability.traces.trace_types import TraceBatch, TraceLine
 from paxos_twisted.security.identity import load_client_identity
 from paxos_twisted.transport.transport import TcpEndpoint
 from paxos_twisted_lab.backend import ClusterError, Value

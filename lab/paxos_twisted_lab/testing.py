@@ -13,21 +13,21 @@ from paxos_twisted.apps.registry import App, load_class
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.statemachine.adapter import get_state_machine_class
-from paxos_twisted.statemachine.methods import find_previous_version
+from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
+from paxos_twisted.statemachine.applications.methods import find_previous_version
+from paxos_twisted.statemachine.applications.versions import get_installed_versions
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
-from paxos_twisted.statemachine.versions import get_installed_versions
 from paxos_twisted_client.adapters.blocking import BlockingRunner
 from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.client import Client
 from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.exceptions import make_rejection
-from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, Workload
-from paxos_twisted_lab.simulator.clients import dial
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.setup.applications import NEXT_FORMAT, Workload
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.world.clients import dial
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 P = ParamSpec("P")
 T = TypeVar("T")

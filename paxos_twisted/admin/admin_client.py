@@ -20,8 +20,8 @@ from paxos_twisted.common.types import NO_NODE, NO_ROUND, NO_SLOT, NodeId, Role,
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.node_metadata import LearnerStatus
-from paxos_twisted.observability.recording_segment import RecordingUpdate
-from paxos_twisted.observability.trace_types import TraceBatch
+from paxos_twisted.observability.recording.recording_segment import RecordingUpdate
+from paxos_twisted.observability.traces.trace_types import TraceBatch
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo
 from paxos_twisted.security.identity import (
     Certificate,
@@ -229,7 +229,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     newest_format: int = 0
     """The highest format version that this node supports."""
     application_version: ApplicationVersion | None = None
-    """The active application version; see `paxos_twisted.statemachine.versions`."""
+    """The active application version; see `paxos_twisted.statemachine.applications.versions`."""
     supported_application_versions: list[ApplicationVersion] = []
     settings: dict[str, str] = {}
     """The configured settings that a joining node must match, by configuration key."""
@@ -274,7 +274,10 @@ class LogPage(msgspec.Struct, frozen=True):
     """The /admin/log response."""
 
     log_id: str
-    """Slot numbers are comparable only between pages with the same ID. See `paxos_twisted.replica.log_tail`."""
+    """Slot numbers are comparable only between pages with the same ID.
+
+    See `paxos_twisted.replica.catch_up.log_tail`.
+    """
     entries: list[LogEntry]
 
 

@@ -16,7 +16,7 @@ from rich.text import Text
 from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeEvent, query_all
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.trace_templates import describe_event
+from paxos_twisted.observability.traces.trace_templates import describe_event
 
 CLOCK_SAMPLES: Final = 8
 

@@ -22,7 +22,7 @@ from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.apps.struct_json import get_kind, to_kebab_case
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted.statemachine.methods import Declined, ReturnValue
+from paxos_twisted.statemachine.applications.methods import Declined, ReturnValue
 
 BUILTIN_COMMANDS: Final = {
     "status": "show the connection and round-trip times",

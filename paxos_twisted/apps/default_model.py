@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos_twisted.apps.model import CheckerModel, NotCheckedError, Operation, State
-from paxos_twisted.statemachine.adapter import ApplicationAdapter
+from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter
 from paxos_twisted.statemachine.state_machine import StateMachine
 
 GLOBAL_KEY: Final = "everything"

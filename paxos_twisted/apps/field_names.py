@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from msgspec import NODEFAULT, inspect
 
-from paxos_twisted.statemachine.shapes import can_hold, find_excess, is_positional
+from paxos_twisted.statemachine.tables.shapes import can_hold, find_excess, is_positional
 
 _Converter = Callable[[inspect.Type, Any], Any]
 

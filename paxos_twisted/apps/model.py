@@ -8,8 +8,8 @@ from typing import Any, Generic, Literal, Protocol, TypeVar, runtime_checkable
 import msgspec
 
 from paxos_twisted.apps.struct_json import StructDecoder, to_json
-from paxos_twisted.statemachine.adapter import get_state_machine_class
-from paxos_twisted.statemachine.application import Application
+from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
+from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.state_machine import StateMachine, get_union_members
 
 Op = TypeVar("Op")

@@ -22,11 +22,11 @@ from paxos_twisted.apps.default_model import StateMachineModel
 from paxos_twisted.apps.generator import OpGenerator
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.common.caching import cache_by_class
-from paxos_twisted.statemachine.adapter import get_state_machine_class
-from paxos_twisted.statemachine.application import Application
-from paxos_twisted.statemachine.fingerprint import is_custom
+from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
+from paxos_twisted.statemachine.applications.application import Application
+from paxos_twisted.statemachine.applications.fingerprint import is_custom
+from paxos_twisted.statemachine.applications.versions import check_version_history
 from paxos_twisted.statemachine.state_machine import StateMachine
-from paxos_twisted.statemachine.versions import check_version_history
 
 BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
 """The applications that have a dedicated client program. All others use `paxosclient`."""

@@ -22,7 +22,7 @@ from paxos_twisted.config.discovery import CONFIG_FILENAME
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.render import ServiceKeys, convert_for_file, is_lab_auction
 from paxos_twisted.security.identity import CERT_DIR_NAME, IdentityError
-from paxos_twisted.statemachine.versions import get_installed_versions
+from paxos_twisted.statemachine.applications.versions import get_installed_versions
 
 
 @click.group("config")

@@ -35,11 +35,11 @@ from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
-from paxos_twisted.statemachine.adapter import FireTimer
-from paxos_twisted.statemachine.context import TIMERS_TABLE
-from paxos_twisted.statemachine.idempotency import IdempotencyStore
+from paxos_twisted.statemachine.applications.adapter import FireTimer
+from paxos_twisted.statemachine.applications.context import TIMERS_TABLE
+from paxos_twisted.statemachine.clients.idempotency import IdempotencyStore
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
-from paxos_twisted.statemachine.row_validation import RowValidator
+from paxos_twisted.statemachine.tables.row_validation import RowValidator
 from paxos_twisted.storage.backup import BackupHeader
 
 JSONL_SUFFIX: Final = ".jsonl"

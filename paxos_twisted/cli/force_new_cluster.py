@@ -36,10 +36,10 @@ from paxos_twisted.consensus.runs import RangeSet
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState
-from paxos_twisted.replica.replay_check import ReplayVerifier
+from paxos_twisted.replica.integrity.replay_check import ReplayVerifier
+from paxos_twisted.statemachine.applications.versions import ApplicationVersionError
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
-from paxos_twisted.statemachine.versions import ApplicationVersionError
 from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_storage_id, read_metadata
 from paxos_twisted.storage.errors import StoreError, describe_error
 from paxos_twisted.storage.member_cache import MemberJoinTimes, load_initial_members, load_last_known_members

@@ -52,7 +52,7 @@ from paxos_twisted.config.config import Config, ConfigError
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.node_metadata import LearnerStatus, has_quorum_joined, select_initial_quorum
 from paxos_twisted.protocol.command import ApplicationVersion
-from paxos_twisted.statemachine.versions import get_installed_versions
+from paxos_twisted.statemachine.applications.versions import get_installed_versions
 from paxos_twisted.storage import directory
 from paxos_twisted.storage.errors import StoreError, describe_error
 

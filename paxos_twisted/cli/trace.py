@@ -13,9 +13,9 @@ from paxos_twisted.admin.cluster_events import measure_clock_offset
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.message_metadata import format_recorded_message
-from paxos_twisted.observability.recording import Recording
-from paxos_twisted.observability.recording_segment import RecordingSegment, RecordingUpdate
+from paxos_twisted.observability.recording.message_metadata import format_recorded_message
+from paxos_twisted.observability.recording.page import Recording
+from paxos_twisted.observability.recording.recording_segment import RecordingSegment, RecordingUpdate
 
 
 class TraceStep(msgspec.Struct, frozen=True, order=True):

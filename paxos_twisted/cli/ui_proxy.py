@@ -22,7 +22,7 @@ from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, RESIGN, rules_for_
 from paxos_twisted.cli.command_line import EXIT_FAILED, GlobalOptions, fail
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.recording import LIVE_UI_CSP, Recording
+from paxos_twisted.observability.recording.page import LIVE_UI_CSP, Recording
 
 TEXT_PLAIN: Final = "text/plain; charset=utf-8"
 

@@ -16,7 +16,7 @@ from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
+from paxos_twisted.observability.traces.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -152,7 +152,11 @@ def parse_filter(only: str, node: str, slot: str, client: str) -> TraceFilter:
     """
     kinds = frozenset(only.lower().replace(",", " ").split())
     if kinds:
-        from paxos_twisted.observability.trace_templates import EVENT_TEMPLATES, MESSAGE_TEMPLATES, REDUNDANT_EVENTS  # noqa: PLC0415 - loads all engines
+        from paxos_twisted.observability.traces.trace_templates import (  # noqa: PLC0415 - loads all engines
+            EVENT_TEMPLATES,
+            MESSAGE_TEMPLATES,
+            REDUNDANT_EVENTS,
+        )
 
         valid_kinds = {
             DECIDED,

@@ -236,7 +236,7 @@ CLIENT_MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
 """Maximum memory for all authenticated clients: partial frames, queued requests, unsent replies and events.
 
 Above it, connections are evicted, starting with idle ones that use the most memory. See
-`paxos_twisted.server.connection_limits`.
+`paxos_twisted.server.net.connection_limits`.
 """
 
 CLIENT_CONNECTIONS_MAX: Final = 4096

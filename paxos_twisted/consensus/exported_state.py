@@ -77,7 +77,7 @@ class LogSegment(msgspec.Struct, array_like=True, frozen=True, tag="segment"):
     """Consecutive runs that were applied after `slot`."""
 
     log_id: str
-    """ID of the log that `slot` refers to. See `paxos_twisted.replica.log_tail`."""
+    """ID of the log that `slot` refers to. See `paxos_twisted.replica.catch_up.log_tail`."""
     slot: Slot
     now_ms: int
     """Time at which the node produced the segment, on its monotonic clock."""

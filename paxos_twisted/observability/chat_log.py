@@ -7,7 +7,7 @@ from twisted.logger import Logger
 
 from paxos_twisted.apps.chat.operations import Post
 from paxos_twisted.observability.applied_log import Commands, SlotObserver
-from paxos_twisted.observability.trace_formatter import describe_command
+from paxos_twisted.observability.traces.trace_formatter import describe_command
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.statemachine.state_machine import StateMachine
 

@@ -34,7 +34,7 @@ from paxos_twisted.consensus.events import (
 )
 from paxos_twisted.observability.event_log import EventLog
 from paxos_twisted.observability.failover_phases import DETECT, ELECT, FILL, FIRST_COMMIT, PHASE1, FailoverTimer
-from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.observability.metrics.catalog import Metrics
 from paxos_twisted.statemachine.failures import ApplicationFailed
 
 NEW_MEMBER_GRACE_MS = 2000

@@ -14,7 +14,7 @@ A node that loses the election stops timing and keeps the values that it has rec
 from collections.abc import Callable
 from typing import Final
 
-from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.observability.metrics.catalog import Metrics
 
 DETECT: Final = "detect"
 ELECT: Final = "elect"

@@ -26,7 +26,7 @@ class Command(msgspec.Struct, Generic[Op], array_like=True, tag=1, frozen=True, 
     session_start: Annotated[int, Meta(ge=-1)]
     """A log position that some node had applied when the client chose its ID.
 
-    It distinguishes a new session from an expired one. See `paxos_twisted.statemachine.sessions`.
+    It distinguishes a new session from an expired one. See `paxos_twisted.statemachine.clients.sessions`.
     """
     seq: Annotated[int, Meta(ge=1)]
     """Per-session sequence number, starting at 1. A retry uses the same number."""
@@ -40,7 +40,7 @@ IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=IDEMPOTENCY_KEY_CH
 
 
 class KeyedCommand(Command[Op], Generic[Op], tag=25, frozen=True):
-    """A command that takes effect once per user and key. See `paxos_twisted.statemachine.idempotency`."""
+    """A command that takes effect once per user and key. See `paxos_twisted.statemachine.clients.idempotency`."""
 
     idempotency_key: IdempotencyKey
 
@@ -115,7 +115,10 @@ class MemberInfo(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_
 
 
 class ApplicationVersion(msgspec.Struct, frozen=True, order=True, omit_defaults=True, gc=False):
-    """The identity of the code that applies an epoch's commands. See `paxos_twisted.statemachine.versions`."""
+    """The identity of the code that applies an epoch's commands.
+
+    See `paxos_twisted.statemachine.applications.versions`.
+    """
 
     number: int
     fingerprint: Annotated[str, Meta(pattern=r"^[0-9a-f]{0,16}\Z")]

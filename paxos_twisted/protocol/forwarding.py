@@ -1,4 +1,7 @@
-"""Peer messages with which a follower submits its clients' commands. See `paxos_twisted.replica.forwarding`."""
+"""Peer messages with which a follower submits its clients' commands.
+
+See `paxos_twisted.replica.requests.forwarding`.
+"""
 
 from typing import Annotated, Final
 

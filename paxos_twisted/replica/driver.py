@@ -4,7 +4,7 @@ Once per reactor turn, it starts the disk write, sends the messages that do not 
 writes have become durable, applies decided commands and replies to clients.
 
 The driver does no I/O itself. It is hosted by both the Twisted node (`paxos_twisted.server`) and the simulator
-(`paxos_twisted_lab.simulator.node`), so the simulator runs production code.
+(`paxos_twisted_lab.simulator.world.node`), so the simulator runs production code.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,25 +43,25 @@ from paxos_twisted.protocol.command import (
 )
 from paxos_twisted.protocol.forwarding import ExpediteDecisions, ForwardedRun, ForwardingMessage, ForwardRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.catch_up.log_tail import LogTail
+from paxos_twisted.replica.catch_up.snapshots import SnapshotManager
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
-from paxos_twisted.replica.divergence import DivergenceDetector, hash_executed_set
-from paxos_twisted.replica.expediter import DecisionExpediter
-from paxos_twisted.replica.flow_control import FlowControl, LoadSample
-from paxos_twisted.replica.forwarding import Forwarder, ForwardReceiver
+from paxos_twisted.replica.durability.join_guard import JoinGuard
+from paxos_twisted.replica.durability.write_barrier import WriteBarrier
+from paxos_twisted.replica.integrity.divergence import DivergenceDetector, hash_executed_set
+from paxos_twisted.replica.integrity.peer_progress import PeerProgress
+from paxos_twisted.replica.integrity.replay_check import ChecksumRecorder, ReplayVerifier
+from paxos_twisted.replica.integrity.state_access import Outlet, StateAccess
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
-from paxos_twisted.replica.join_guard import JoinGuard
-from paxos_twisted.replica.log_tail import LogTail
-from paxos_twisted.replica.peer_progress import PeerProgress
-from paxos_twisted.replica.proposal_queue import ProposalQueue
-from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
-from paxos_twisted.replica.reconfiguration_proposer import ReconfigurationProposer
-from paxos_twisted.replica.replay_check import ChecksumRecorder, ReplayVerifier
-from paxos_twisted.replica.request_handler import RequestHandler
-from paxos_twisted.replica.retries import RetryFilter
-from paxos_twisted.replica.snapshots import SnapshotManager
-from paxos_twisted.replica.state_access import Outlet, StateAccess
+from paxos_twisted.replica.requests.expediter import DecisionExpediter
+from paxos_twisted.replica.requests.flow_control import FlowControl, LoadSample
+from paxos_twisted.replica.requests.forwarding import Forwarder, ForwardReceiver
+from paxos_twisted.replica.requests.proposal_queue import ProposalQueue
+from paxos_twisted.replica.requests.reads import ReadBatch, ReadCoordinator
+from paxos_twisted.replica.requests.reconfiguration_proposer import ReconfigurationProposer
+from paxos_twisted.replica.requests.request_handler import RequestHandler
+from paxos_twisted.replica.requests.retries import RetryFilter
 from paxos_twisted.replica.status import ReplicaStatus, StatusReader
-from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,

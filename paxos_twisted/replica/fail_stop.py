@@ -16,7 +16,7 @@ from paxos_twisted.consensus.engine import DiskState, LinkState
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.forwarding import ForwardedRun
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.reads import ReadBatch
+from paxos_twisted.replica.requests.reads import ReadBatch
 
 
 class FailStopDriver:

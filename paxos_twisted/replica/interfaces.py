@@ -1,7 +1,7 @@
 """The I/O interfaces that the driver depends on.
 
 They are implemented by the Twisted node (`paxos_twisted.server`) and by the simulator
-(`paxos_twisted_lab.simulator.node`).
+(`paxos_twisted_lab.simulator.world.node`).
 """
 
 import secrets
@@ -16,7 +16,7 @@ from paxos_twisted.consensus.records import Record
 from paxos_twisted.protocol.client import Reply
 from paxos_twisted.protocol.command import Command, Reconfiguration
 from paxos_twisted.protocol.forwarding import ForwardedRun
-from paxos_twisted.replica.proposer_time import ProposerTimeSource
+from paxos_twisted.replica.clocks.proposer_time import ProposerTimeSource
 
 
 class Disk(Protocol):

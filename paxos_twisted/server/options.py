@@ -337,7 +337,7 @@ def makeService(options: Options) -> Service:
     Raises:
         SystemExit: The TLS identity or the data directory is unusable. The error is printed to stderr.
     """
-    from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT  # noqa: PLC0415
+    from paxos_twisted.server.net.connection_limits import DESIRED_FD_LIMIT  # noqa: PLC0415
     from paxos_twisted.server.service import make_node  # noqa: PLC0415  # Keep --help fast.
     from paxos_twisted.storage.errors import StoreError, describe_error  # noqa: PLC0415
 

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from paxos_twisted.consensus.readiness import NotReady, NotReadyCause
-from paxos_twisted.replica.join_guard import JoinState
+from paxos_twisted.consensus.base.readiness import NotReady, NotReadyCause
+from paxos_twisted.replica.durability.join_guard import JoinState
 from paxos_twisted.replica.status import ReplicaStatus
-from paxos_twisted.server.assemble import NodeComponents
 from paxos_twisted.server.clients.availability import DrainCause
+from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.peers.manager import PeerManager
 

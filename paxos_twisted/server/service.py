@@ -34,25 +34,25 @@ from paxos_twisted.consensus.engine import LogCorruptError
 from paxos_twisted.observability.applied_log import AppliedLog, SlotObserver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.security.identity import Identity, get_node_cert_path
-from paxos_twisted.server.assemble import ComponentFactory, NodeNetwork
-from paxos_twisted.server.connection_limits import DESIRED_FD_LIMIT
-from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.server.epoch.assemble import ComponentFactory, NodeNetwork
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
-from paxos_twisted.server.monitor import MonitorService
-from paxos_twisted.server.network_services import ListenerService, PeerService
-from paxos_twisted.server.replica_service import EpochObserver, ReplicaService
+from paxos_twisted.server.net.connection_limits import DESIRED_FD_LIMIT
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.turn import TurnScheduler
 from paxos_twisted.server.runtime_options import DEFAULT_RUNTIME_OPTIONS, RuntimeOptions
-from paxos_twisted.server.service_address import ServiceAddress
-from paxos_twisted.server.storage_service import StorageService
-from paxos_twisted.server.systemd import LagProbe, SystemdNotifier, Watchdog
-from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.services.monitor import MonitorService
+from paxos_twisted.server.services.network_services import ListenerService, PeerService
+from paxos_twisted.server.services.replica_service import EpochObserver, ReplicaService
+from paxos_twisted.server.services.service_address import ServiceAddress
+from paxos_twisted.server.services.status import NodeStatusProvider
+from paxos_twisted.server.services.storage_service import StorageService
+from paxos_twisted.server.services.systemd import LagProbe, SystemdNotifier, Watchdog
+from paxos_twisted.server.services.web_service import WebService, make_node_site
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.audit import AuditLog
-from paxos_twisted.server.web.status import NodeStatusProvider
-from paxos_twisted.server.web_service import WebService, make_node_site
+from paxos_twisted.statemachine.applications.versions import ApplicationVersionError, get_installed_versions
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import SnapshotError, UnsupportedCommandError
-from paxos_twisted.statemachine.versions import ApplicationVersionError, get_installed_versions
 from paxos_twisted.storage.directory import create
 from paxos_twisted.transport.gate import GateFactory
 from paxos_twisted.transport.tls import OptionalTlsServerFactory
@@ -155,7 +155,7 @@ def make_node(
         front_ends.append(EtcdService(etcd_address, EtcdApi, network, lifecycle, monitor.registry))
     observers: list[EpochObserver] = [monitor, listener, peers, *front_ends]
     if config.auction.duration is not None:
-        from paxos_twisted.server.auction_opener import AuctionOpener  # noqa: PLC0415  # It imports the application.
+        from paxos_twisted.server.services.auction_opener import AuctionOpener  # noqa: PLC0415  # It imports the application.
 
         observers.append(AuctionOpener(inputs, config.auction.duration))
     replica = ReplicaService(factory, reactor, lifecycle, storage, observers, tune_gc=tune_gc)

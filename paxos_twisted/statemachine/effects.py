@@ -13,7 +13,7 @@ from zlib import crc32
 import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, Slot
-from paxos_twisted.statemachine.table import ABSENT, UndoEntry
+from paxos_twisted.statemachine.tables.table import ABSENT, UndoEntry
 
 CHECKSUM_MODULUS: Final = 2**64
 """The checksum of several commands is the sum of theirs, so that it is independent of their order."""

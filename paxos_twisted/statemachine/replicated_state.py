@@ -28,20 +28,20 @@ from paxos_twisted.protocol.command import (
     make_entry_type,
     wrap_in_array,
 )
-from paxos_twisted.statemachine.adapter import ApplicationAdapter, FireTimer
+from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter, FireTimer
+from paxos_twisted.statemachine.applications.versions import get_installed_versions
+from paxos_twisted.statemachine.clients.idempotency import IdempotencyStore, compute_fingerprint
+from paxos_twisted.statemachine.clients.permissions import PermissionFilter
+from paxos_twisted.statemachine.clients.quotas import QuotaTracker
+from paxos_twisted.statemachine.clients.sessions import CACHED_REJECTIONS, RejectionCode, SessionManager
 from paxos_twisted.statemachine.effects import ChecksumBase, ReplayMismatchError, checksum_effects
 from paxos_twisted.statemachine.failures import ApplicationFailed, describe_for_caller, reraise_if_nondeterministic
-from paxos_twisted.statemachine.idempotency import IdempotencyStore, compute_fingerprint
-from paxos_twisted.statemachine.permissions import PermissionFilter
-from paxos_twisted.statemachine.quotas import QuotaTracker
 from paxos_twisted.statemachine.rules import get_rules
-from paxos_twisted.statemachine.scope import UNREGISTERED, UNRESTRICTED
-from paxos_twisted.statemachine.sessions import CACHED_REJECTIONS, RejectionCode, SessionManager
 from paxos_twisted.statemachine.settings import ReplicatedSettings
 from paxos_twisted.statemachine.state_machine import StateMachine
-from paxos_twisted.statemachine.table import EncodedRows, ShardedTable, Table, UndoEntry, roll_back
+from paxos_twisted.statemachine.tables.scope import UNREGISTERED, UNRESTRICTED
+from paxos_twisted.statemachine.tables.table import EncodedRows, ShardedTable, Table, UndoEntry, roll_back
 from paxos_twisted.statemachine.users import NO_USER, UserTable, extract_user_id
-from paxos_twisted.statemachine.versions import get_installed_versions
 
 _encode = msgspec.msgpack.Encoder().encode
 ENGINE_STATE_ID = 255

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from paxos_twisted.protocol.command import SettingsChange
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.table import Table
 
 _RECOVERY_PENDING = "recovery_pending"
 _QUOTA_EXHAUSTED = "quota_exhausted"

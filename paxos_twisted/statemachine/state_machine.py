@@ -12,7 +12,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.statemachine.failures import ApplicationFailed
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.topics import TopicDirectory
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, UserTable
 
@@ -337,7 +337,7 @@ class StateMachine(ABC):
         """
         return Footprint(everything=True)
 
-    # Reads. They can bypass the log (see `paxos_twisted.replica.reads`), and must not write to any table.
+    # Reads. They can bypass the log (see `paxos_twisted.replica.requests.reads`), and must not write to any table.
 
     read_types: tuple[type, ...] = ()
     """The read-only operation types.

@@ -7,10 +7,10 @@ import msgspec
 
 from paxos_twisted.common.limits import EVENT_BYTES_MAX, TOPIC_CHARACTERS_MAX
 from paxos_twisted.statemachine.failures import LimitError
-from paxos_twisted.statemachine.row_validation import InvalidRow, are_valid_counters
-from paxos_twisted.statemachine.scope import constructing, register
-from paxos_twisted.statemachine.table import Table
-from paxos_twisted.statemachine.table_schema import check_row_types, make_normalizer, make_strict_normalizer
+from paxos_twisted.statemachine.tables.row_validation import InvalidRow, are_valid_counters
+from paxos_twisted.statemachine.tables.scope import constructing, register
+from paxos_twisted.statemachine.tables.table import Table
+from paxos_twisted.statemachine.tables.table_schema import check_row_types, make_normalizer, make_strict_normalizer
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
 Event = TypeVar("Event")

@@ -24,7 +24,7 @@ from paxos_twisted.common.limits import CLOCK_SKEW_TOLERANCE_MS, REVOKED_ISSUE_T
 from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, AuthenticationError, Principal
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, UserChange
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.table import Table
 
 Holder = TypeVar("Holder")
 
@@ -67,7 +67,7 @@ class User(msgspec.Struct, array_like=True, frozen=True, gc=False):
     quota_bytes: int = 0
     """The user's quota, or 0 for the default."""
     is_over_quota: bool = False
-    """Whether the quota was exhausted when it was last evaluated. See `paxos_twisted.statemachine.quotas`."""
+    """Whether the quota was exhausted when it was last evaluated. See `paxos_twisted.statemachine.clients.quotas`."""
     postdated_ms: tuple[int, ...] = ()
     """Issue times of revoked certificates that a fast clock dated after `revoked_until_ms`."""
 

@@ -30,6 +30,7 @@ from paxos_twisted.consensus.records import (
     RecordHeader,
     SnapshotCompleteRecord,
 )
+from paxos_twisted.statemachine.applications.versions import ApplicationVersionError
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import (
     Chunk,
@@ -38,7 +39,6 @@ from paxos_twisted.statemachine.replicated_state import (
     compute_snapshot_digest,
     replay,
 )
-from paxos_twisted.statemachine.versions import ApplicationVersionError
 from paxos_twisted.storage.checksum import ChecksumCodec, LogEndMarker, get_row_crc
 from paxos_twisted.storage.errors import ChecksumError, StorageCorruptError
 from paxos_twisted.storage.truncation import TruncationIndex

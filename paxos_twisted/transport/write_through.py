@@ -3,7 +3,7 @@
 Twisted's `write` only buffers data. The transport then registers for writability, sends, and unregisters, which adds
 three system calls and a reactor turn although the socket is almost always writable. The wrapper sends on the socket
 while the transport's buffer is empty, and buffers only the remainder. This pays off only with one write per turn (see
-`paxos_twisted.server.turn`), since a `send` per message would cost more than it saves.
+`paxos_twisted.server.net.turn`), since a `send` per message would cost more than it saves.
 """
 # mypy: disallow-untyped-calls=False
 # twisted.protocols.policies is mostly unannotated.

@@ -15,7 +15,7 @@ from paxos_twisted.admin.cluster_events import (
     merge_events,
 )
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.trace_templates import describe_event
+from paxos_twisted.observability.traces.trace_templates import describe_event
 
 MS = 1_000_000
 WALL_OFFSET_NS = 1_234_567

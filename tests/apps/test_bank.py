@@ -14,7 +14,7 @@ from paxos_twisted.apps.bank.state_machine import (
     BankOp,
     BankResult,
 )
-from paxos_twisted.statemachine.table import roll_back
+from paxos_twisted.statemachine.tables.table import roll_back
 
 CLIENT = 7
 

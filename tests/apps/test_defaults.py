@@ -12,8 +12,8 @@ from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.default_generator import TypeDrivenGenerator
 from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.apps.registry import APPLICATIONS, App
-from paxos_twisted.statemachine.adapter import get_state_machine_class
-from paxos_twisted.statemachine.quotas import QuotaTracker
+from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
+from paxos_twisted.statemachine.clients.quotas import QuotaTracker
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import UserTable
 from paxos_twisted_client.cli import main, pools, single_command

@@ -51,7 +51,7 @@ ALLOWED = {
     ("apps/kv/state_machine.py", "re"),  # A bytes pattern, which does not depend on the Unicode version.
     ("apps/kv/state_machine.py", "f-string"),  # Permission names built from unmodified keys.
     ("statemachine/replicated_state.py", "f-string"),  # Assertion messages.
-    ("statemachine/table.py", "f-string"),  # Only in __repr__.
+    ("statemachine/tables/table.py", "f-string"),  # Only in __repr__.
 }
 
 

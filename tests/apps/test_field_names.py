@@ -10,7 +10,7 @@ from msgspec.inspect import type_info
 from paxos_twisted.api import Message, Record
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.apps.field_names import add_field_names, decode_named
-from paxos_twisted.statemachine.methods import ReturnValue
+from paxos_twisted.statemachine.applications.methods import ReturnValue
 
 
 class Leg(Record):

@@ -17,7 +17,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import Slot
 from paxos_twisted.config.config import load
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.storage.backup import BackupHeader
 from tests.apps import recorded
 

@@ -36,7 +36,7 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.directory import bootstrap, create, enter_epoch, get_lock_holder, read_metadata
 from tests.admin.statuses import UNREACHABLE, make_status
 from tests.replica.fakes import make_deposit
-from tests.replica.test_reconfiguration import make_state
+from tests.replica.membership.test_reconfiguration import make_state
 from tests.storage.stores import CLUSTER, NODE, StoreHarness, make_small_store
 from tests.storage.test_epochs import MEMBERS
 

@@ -15,7 +15,7 @@ from paxos_twisted.cli.watch import TraceFilter, TraceMerger, TracePrinter, make
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import parse
 from paxos_twisted.config.render import make_config
-from paxos_twisted.observability.trace_types import DECIDED, TraceBatch, TraceLine
+from paxos_twisted.observability.traces.trace_types import DECIDED, TraceBatch, TraceLine
 
 MS = 1_000_000
 

@@ -9,9 +9,9 @@ from paxos_twisted_client.adapters.twisted import make_reactor_io
 from paxos_twisted_client.core.forwarding import LEADER_PROBE_INTERVAL_S
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.core.session import Session
-from paxos_twisted_lab.simulator.clients import PROXY_ADDRESS, dial
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.world.clients import PROXY_ADDRESS, dial
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from tests.client.harness import OP, ClientHarness, FakeNode, refuse_dials
 
 

@@ -17,11 +17,11 @@ SOURCE_DIRS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafa
 
 ALLOWED_USES = {
     ("ansible/filter_plugins/rollback.py", "time.gmtime"): "displays the dates of certificates and commits",
-    ("lab/paxos_twisted_lab/simulator/determinism.py", "time.ctime"): "detects calls by applications",
-    ("lab/paxos_twisted_lab/simulator/determinism.py", "time.gmtime"): "detects calls by applications",
+    ("lab/paxos_twisted_lab/simulator/checks/determinism.py", "time.ctime"): "detects calls by applications",
+    ("lab/paxos_twisted_lab/simulator/checks/determinism.py", "time.gmtime"): "detects calls by applications",
     ("paxos_twisted/common/clock.py", "time.time_ns"): "converts monotonic timestamps",
     ("paxos_twisted/common/clock.py", "twisted.internet.reactor"): "installs the monotonic clock",
-    ("paxos_twisted/server/monitor.py", "time.time_ns"): "event timestamps",
+    ("paxos_twisted/server/services/monitor.py", "time.time_ns"): "event timestamps",
     (
         "paxos_twisted/server/web/admin_api.py",
         "time.time_ns",
@@ -35,7 +35,7 @@ ALLOWED_USES = {
         "time.time",
     ): "token expiry and the CA host's time",
     ("paxos_twisted/server/clients/authentication.py", "time.time"): "token expiry",
-    ("paxos_twisted/server/assemble.py", "time.time_ns"): "application timestamps",
+    ("paxos_twisted/server/epoch/assemble.py", "time.time_ns"): "application timestamps",
     ("paxos_twisted/security/ca.py", "time.time_ns"): "certificate validity periods",
     ("paxos_twisted/security/ca.py", "datetime.now"): "certificate renewal",
     ("paxos_twisted/security/identity.py", "time.time"): "certificate expiry",
@@ -50,7 +50,7 @@ ALLOWED_USES = {
     ("paxos_twisted/storage/sqlite_store.py", "time.time_ns"): "last write time, for forced recovery",
     ("paxos_twisted/server/web/http.py", "time.time_ns"): "the /clock endpoint",
     ("paxos_twisted/observability/logs.py", "time.time"): "log timestamps",
-    ("paxos_twisted/observability/registry.py", "time.time"): "host boot time",
+    ("paxos_twisted/observability/metrics/registry.py", "time.time"): "host boot time",
     ("lab/paxos_twisted_lab/host_load.py", "time.time_ns"): "host boot time",
     ("lab/paxos_twisted_lab/machines/__main__.py", "time.time"): "a scenario's time range on the dashboards",
     ("lab/paxos_twisted_lab/local/faulty_node.py", "time.time"): "injects clock skew",

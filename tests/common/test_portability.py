@@ -75,7 +75,7 @@ class TestWithoutLinuxFeatures:
 
     def test_process_metrics_are_exported(self, tmp_path: Path) -> None:
         code = """
-            from paxos_twisted.observability.registry import new_registry
+            from paxos_twisted.observability.metrics.registry import new_registry
 
             for name in "cpu_seconds_total", "resident_memory_bytes", "open_fds", "start_time_seconds":
                 assert new_registry().get_sample_value(f"process_{name}") > 0

@@ -23,7 +23,7 @@ from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.settings import TICK_MS, Settings
 from paxos_twisted.consensus.voters import VoterTracker
 from paxos_twisted.protocol.command import Command, split_run
-from paxos_twisted.replica.stall_timer import StallTimer
+from paxos_twisted.replica.durability.stall_timer import StallTimer
 
 WHOLE_LOG = "log"
 """The key on which all commands interfere in a totally ordered engine."""

@@ -22,7 +22,7 @@ from paxos_twisted.consensus.engine import DiskState, ReturnedBatch
 from paxos_twisted.consensus.events import StepDownCause
 from paxos_twisted.consensus.primary_backup.messages import ViewLogMessage
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.observability.trace_templates import ROUTINE_MESSAGES, describe_message, format_slots
+from paxos_twisted.observability.traces.trace_templates import ROUTINE_MESSAGES, describe_message, format_slots
 from paxos_twisted.protocol.command import NOOP, split_run
 from tests.consensus.epaxos.helpers import EPaxosCluster
 from tests.consensus.harness import EngineCluster, Envelope, Observer, Snapshot

@@ -5,8 +5,8 @@ import multiprocessing
 import tempfile
 from pathlib import Path
 
-from paxos_twisted_lab.simulator import shrink
-from paxos_twisted_lab.simulator.core_rules import CORE_RULES
+from paxos_twisted_lab.simulator.counterexamples import shrink
+from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from tests.golden import HERE, programs, shapes, simulated
 

@@ -14,7 +14,7 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
 from paxos_twisted.cli import main
 from paxos_twisted.cli.force_new_cluster import read_surviving_state
 from paxos_twisted.config.config import Config, load
-from paxos_twisted.server.assemble import peer_message_type
+from paxos_twisted.server.epoch.assemble import peer_message_type
 from paxos_twisted_lab.local.ports import allocate_ports
 from tests.golden import extract, transcripts
 from tests.golden.released import EXPECTED_BALANCES, RELEASES, write_archive

@@ -36,11 +36,11 @@ from paxos_twisted.protocol.client import RequestBatch
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, PeerHello, PeerWelcome
-from paxos_twisted.replica.learner import Learner, ReconfigurationConfig
-from paxos_twisted.replica.peer_requests import Peer, QueryPeers
-from paxos_twisted.server.assemble import peer_message_type
-from paxos_twisted.server.framing import FrameConnection
-from paxos_twisted.server.peer_fetcher import PeerFetcher
+from paxos_twisted.replica.membership.non_voter import Learner, ReconfigurationConfig
+from paxos_twisted.replica.membership.peer_requests import Peer, QueryPeers
+from paxos_twisted.server.epoch.assemble import peer_message_type
+from paxos_twisted.server.epoch.peer_fetcher import PeerFetcher
+from paxos_twisted.server.net.framing import FrameConnection
 from paxos_twisted.server.runtime_options import RuntimeOptions
 from paxos_twisted.server.service import NodeService, make_node
 from tests.replica.exchanges import run_exchange
@@ -79,7 +79,7 @@ def running_node(config: Config) -> Iterator[NodeService]:
     reactor: Any = EPollReactor()
     with (
         patch("secrets.token_hex", lambda size: "02" * size),
-        patch("paxos_twisted.replica.join_guard.format_incarnation_id", lambda nonce, last_record_no: nonce),
+        patch("paxos_twisted.replica.durability.join_guard.format_incarnation_id", lambda nonce, last_record_no: nonce),
     ):
         node = make_node(
             config,

@@ -3,9 +3,9 @@
 import pytest
 
 from paxos_twisted.consensus.settings import Settings
-from paxos_twisted.observability.metric_types import NodeLabels, render_exposition
-from paxos_twisted.observability.metrics import Metrics
-from paxos_twisted.observability.registry import new_registry
+from paxos_twisted.observability.metrics.catalog import Metrics
+from paxos_twisted.observability.metrics.metric_types import NodeLabels, render_exposition
+from paxos_twisted.observability.metrics.registry import new_registry
 from paxos_twisted_lab.host_load import (
     HostLoad,
     HostSample,

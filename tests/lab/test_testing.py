@@ -11,7 +11,7 @@ from paxos_twisted.apps.registry import APPLICATIONS, find_application
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_client import OutcomeUnknownError, RejectedError, UnavailableError
 from paxos_twisted_lab import testing
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 
 DAY_S = 86_400
 

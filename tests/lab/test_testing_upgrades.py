@@ -15,12 +15,12 @@ from paxos_twisted.api import Application, Table, Topic, Topics, command, query
 from paxos_twisted.apps.registry import load_class
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.command import ApplicationVersion
-from paxos_twisted.statemachine.versions import get_installed_versions
+from paxos_twisted.statemachine.applications.versions import get_installed_versions
 from paxos_twisted_client import CompactedError, OutcomeUnknownError, RejectedError
 from paxos_twisted_lab import testing
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
+from tests.statemachine.applications.test_application import Replica
 from tests.statemachine.helpers import FAILED, OLD_FORMAT
-from tests.statemachine.test_application import Replica
 
 SOURCE = """
 from enum import Enum

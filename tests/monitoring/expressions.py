@@ -10,9 +10,9 @@ from prometheus_client import CollectorRegistry
 from grafana import queries
 from grafana.__main__ import HERE
 from grafana.layout import FOLDER
-from paxos_twisted.observability.metric_types import LabelSource
-from paxos_twisted.observability.metrics import list_families
-from paxos_twisted.observability.registry import new_registry
+from paxos_twisted.observability.metrics.catalog import list_families
+from paxos_twisted.observability.metrics.metric_types import LabelSource
+from paxos_twisted.observability.metrics.registry import new_registry
 from paxos_twisted_client.cli.metrics import BenchMetrics
 from paxos_twisted_lab.machines.metrics import ProgressMetrics, ResultMetrics
 from prometheus.__main__ import RULES_DIR as RULES

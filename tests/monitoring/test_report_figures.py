@@ -19,7 +19,7 @@ from paxos_twisted_lab.machines.backend import Service
 from paxos_twisted_lab.machines.publisher import RelayClient
 from paxos_twisted_lab.outage_limits import OutageLimit
 from paxos_twisted_lab.report.model import Report, ScenarioResult
-from paxos_twisted_lab.simulator.backend import SimulatedBackend
+from paxos_twisted_lab.simulator.world.backend import SimulatedBackend
 from tests.monitoring.live_prometheus import running_prometheus
 from tests.monitoring.report_figures import assert_dashboard_matches_report
 

@@ -18,8 +18,8 @@ from paxos_twisted.consensus.events import (
     Suspected,
 )
 from paxos_twisted.observability.events import NEW_MEMBER_GRACE_MS, DurationRecorder, EventReporter
-from paxos_twisted.observability.metric_types import NodeLabels
-from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.observability.metrics.catalog import Metrics
+from paxos_twisted.observability.metrics.metric_types import NodeLabels
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from tests.statemachine.helpers import FAILED
 

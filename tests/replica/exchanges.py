@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TypeVar
 
-from paxos_twisted.replica.peer_requests import Exchange, LogMessage, Request, RequestError
+from paxos_twisted.replica.membership.peer_requests import Exchange, LogMessage, Request, RequestError
 
 Result = TypeVar("Result")
 

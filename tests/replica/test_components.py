@@ -13,24 +13,24 @@ from paxos_twisted.consensus.engine import DecidedRun, DiskState
 from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.protocol.client import NoLeader, Redirect, RequestRejected
 from paxos_twisted.replica.apply_queue import ApplyQueue
-from paxos_twisted.replica.config import RecoveredState
-from paxos_twisted.replica.divergence import DivergenceDetector
-from paxos_twisted.replica.flow_control import FlowControl
-from paxos_twisted.replica.join_guard import JoinGuard, JoinState
-from paxos_twisted.replica.peer_progress import PeerProgress
-from paxos_twisted.replica.proposal_queue import ProposalQueue
-from paxos_twisted.replica.replay_check import ReplayVerifier
-from paxos_twisted.replica.request_handler import RequestHandler
-from paxos_twisted.replica.snapshots import (
+from paxos_twisted.replica.catch_up.snapshots import (
     SnapshotManager,
     SnapshotReceiver,
     SnapshotSender,
     SnapshotStore,
     SnapshotWriter,
 )
-from paxos_twisted.replica.state_access import StateAccess
+from paxos_twisted.replica.config import RecoveredState
+from paxos_twisted.replica.durability.join_guard import JoinGuard, JoinState
+from paxos_twisted.replica.durability.write_barrier import WriteBarrier
+from paxos_twisted.replica.integrity.divergence import DivergenceDetector
+from paxos_twisted.replica.integrity.peer_progress import PeerProgress
+from paxos_twisted.replica.integrity.replay_check import ReplayVerifier
+from paxos_twisted.replica.integrity.state_access import StateAccess
+from paxos_twisted.replica.requests.flow_control import FlowControl
+from paxos_twisted.replica.requests.proposal_queue import ProposalQueue
+from paxos_twisted.replica.requests.request_handler import RequestHandler
 from paxos_twisted.replica.status import ReplicaStatus, StatusReader
-from paxos_twisted.replica.write_barrier import WriteBarrier
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest
 from tests.consensus.harness import make_idle_links, make_voters
 from tests.replica.fakes import ONE, TWO, RecordingIO, make_config, make_deposit

@@ -38,11 +38,11 @@ from paxos_twisted.protocol.client import (
 )
 from paxos_twisted.protocol.command import Command, UserChange
 from paxos_twisted.protocol.forwarding import ForwardedRun
-from paxos_twisted.replica import flow_control, proposal_queue
 from paxos_twisted.replica.build import build_replica
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.driver import THROTTLE_DURATION_MS, Driver
 from paxos_twisted.replica.interfaces import NO_OBSERVERS, ReplicaIO, ReplicaObservers
+from paxos_twisted.replica.requests import flow_control, proposal_queue
 from paxos_twisted.replica.status import RETRY_AFTER_MS
 from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, UnsupportedCommandError
@@ -504,7 +504,7 @@ def withdraw(driver: Driver, seq: int, count: int) -> None:
 def test_low_disk_space_limits_non_growing_requests(
     monkeypatch: pytest.MonkeyPatch, free_bytes: int, size_max: int, reply_type: type
 ) -> None:
-    monkeypatch.setattr("paxos_twisted.replica.flow_control.LOW_SPACE_COMMAND_BYTES_MAX", size_max)
+    monkeypatch.setattr("paxos_twisted.replica.requests.flow_control.LOW_SPACE_COMMAND_BYTES_MAX", size_max)
     cluster, driver, host = start_low_space_cluster(free_bytes)
     withdraw(driver, 1, 1)
     cluster.run(TICK_MS)
@@ -512,7 +512,7 @@ def test_low_disk_space_limits_non_growing_requests(
 
 
 def test_low_disk_space_blocks_writes_until_snapshot_completes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.replica.snapshots.LOW_SPACE_LOG_BYTES", 200)
+    monkeypatch.setattr("paxos_twisted.replica.catch_up.snapshots.LOW_SPACE_LOG_BYTES", 200)
     cluster, driver, host = start_low_space_cluster(DISK_RESERVE_BYTES - 1)
     slow_host = next(node_host for node_host in cluster.hosts.values() if node_host is not host)
     slow_host.is_disk_stalled = True  # Stall one follower's snapshot.

@@ -5,11 +5,11 @@ import pytest
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.replica import status
-from paxos_twisted.replica.stall_timer import StallTimer
+from paxos_twisted.replica.durability.stall_timer import StallTimer
 from paxos_twisted.replica.status import STALL_TIMEOUT_MS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 TIMEOUT_MS = 600
 HANG_MS = 2000

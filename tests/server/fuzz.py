@@ -47,7 +47,7 @@ from paxos_twisted.protocol.handshake import PeerHello
 from paxos_twisted.protocol.json_lines import to_json_line
 from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted.security.identity import ANONYMOUS, Identity, get_node_cert_path
-from paxos_twisted.server.handshake import HandshakeError, decode_hello
+from paxos_twisted.server.net.handshake import HandshakeError, decode_hello
 from paxos_twisted.server.service import make_node
 from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS
 from paxos_twisted.statemachine.replicated_state import (

@@ -13,18 +13,18 @@ from paxos_twisted.apps.bank.state_machine import Bank
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.replica.fail_stop import FailStopDriver
-from paxos_twisted.replica.peer_requests import Peer, QueryPeers
-from paxos_twisted.server import storage_service
-from paxos_twisted.server.assemble import ComponentFactory, NodeNetwork
-from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.replica.membership.peer_requests import Peer, QueryPeers
+from paxos_twisted.server.epoch.assemble import ComponentFactory, NodeNetwork
+from paxos_twisted.server.epoch.peer_fetcher import PeerFetcher, make_peer_client
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
-from paxos_twisted.server.monitor import MonitorService
-from paxos_twisted.server.network_services import ListenerService, PeerService
-from paxos_twisted.server.peer_fetcher import PeerFetcher, make_peer_client
-from paxos_twisted.server.replica_service import ReplicaService
-from paxos_twisted.server.storage_service import StorageService
-from paxos_twisted.server.turn import TurnScheduler
-from paxos_twisted.server.web.status import NodeStatusProvider
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.turn import TurnScheduler
+from paxos_twisted.server.services import storage_service
+from paxos_twisted.server.services.monitor import MonitorService
+from paxos_twisted.server.services.network_services import ListenerService, PeerService
+from paxos_twisted.server.services.replica_service import ReplicaService
+from paxos_twisted.server.services.status import NodeStatusProvider
+from paxos_twisted.server.services.storage_service import StorageService
 from paxos_twisted.storage.directory import create
 from paxos_twisted.transport.transport import SocketFactory
 from tests.server.helpers import Pump

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.replica.cluster_clock import ClusterClock
+from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.http import AdminRequestError
 from paxos_twisted.server.web.live_ui import LiveUi

@@ -14,13 +14,13 @@ import pytest
 
 from paxos_twisted.security.identity import Identity, IdentityError, _make_server_context
 from paxos_twisted.server.clients.pending import PendingRequests
-from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import UserTable
 from paxos_twisted.transport.tls import TlsProtocol, _ServerProtocol
 from tests.server.clients import test_port as clients
-from tests.statemachine import test_quotas as quota
 from tests.statemachine import test_users as users
+from tests.statemachine.clients import test_quotas as quota
 from tests.transport import test_tls as tls
 
 certs, other_certs = tls.certs, tls.other_certs

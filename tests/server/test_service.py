@@ -24,8 +24,8 @@ from paxos_twisted.config.config import Config, parse
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.consensus.multipaxos.messages import Learn, Prepare
-from paxos_twisted.observability.protocol_state import PaxosState, Phase1State
-from paxos_twisted.observability.recording_segment import RecordingSegment, RecordingUpdate
+from paxos_twisted.observability.recording.protocol_state import PaxosState, Phase1State
+from paxos_twisted.observability.recording.recording_segment import RecordingSegment, RecordingUpdate
 from paxos_twisted.protocol.client import (
     MembershipUpdate,
     NoLeader,
@@ -277,7 +277,7 @@ def test_epaxos_instances_are_recorded_only_while_polled(
     assert recorder is not None and components is not None
     engine: Any = components.driver.engine
     is_observed = [engine.observer is not None]
-    monkeypatch.setattr("paxos_twisted.server.flight_recorder.INSTANCE_IDLE_NS", -1)
+    monkeypatch.setattr("paxos_twisted.server.recording.flight_recorder.INSTANCE_IDLE_NS", -1)
     for take in (recorder.take_segment, recorder.take_sample):
         take()
         is_observed.append(engine.observer is not None)
@@ -305,7 +305,7 @@ def test_protocol_state_is_sampled_only_while_polled(
     assert isinstance(state, PaxosState)
     assert (state.adu, state.crnd, -1) in state.votes  # The value is withheld.
     assert len(hooks) == 2
-    monkeypatch.setattr("paxos_twisted.server.state_recorder.IDLE_TIMEOUT_NS", 0)
+    monkeypatch.setattr("paxos_twisted.server.recording.state_recorder.IDLE_TIMEOUT_NS", 0)
     cluster.pump(lambda: len(hooks) == 1)
 
 
@@ -436,7 +436,9 @@ def test_first_start_can_be_repeated_with_corrected_settings(cluster: InProcessC
 
 def test_memory_warning_waits_for_the_current_quota(cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator may have lowered the quota, which the node only learns by loading its state."""
-    monkeypatch.setattr("paxos_twisted.server.monitor.find_memory_limit", lambda: MemoryLimit(1024 * MIB, "a cgroup"))
+    monkeypatch.setattr(
+        "paxos_twisted.server.services.monitor.find_memory_limit", lambda: MemoryLimit(1024 * MIB, "a cgroup")
+    )
     with capturedLogs() as events:
 
         def get_levels(text: str) -> list[str]:
@@ -790,7 +792,7 @@ def test_epoch_transition_waits_for_disk_space(cluster: InProcessCluster, monkey
 
     cluster.start(1, 2, 3, init=True)
     cluster.wait_ready()
-    monkeypatch.setattr("paxos_twisted.replica.reconfiguration.switch_epoch", lambda *_: None)
+    monkeypatch.setattr("paxos_twisted.replica.membership.reconfiguration.switch_epoch", lambda *_: None)
     with monkeypatch.context() as patch:
         patch.setattr("paxos_twisted.storage.database.write_initial_snapshot", raise_disk_full)
         leader = cluster.nodes[cluster.leader]

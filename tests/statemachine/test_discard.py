@@ -9,7 +9,7 @@ from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.statemachine import replicated_state
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
-from tests.statemachine.test_application import Replica
+from tests.statemachine.applications.test_application import Replica
 
 
 class Directory(Application):

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from paxos_twisted.statemachine.effects import checksum_effects
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.table import Table
 
 Rows = Table[str, Any]
 

@@ -31,7 +31,7 @@ from paxos_twisted.config.config import make_config
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.protocol.command import Command, Reconfiguration
-from paxos_twisted.replica.log_tail import LogTail
+from paxos_twisted.replica.catch_up.log_tail import LogTail
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.archive import ArchiveLogWriter, encode_segment, list_logs, open_latest_log
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
@@ -288,7 +288,7 @@ def test_tail_serves_only_retained_runs_of_its_own_log(monkeypatch: pytest.Monke
     assert other.tail.log_id != before  # Without one, installing a snapshot starts a new log.
     node.state.epoch = 1
     assert node.tail.log_id != FakeNode().tail.log_id
-    monkeypatch.setattr("paxos_twisted.replica.log_tail.TAIL_BYTES_MAX", 3000)
+    monkeypatch.setattr("paxos_twisted.replica.catch_up.log_tail.TAIL_BYTES_MAX", 3000)
     for _ in range(100):
         node.decide(1)
     assert node.tail.read_page(node.tail.log_id, Slot(50)) is None

@@ -33,7 +33,7 @@ from paxos_twisted.storage.directory import (
 )
 from paxos_twisted.storage.member_cache import load_last_known_members, save_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
-from tests.replica.test_snapshot_load import LaggingNode
+from tests.replica.catch_up.test_snapshot_load import LaggingNode
 from tests.storage.stores import CHUNKS, CLUSTER, NODE, StoreHarness, make_small_store, make_snapshot, make_vote
 from tests.storage.sync_recorder import SyncRecorder
 from tests.storage.test_archive import FakeNode

@@ -30,7 +30,7 @@ from paxos_twisted.security.identity import (
     load_client_identity,
     load_credentials,
 )
-from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.transport.tls import (
     AlpnServerFactory,
     OptionalTlsServerFactory,

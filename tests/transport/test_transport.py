@@ -24,11 +24,11 @@ from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import ClientWelcome
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
-from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection
-from paxos_twisted.server.listener import Listener
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.framing import FrameConnection
+from paxos_twisted.server.net.turn import TurnScheduler
 from paxos_twisted.server.peers.manager import PeerManager
-from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.services.listener import Listener
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.transport.transport import SocketFactory
 from paxos_twisted.transport.write_through import WriteThroughProtocol

@@ -1,4 +1,4 @@
-// The index of safety rules and their counterexamples. See `paxos_twisted_lab.simulator.gallery`.
+// The index of safety rules and their counterexamples. See `paxos_twisted_lab.simulator.counterexamples.gallery`.
 import "./gallery.css";
 import { signal } from "@preact/signals";
 import { Recording, curlQuotes, type RecordingData } from "./recording";

@@ -1,4 +1,4 @@
-// Sampled protocol variables. See `paxos_twisted.observability.protocol_state`.
+// Sampled protocol variables. See `paxos_twisted.observability.recording.protocol_state`.
 
 export type SlotValue = [slot: number, rnd: number, value: number];
 

@@ -3,7 +3,7 @@
 import type { InstanceChange } from "./epaxos/model";
 import type { ProtocolState } from "./protocol";
 
-/** See `paxos_twisted.observability.recording_segment.RecordingSegment`. */
+/** See `paxos_twisted.observability.recording.recording_segment.RecordingSegment`. */
 export interface RecordingSegment {
   node: number;
   start: number;

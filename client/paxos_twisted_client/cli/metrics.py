@@ -14,8 +14,8 @@ from paxos_twisted.checker.failover import model
 from paxos_twisted.checker.failover.breakdown import CLIENT_TIMEOUT, FIRST_COMMIT, RECONNECT, iter_client_phases
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import ReconnectCause
-from paxos_twisted.observability.buckets import COMMIT_BOUNDS, GAP_BOUNDS
-from paxos_twisted.observability.metric_types import (
+from paxos_twisted.observability.metrics.buckets import COMMIT_BOUNDS, GAP_BOUNDS
+from paxos_twisted.observability.metrics.metric_types import (
     APP,
     Collector,
     Histogram,
@@ -25,7 +25,7 @@ from paxos_twisted.observability.metric_types import (
     gauge,
     histogram,
 )
-from paxos_twisted.observability.registry import new_registry
+from paxos_twisted.observability.metrics.registry import new_registry
 from paxos_twisted_client.cli.statistics import GapMeter
 from paxos_twisted_client.core.connection import NS_PER_S
 from paxos_twisted_client.core.pool import Pool

@@ -21,7 +21,7 @@ from paxos_twisted.protocol.client import (
 )
 from paxos_twisted.protocol.command import check_nesting
 from paxos_twisted.protocol.schema import Schema
-from paxos_twisted.statemachine.adapter import ApplicationAdapter, get_contract
+from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter, get_contract
 from paxos_twisted.statemachine.topics import Topic
 
 

@@ -20,7 +20,7 @@ from paxos_twisted.admin.admin_client import NodeEvent
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS, CheckResult, Statuses
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES
 from paxos_twisted.cli.tables import VERDICT_STYLES, format_elapsed, render_checks, render_cluster_status
-from paxos_twisted.observability.trace_templates import describe_event
+from paxos_twisted.observability.traces.trace_templates import describe_event
 from paxos_twisted_client.cli.latency_table import LatencyTable
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.experiment import Experiment, Reporter

@@ -23,17 +23,17 @@ from paxos_twisted_lab.experiment import Experiment, Reporter, run_script
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.report.files import write_report
 from paxos_twisted_lab.report.model import Report
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 
 if TYPE_CHECKING:
     from paxos_twisted_lab import live_backend, local_backend
     from paxos_twisted_lab.machines import backend as remote
-    from paxos_twisted_lab.simulator import backend as simulated
+    from paxos_twisted_lab.simulator.world import backend as simulated
 else:
     live_backend = LazyModule("paxos_twisted_lab.live_backend")
     local_backend = LazyModule("paxos_twisted_lab.local_backend")
     remote = LazyModule("paxos_twisted_lab.machines.backend")
-    simulated = LazyModule("paxos_twisted_lab.simulator.backend")
+    simulated = LazyModule("paxos_twisted_lab.simulator.world.backend")
 
 EXIT_CODE_BY_VERDICT: Final = {Verdict.OK: EXIT_OK, Verdict.UNKNOWN: EXIT_UNKNOWN}
 """Exit codes by verdict. Any other verdict maps to `EXIT_VIOLATION`."""

@@ -1,9 +1,9 @@
 """A local cluster that grows by one node each time the same command is run, as the auction assignments require.
 
 A node with an empty data directory cannot tell a new cluster from one whose members are down, so a new cluster waits
-for all of its configured nodes (see `paxos_twisted.replica.join_guard`). For the first server to serve alone, the
-configuration therefore starts with one node. Each later server does what an operator would do: it adds itself to the
-file, starts as a learner, and has the members admit it.
+for all of its configured nodes (see `paxos_twisted.replica.durability.join_guard`). For the first server to serve
+alone, the configuration therefore starts with one node. Each later server does what an operator would do: it adds
+itself to the file, starts as a learner, and has the members admit it.
 """
 
 import os

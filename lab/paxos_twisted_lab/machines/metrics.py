@@ -6,7 +6,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted.checker.failover.breakdown import PHASES
-from paxos_twisted.observability.metric_types import Collector, MetricGroup, NodeLabels, gauge
+from paxos_twisted.observability.metrics.metric_types import Collector, MetricGroup, NodeLabels, gauge
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
 from paxos_twisted_lab.report.model import OVER_LIMIT_TEXTS, SATURATED_SUFFIX, ScenarioResult
 

@@ -22,22 +22,23 @@ from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.stdio import standard_streams
-from paxos_twisted.observability.recording import render_player
-from paxos_twisted.observability.trace_types import TraceLine
+from paxos_twisted.observability.recording.page import render_player
+from paxos_twisted.observability.traces.trace_types import TraceLine
 from paxos_twisted_lab.isolation import Worker, WorkerError
 from paxos_twisted_lab.roles.handler_checks import check_handlers
 from paxos_twisted_lab.roles.loader import HANDLERS, MEMORY_BYTES_MAX, RoleError, load_roles
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.core_rules import CORE_RULES
-from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
+from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
+from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
 
 if TYPE_CHECKING:
-    from paxos_twisted_lab.simulator import counterexample as counterexamples
-    from paxos_twisted_lab.simulator import custom_roles, gallery, mutants, mutation, scenario, scenarios, swarm
+    from paxos_twisted_lab.simulator import mutants, mutation, scenario, scenarios, swarm
+    from paxos_twisted_lab.simulator.counterexamples import counterexample as counterexamples
+    from paxos_twisted_lab.simulator.counterexamples import custom_roles, gallery
 else:
-    custom_roles = LazyModule("paxos_twisted_lab.simulator.custom_roles")
-    counterexamples = LazyModule("paxos_twisted_lab.simulator.counterexample")
-    gallery = LazyModule("paxos_twisted_lab.simulator.gallery")
+    custom_roles = LazyModule("paxos_twisted_lab.simulator.counterexamples.custom_roles")
+    counterexamples = LazyModule("paxos_twisted_lab.simulator.counterexamples.counterexample")
+    gallery = LazyModule("paxos_twisted_lab.simulator.counterexamples.gallery")
     mutants = LazyModule("paxos_twisted_lab.simulator.mutants")
     mutation = LazyModule("paxos_twisted_lab.simulator.mutation")
     scenario = LazyModule("paxos_twisted_lab.simulator.scenario")

@@ -16,13 +16,13 @@ from twisted.logger import ILogObserver, LogEvent, LogLevel, eventAsText, global
 
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.invariants import Violation
-from paxos_twisted_lab.simulator.nemesis import FaultMix
-from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS, make_reduced_limits
+from paxos_twisted_lab.simulator.checks.invariants import Violation
+from paxos_twisted_lab.simulator.faults.nemesis import FaultMix
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.setup.reduced_limits import REDUCED_LIMITS, make_reduced_limits
 from paxos_twisted_lab.simulator.swarm import SMALL_FRAMES, RunPlan, RunResult, SimConfig, generate_lan_plan, run_seed
-from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.tracing.trace import Trace
 
 Patch = Callable[[Callable[[Any, str, Any], None]], None]
 

@@ -10,14 +10,14 @@ from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.stdio import OutputError
 from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster, describe
-from paxos_twisted_lab.simulator.environment import make_rng
-from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
-from paxos_twisted_lab.simulator.reduced_limits import REDUCED_LIMITS
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError, Violation
+from paxos_twisted_lab.simulator.setup.applications import Workload, WorkloadProfile
+from paxos_twisted_lab.simulator.setup.reduced_limits import REDUCED_LIMITS
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import RunResult
-from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.tracing.trace import Trace
+from paxos_twisted_lab.simulator.world.cluster import SimCluster, describe
+from paxos_twisted_lab.simulator.world.environment import make_rng
 
 Script = Callable[["Harness"], None]
 

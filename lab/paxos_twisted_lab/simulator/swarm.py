@@ -20,25 +20,25 @@ from paxos_twisted.common.stdio import OutputError
 from paxos_twisted.consensus.primary_backup.settings import Mode
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.server.peers.faults import FaultRule
-from paxos_twisted.statemachine.adapter import TIMER_NAME
+from paxos_twisted.statemachine.applications.adapter import TIMER_NAME
 from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.catch_up import check_catch_up
-from paxos_twisted_lab.simulator.clock_skew import ClockStep, generate_clock_steps, schedule_clock_steps
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.environment import make_rng
-from paxos_twisted_lab.simulator.inspection import get_primary_backup_invariants
-from paxos_twisted_lab.simulator.invariants import InvariantError, Violation
-from paxos_twisted_lab.simulator.linearizability import search_order
-from paxos_twisted_lab.simulator.majority import check_bare_majority
-from paxos_twisted_lab.simulator.nemesis import CRASH_MIX, MAINTENANCE_MIX, FaultMix, Nemesis
-from paxos_twisted_lab.simulator.pinned_clients import start_pinned_clients
-from paxos_twisted_lab.simulator.recorder import Recorder
-from paxos_twisted_lab.simulator.reduced_limits import SMALL_CONSTANTS, make_reduced_limits, override_constants
-from paxos_twisted_lab.simulator.spec import ClusterSpec
-from paxos_twisted_lab.simulator.trace import Trace
-from paxos_twisted_lab.simulator.wan import Wan
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError, Violation
+from paxos_twisted_lab.simulator.checks.linearizability import search_order
+from paxos_twisted_lab.simulator.devices.wan import Wan
+from paxos_twisted_lab.simulator.faults.catch_up import check_catch_up
+from paxos_twisted_lab.simulator.faults.clock_skew import ClockStep, generate_clock_steps, schedule_clock_steps
+from paxos_twisted_lab.simulator.faults.majority import check_bare_majority
+from paxos_twisted_lab.simulator.faults.nemesis import CRASH_MIX, MAINTENANCE_MIX, FaultMix, Nemesis
+from paxos_twisted_lab.simulator.faults.pinned_clients import start_pinned_clients
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.reduced_limits import SMALL_CONSTANTS, make_reduced_limits, override_constants
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.tracing.trace import Trace
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.environment import make_rng
+from paxos_twisted_lab.simulator.world.inspection import get_primary_backup_invariants
+from paxos_twisted_lab.simulator.world.recorder import Recorder
 
 TIME_SKIPS = 5
 """Number of jumps to the next timer of a custom application, which may be too far away for a run of a few seconds."""

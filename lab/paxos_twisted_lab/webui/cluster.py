@@ -21,7 +21,7 @@ from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, action_for_rules, 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import ConfigError
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY
-from paxos_twisted.observability.recording import Recording
+from paxos_twisted.observability.recording.page import Recording
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.faults import KILL, MESSAGE_FAULT, PAUSE, Fault, InjectedFault
 from paxos_twisted_lab.local.cluster import EXITED, PAUSED, LocalCluster

@@ -18,7 +18,7 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 from paxos_twisted_lab.local import child
-from paxos_twisted_lab.simulator import gallery
+from paxos_twisted_lab.simulator.counterexamples import gallery
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.webui.server import Send, ViewSession
 

@@ -16,19 +16,19 @@ from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.types import NodeId, ReconnectCause, Role
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatRequest, Learn, Prepare, Promise
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
-from paxos_twisted.observability.recording import RecordedMessage, Recording
+from paxos_twisted.observability.recording.page import RecordedMessage, Recording
 from paxos_twisted.protocol.command import Command
 from paxos_twisted_client.core.pool import ReconnectEvent
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosAdapter, MultiPaxosInvariants
-from paxos_twisted_lab.simulator.applications import Workload, WorkloadProfile
-from paxos_twisted_lab.simulator.clients import SimClient
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.mutation import Mutant, apply_mutant
-from paxos_twisted_lab.simulator.network import Link
-from paxos_twisted_lab.simulator.spec import ClusterSpec
-from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
+from paxos_twisted_lab.simulator.setup.applications import Workload, WorkloadProfile
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
+from paxos_twisted_lab.simulator.world.clients import SimClient
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.network import Link
 from paxos_twisted_lab.webui.manual_election import ManualElection
 
 EVENTS_MAX: Final = 30_000

@@ -8,8 +8,8 @@ from typing import Final
 import msgspec
 import yaml
 
-from paxos_twisted.observability.recording import ProcessState, Recording
-from paxos_twisted.observability.trace_types import Transition
+from paxos_twisted.observability.recording.page import ProcessState, Recording
+from paxos_twisted.observability.traces.trace_types import Transition
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.webui.game import Game, GameConfig
 

@@ -27,7 +27,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 from twisted.web.websocket import WebSocketResource, WebSocketTransport
 
-from paxos_twisted.observability.recording import render_player
+from paxos_twisted.observability.recording.page import render_player
 
 SESSIONS_MAX: Final = 30
 """The maximum number of WebSocket connections across all views."""

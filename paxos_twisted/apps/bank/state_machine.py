@@ -10,9 +10,9 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX
-from paxos_twisted.statemachine.row_validation import InvalidRow
 from paxos_twisted.statemachine.state_machine import Footprint, StateMachine
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.row_validation import InvalidRow
+from paxos_twisted.statemachine.tables.table import Table
 
 Account = Annotated[int, Meta(ge=0, le=BANK_ACCOUNT_MAX)]
 

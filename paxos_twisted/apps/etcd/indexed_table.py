@@ -7,7 +7,7 @@ including those of a rollback, and grows chunk by chunk while a snapshot is load
 from collections.abc import Callable
 from typing import Any, Generic, Protocol, Self, TypeVar, get_args
 
-from paxos_twisted.statemachine.table import Key, Row, Table
+from paxos_twisted.statemachine.tables.table import Key, Row, Table
 
 
 class RowObserver(Protocol):

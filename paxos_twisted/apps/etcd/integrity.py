@@ -10,7 +10,7 @@ from paxos_twisted.apps.etcd.operations import KeyValue
 from paxos_twisted.apps.etcd.store import Change, Counters, Store
 from paxos_twisted.apps.etcd.tombstones import Tombstone
 from paxos_twisted.common.limits import COMMAND_BYTES_MAX
-from paxos_twisted.statemachine.row_validation import InvalidRow, are_valid_counters
+from paxos_twisted.statemachine.tables.row_validation import InvalidRow, are_valid_counters
 
 
 def find_invalid_rows(store: Store, leases: LeaseManager) -> Iterator[InvalidRow]:

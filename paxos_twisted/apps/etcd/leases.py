@@ -27,7 +27,7 @@ from paxos_twisted.apps.etcd.limits import (
     USER_LEASES_MAX,
 )
 from paxos_twisted.apps.etcd.operations import Expire
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.table import Table
 
 TIMERS_PER_POLL_MAX: Final = 250
 """Maximum number of timers that one poll expires or postpones."""

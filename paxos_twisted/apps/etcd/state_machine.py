@@ -60,9 +60,9 @@ from paxos_twisted.apps.etcd.permissions import format_permission, list_permissi
 from paxos_twisted.apps.etcd.store import Store
 from paxos_twisted.apps.etcd.validation import count_parts, is_oversized, validate_step, validate_txn
 from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX
-from paxos_twisted.statemachine.row_validation import InvalidRow
 from paxos_twisted.statemachine.state_machine import MetricSpec, StateMachine
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.row_validation import InvalidRow
+from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.users import UserTable, extract_user_id
 
 REVISION_LIMIT: Final = 10**14

@@ -28,7 +28,7 @@ from paxos_twisted.apps.etcd.limits import (
 )
 from paxos_twisted.apps.etcd.operations import OPEN_END, KeyValue
 from paxos_twisted.apps.etcd.tombstones import Tombstone, TombstoneIndex
-from paxos_twisted.statemachine.table import Table, UndoEntry, roll_back
+from paxos_twisted.statemachine.tables.table import Table, UndoEntry, roll_back
 
 PURGED_KEYS_PER_SPLIT: Final = 32
 """Number of keys that a put purges when it splits a tombstone. This bounds the number of tombstones."""

@@ -20,9 +20,9 @@ from paxos_twisted.apps.kv.limits import (
     KV_PAGE_KEYS_MAX,
     KV_VALUE_BYTES_MAX,
 )
-from paxos_twisted.statemachine.row_validation import InvalidRow
 from paxos_twisted.statemachine.state_machine import Footprint, StateMachine
-from paxos_twisted.statemachine.table import Table
+from paxos_twisted.statemachine.tables.row_validation import InvalidRow
+from paxos_twisted.statemachine.tables.table import Table
 
 
 class Get(msgspec.Struct, array_like=True, tag=0, frozen=True, gc=False, forbid_unknown_fields=True):

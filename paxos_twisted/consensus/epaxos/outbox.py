@@ -1,8 +1,8 @@
 """An outbox that counts messages."""
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.consensus.base.outbox import Outbox
 from paxos_twisted.consensus.epaxos.messages import IMMEDIATE_TYPES, Message
-from paxos_twisted.consensus.outbox import Outbox
 
 COUNTERS = (
     "fast", "slow", "recovered", "recovered_noop", "reproposals", "recoveries", "recoveries_failed",

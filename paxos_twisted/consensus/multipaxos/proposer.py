@@ -7,7 +7,7 @@ from collections import deque
 
 from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Round, Slot
-from paxos_twisted.consensus.batch_queue import BatchQueue
+from paxos_twisted.consensus.base.batch_queue import BatchQueue
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.multipaxos.messages import Accept, Prepare, Promise, Vote
 from paxos_twisted.consensus.multipaxos.thrifty import merge_accepts

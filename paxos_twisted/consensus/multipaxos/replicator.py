@@ -23,12 +23,12 @@ from collections import deque
 from dataclasses import dataclass
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.base.outbox import Outbox
 from paxos_twisted.consensus.link_monitor import LinkMonitor
 from paxos_twisted.consensus.multipaxos.learner import Learner
 from paxos_twisted.consensus.multipaxos.messages import Accept, Decided, Learn
 from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.consensus.multipaxos.thrifty import ThriftySender
-from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.rtt import RttEstimator
 from paxos_twisted.consensus.settings import ElectionMode, Settings
 from paxos_twisted.consensus.voters import VoterTracker

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.base.replay import collect_decided
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
 from paxos_twisted.consensus.multipaxos.messages import Vote
@@ -22,7 +23,6 @@ from paxos_twisted.consensus.records import (
     RecordHeader,
     VoteRecord,
 )
-from paxos_twisted.consensus.replay import collect_decided
 from paxos_twisted.consensus.runs import RangeSet, RunMap
 
 

@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.common.types import NO_NODE, NodeId
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest, SlotNumber, SlotOrNoSlot
+from paxos_twisted.consensus.base.catch_up import CatchUpReply, CatchUpRequest, SlotNumber, SlotOrNoSlot
 from paxos_twisted.consensus.multipaxos.messages import Count
 from paxos_twisted.consensus.multipaxos.messages import Message as ViewMessage
 from paxos_twisted.consensus.primary_backup.view import View, WireViewNumber

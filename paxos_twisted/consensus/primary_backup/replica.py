@@ -12,9 +12,10 @@ from typing import Any, assert_never
 
 from paxos_twisted.common.limits import ALPHA_MAX
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Role, Slot
-from paxos_twisted.consensus.base_replica import LogReplica
-from paxos_twisted.consensus.batch_queue import BatchQueue
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
+from paxos_twisted.consensus.base.base_replica import LogReplica
+from paxos_twisted.consensus.base.batch_queue import BatchQueue
+from paxos_twisted.consensus.base.catch_up import CatchUpReply, CatchUpRequest
+from paxos_twisted.consensus.base.outbox import Outbox
 from paxos_twisted.consensus.engine import (
     NOTHING_STORED,
     Batch,
@@ -35,7 +36,6 @@ from paxos_twisted.consensus.events import (
     ViewChanged,
     ViewChangeRequested,
 )
-from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import (
     IMMEDIATE_TYPES,

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, Slot
+from paxos_twisted.consensus.base.replay import collect_decided
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.view import View
@@ -24,7 +25,6 @@ from paxos_twisted.consensus.records import (
     ViewSnapshotRecord,
     VoteRecord,
 )
-from paxos_twisted.consensus.replay import collect_decided
 from paxos_twisted.consensus.runs import RangeSet, RunMap
 
 

@@ -22,11 +22,11 @@ import msgspec
 
 from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
+from paxos_twisted.consensus.base.outbox import Outbox
 from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, StoredState
 from paxos_twisted.consensus.events import StepDownCause
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
-from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.consensus.primary_backup.messages import (
     LINEAGE_MAX,
     Heartbeat,

@@ -35,7 +35,7 @@ from paxos_twisted.server.clients.interfaces import (
     RequestSource,
 )
 from paxos_twisted.server.clients.pending import ClientReadBatch, PendingRequests
-from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.net.turn import TurnScheduler
 
 BATCH_COST_MAX: Final = 1024
 """Approximate maximum cost to submit before checking the driver's budget again."""

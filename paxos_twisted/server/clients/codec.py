@@ -29,7 +29,7 @@ from paxos_twisted.server.clients.interfaces import (
     CommandRun,
     ReadRun,
 )
-from paxos_twisted.statemachine.adapter import get_contract
+from paxos_twisted.statemachine.applications.adapter import get_contract
 from paxos_twisted.statemachine.state_machine import StateMachine, get_cost_function, get_union_members
 
 ENVELOPE_DEPTH = 3

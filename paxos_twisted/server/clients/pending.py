@@ -26,7 +26,7 @@ from paxos_twisted.server.clients.interfaces import (
 )
 from paxos_twisted.server.clients.metrics import ClientMetrics, classify_error, report_application_error
 from paxos_twisted.server.clients.reply_delay import ReplyDelay
-from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.net.turn import TurnScheduler
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import extract_user_id
 

@@ -43,11 +43,11 @@ from paxos_twisted.server.clients.interfaces import (
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.protocol import ClientProtocol, Login
 from paxos_twisted.server.clients.subscriptions import SubscriptionManager
-from paxos_twisted.server.clients.watches.native import NativeWatches
-from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
-from paxos_twisted.server.handshake import LocalNode
-from paxos_twisted.server.lock_reports import report_expiries
+from paxos_twisted.server.etcd.lock_reports import report_expiries
+from paxos_twisted.server.etcd.watches.native import NativeWatches
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.framing import FrameConnection, set_dead_peer_timeout
+from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 BUSY_KEEPALIVE: Final = msgspec.msgpack.encode(ReplyBatch(()))

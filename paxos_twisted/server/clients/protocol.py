@@ -39,9 +39,9 @@ from paxos_twisted.server.clients.interfaces import (
 from paxos_twisted.server.clients.metrics import report_application_error
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.subscriptions import SubscriptionManager
-from paxos_twisted.server.clients.watches.native import NativeWatches
-from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection
+from paxos_twisted.server.etcd.watches.native import NativeWatches
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.framing import FrameConnection
 
 
 class Login(NamedTuple):

@@ -16,9 +16,9 @@ from paxos_twisted.apps.etcd.operations import DeferredResult, EtcdOp, Failure, 
 from paxos_twisted.apps.etcd.permissions import list_permissions
 from paxos_twisted.apps.etcd.state_machine import Etcd, estimate_size
 from paxos_twisted.consensus.settings import TICK_MS
-from paxos_twisted.replica.state_access import Outlet
-from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.replica.integrity.state_access import Outlet
 from paxos_twisted.server.clients.shared_budget import SharedBudget
+from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.etcd import failures, pb
 from paxos_twisted.server.etcd.authentication import CallAuthenticator
 from paxos_twisted.server.etcd.calls import Call, Caller, StreamHandler
@@ -32,7 +32,7 @@ from paxos_twisted.server.etcd.locks import LOCK_MEMORY_BYTES_MAX, LockRequest
 from paxos_twisted.server.etcd.paced_results import PacedResult
 from paxos_twisted.server.etcd.range_reader import RangeReader
 from paxos_twisted.server.etcd.submission import SERIALIZABLE, Route, Submitter
-from paxos_twisted.server.etcd.watches import WatchStream
+from paxos_twisted.server.etcd.watch_stream import WatchStream
 
 RECHECK_INTERVAL_S: Final = 1.0
 """Interval at which tokens are checked for expiry, and the retention of the history is updated."""

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.apps.etcd.operations import Failure
 from paxos_twisted.common.principal import Principal
-from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.etcd.schema import Method
 
 ETCD_VERSION: Final = "3.6.0"

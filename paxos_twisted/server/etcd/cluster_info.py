@@ -1,7 +1,7 @@
 """The response fields of `MemberList`, `Status` and `Alarm`, from this node's point of view."""
 
 from paxos_twisted.common.types import NO_NODE
-from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.etcd.calls import ETCD_VERSION
 from paxos_twisted.server.etcd.failures import NO_LEADER

@@ -11,11 +11,11 @@ from zope.interface import implementer
 from paxos_twisted.common.limits import CLIENT_TCP_USER_TIMEOUT_S, HANDSHAKE_TIMEOUT_S, LINGER_S
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.security.identity import TlsError
-from paxos_twisted.server.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, ConnectionLru
-from paxos_twisted.server.connections import ConnectionRegistry
 from paxos_twisted.server.etcd.calls import Call
 from paxos_twisted.server.etcd.scheduler import StepScheduler
-from paxos_twisted.server.framing import format_peer_address, set_dead_peer_timeout
+from paxos_twisted.server.net.connection_limits import MEMORY_CHECK_INTERVAL_BYTES, ConnectionLru
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.framing import format_peer_address, set_dead_peer_timeout
 from paxos_twisted.transport.handshake_scheduler import Step
 
 INPUT_STEP_BYTES: Final = 4096

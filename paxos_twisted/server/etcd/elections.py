@@ -8,15 +8,15 @@ from paxos_twisted.apps.etcd import errors
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.apps.etcd.executor import measure_result
-from paxos_twisted.server.clients.watches.history import KEYS_PER_STEP, HistoryReader
-from paxos_twisted.server.clients.watches.hub import MESSAGE_COST, Watcher
 from paxos_twisted.server.etcd import failures, pb
 from paxos_twisted.server.etcd.calls import Call, LazyMessage, Part
 from paxos_twisted.server.etcd.conversion import ResponseFactory, fill_key_value
 from paxos_twisted.server.etcd.paced_results import build_keys
 from paxos_twisted.server.etcd.range_reader import RangeReader
 from paxos_twisted.server.etcd.submission import LINEARIZABLE, LOGGED, Route
-from paxos_twisted.server.etcd.watches import WatchStream
+from paxos_twisted.server.etcd.watch_stream import WatchStream
+from paxos_twisted.server.etcd.watches.history import KEYS_PER_STEP, HistoryReader
+from paxos_twisted.server.etcd.watches.hub import MESSAGE_COST, Watcher
 
 
 def parse_election_request(

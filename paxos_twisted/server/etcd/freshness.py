@@ -7,7 +7,7 @@ from paxos_twisted.apps.etcd.operations import Failure, LeaseTimeToLive
 from paxos_twisted.apps.etcd.state_machine import TIME_ORIGIN_MS
 from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.types import NO_NODE
-from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.etcd import failures
 from paxos_twisted.server.etcd.conversion import ResponseFactory
 from paxos_twisted.server.etcd.submission import LINEARIZABLE, Submitter

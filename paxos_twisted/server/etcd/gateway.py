@@ -36,7 +36,7 @@ from paxos_twisted.server.etcd.server_call import (
     ServerCall,
     make_size_error,
 )
-from paxos_twisted.server.framing import WRITE_CHUNK_BYTES
+from paxos_twisted.server.net.framing import WRITE_CHUNK_BYTES
 
 BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX * 4 // 3
 """Maximum size of a unary request, which allows for base64."""

@@ -38,7 +38,7 @@ from paxos_twisted.server.etcd.server_call import (
     ServerCall,
     make_size_error,
 )
-from paxos_twisted.server.framing import WRITE_CHUNK_BYTES
+from paxos_twisted.server.net.framing import WRITE_CHUNK_BYTES
 
 STREAMS_MAX: Final = 2048
 """Maximum number of concurrent calls on a connection. Clients queue further calls."""

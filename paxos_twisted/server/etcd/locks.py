@@ -22,11 +22,11 @@ from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED, TOO_MANY_SCANNED, 
 from paxos_twisted.apps.etcd.locks import make_lock_key
 from paxos_twisted.apps.etcd.permissions import list_lock_permissions
 from paxos_twisted.common.limits import CLIENT_MEMORY_BYTES_MAX
-from paxos_twisted.server.clients.watches.hub import ChangeDispatcher
 from paxos_twisted.server.etcd import failures, pb
 from paxos_twisted.server.etcd.calls import Call
 from paxos_twisted.server.etcd.conversion import ResponseFactory, generate_lease_id
 from paxos_twisted.server.etcd.submission import LINEARIZABLE, LOGGED, Route, Submitter
+from paxos_twisted.server.etcd.watches.hub import ChangeDispatcher
 
 DEFAULT_TTL_S: Final = 60
 """TTL of the lease that is granted for a request without one, as in etcd."""

@@ -8,11 +8,11 @@ from google.protobuf.message import Message
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.apps.etcd.executor import measure_result
-from paxos_twisted.server.clients.watches.history import KEYS_PER_STEP, HistoryReader
 from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.etcd.calls import Call, LazyMessage, Part
 from paxos_twisted.server.etcd.conversion import STEP_FIELDS, ResponseFactory, fill_key_value
 from paxos_twisted.server.etcd.range_reader import RangeReader
+from paxos_twisted.server.etcd.watches.history import KEYS_PER_STEP, HistoryReader
 
 PART_BYTES: Final = 256 * 1024
 """Size at which a part of a response ends."""

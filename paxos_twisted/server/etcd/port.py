@@ -20,10 +20,9 @@ from twisted.internet.task import deferLater
 
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.principal import AuthenticationError, Principal
-from paxos_twisted.observability.etcd_metrics import EtcdPortMetrics
-from paxos_twisted.observability.metric_types import Collector
-from paxos_twisted.server.assemble import NodeComponents, NodeNetwork
-from paxos_twisted.server.connections import ConnectionRegistry
+from paxos_twisted.observability.metrics.etcd_metrics import EtcdPortMetrics
+from paxos_twisted.observability.metrics.metric_types import Collector
+from paxos_twisted.server.epoch.assemble import NodeComponents, NodeNetwork
 from paxos_twisted.server.etcd.calls import Handlers
 from paxos_twisted.server.etcd.connection import EtcdConnection, HttpSession
 from paxos_twisted.server.etcd.gateway import GatewaySession
@@ -31,6 +30,7 @@ from paxos_twisted.server.etcd.http2 import Http2Session
 from paxos_twisted.server.etcd.scheduler import StepScheduler
 from paxos_twisted.server.etcd.server_call import CallContext
 from paxos_twisted.server.lifecycle import Lifecycle
+from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.gate import GateFactory
 from paxos_twisted.transport.tls import AlpnServerFactory

@@ -8,7 +8,7 @@ from typing import Final
 
 from paxos_twisted.apps.etcd.executor import SORT_FIELDS
 from paxos_twisted.apps.etcd.operations import KeyValue, Range, SortOrder, is_in_range
-from paxos_twisted.server.clients.watches.history import KEYS_PER_STEP, HistoryReader
+from paxos_twisted.server.etcd.watches.history import KEYS_PER_STEP, HistoryReader
 
 SORT_BYTES_PER_KEY: Final = 12
 

@@ -12,7 +12,7 @@ from typing import Final
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.net.turn import TurnScheduler
 from paxos_twisted.transport.handshake_scheduler import Step
 
 TURN_BUDGET_S: Final = 0.01

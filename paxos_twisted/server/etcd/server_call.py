@@ -12,7 +12,7 @@ from twisted.logger import Logger
 
 from paxos_twisted.apps.etcd.errors import Code, RpcError
 from paxos_twisted.apps.etcd.operations import Failure
-from paxos_twisted.observability.etcd_metrics import EtcdPortMetrics
+from paxos_twisted.observability.metrics.etcd_metrics import EtcdPortMetrics
 from paxos_twisted.server.etcd.calls import Caller, Handlers, LazyMessage, StreamHandler, TentativeError
 from paxos_twisted.server.etcd.connection import EtcdConnection
 from paxos_twisted.server.etcd.pacer import STALL_TICKS, OutputPacer

@@ -6,8 +6,8 @@ from typing import Any, get_args
 import msgspec
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.server.connection_limits import RejectionLog
-from paxos_twisted.server.framing import FrameConnection
+from paxos_twisted.server.net.connection_limits import RejectionLog
+from paxos_twisted.server.net.framing import FrameConnection
 from paxos_twisted.server.peers.faults import FaultLayer
 
 

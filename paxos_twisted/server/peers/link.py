@@ -49,9 +49,9 @@ from paxos_twisted.common.portability import TcpInfo
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.protocol.handshake import HandshakeRejected
-from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection, get_tcp_info, set_dead_peer_timeout
-from paxos_twisted.server.handshake import HandshakeError, LocalNode, decode_peer_reply
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.framing import FrameConnection, get_tcp_info, set_dead_peer_timeout
+from paxos_twisted.server.net.handshake import HandshakeError, LocalNode, decode_peer_reply
 from paxos_twisted.transport.dial import Connector
 from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.tls import TlsClientFactory

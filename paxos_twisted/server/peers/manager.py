@@ -21,9 +21,9 @@ from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.consensus.engine import LinkState
 from paxos_twisted.consensus.node_metadata import BOOTSTRAP_WAIT_REASON
 from paxos_twisted.protocol.handshake import HandshakeRejected, PeerHello, PeerWelcome
-from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection, set_dead_peer_timeout
-from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.framing import FrameConnection, set_dead_peer_timeout
+from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.server.peers.delay_queue import DelayQueue
 from paxos_twisted.server.peers.faults import FaultLayer
 from paxos_twisted.server.peers.inbound import PeerInbox, PeerStream

@@ -13,7 +13,7 @@ from paxos_twisted.common.sanitize import escape_control_chars, redact_tokens
 from paxos_twisted.protocol.command import ApplicationVersion, UserChange
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.security.identity import ANONYMOUS, PROMETHEUS_USER
-from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.web.audit import ACCEPTED_OUTCOMES, AuditEntry, AuditLog
 from paxos_twisted.server.web.http import READ_ACTION, AdminRequestError, CatchUp
 from paxos_twisted.statemachine.users import UserTable

@@ -34,7 +34,7 @@ from paxos_twisted.common.limits import (
 )
 from paxos_twisted.common.principal import AuthenticationError, Principal
 from paxos_twisted.common.sanitize import describe_parse_error, escape_control_chars, escape_html, escape_json
-from paxos_twisted.observability.metric_types import render_exposition
+from paxos_twisted.observability.metrics.metric_types import render_exposition
 from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import HandshakeRejected
 from paxos_twisted.server.clients.availability import Availability

@@ -18,9 +18,9 @@ from paxos_twisted.admin.ui_actions import action_for_rules
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.config.config import Config
-from paxos_twisted.observability.recording import LIVE_UI_CSP, Recording
-from paxos_twisted.observability.recording_segment import NodeHealth, RecordingSegment
-from paxos_twisted.server.flight_recorder import FlightRecorder
+from paxos_twisted.observability.recording.page import LIVE_UI_CSP, Recording
+from paxos_twisted.observability.recording.recording_segment import NodeHealth, RecordingSegment
+from paxos_twisted.server.recording.flight_recorder import FlightRecorder
 from paxos_twisted.server.web.http import HttpEndpoint, HttpResponse
 
 SEGMENT_DURATION_MIN_S: Final = 0.1

@@ -6,8 +6,8 @@ from zlib import crc32
 
 from paxos_twisted.admin.admin_client import LogEntry, LogPage
 from paxos_twisted.common.types import NO_CLIENT, Slot
-from paxos_twisted.consensus.base_replica import LogReplica
-from paxos_twisted.observability.trace_formatter import AnyCommand, describe_command
+from paxos_twisted.consensus.base.base_replica import LogReplica
+from paxos_twisted.observability.traces.trace_formatter import AnyCommand, describe_command
 from paxos_twisted.protocol.command import split_run
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.statemachine.state_machine import StateMachine

@@ -17,9 +17,9 @@ from twisted.logger import Logger
 
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.observability.event_log import EventLog
-from paxos_twisted.observability.trace_formatter import TraceFormatter
-from paxos_twisted.observability.trace_types import TraceBatch, TraceLine
-from paxos_twisted.server.assemble import NodeComponents
+from paxos_twisted.observability.traces.trace_formatter import TraceFormatter
+from paxos_twisted.observability.traces.trace_types import TraceBatch, TraceLine
+from paxos_twisted.server.epoch.assemble import NodeComponents
 
 LINES_MAX: Final = 1000
 """Maximum number of lines to buffer between polls. The oldest are dropped first."""

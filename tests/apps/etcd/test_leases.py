@@ -16,10 +16,10 @@ from paxos_twisted.apps.etcd.operations import (
 )
 from paxos_twisted.apps.generator import WorkloadProfile
 from paxos_twisted.consensus.exported_state import make_initial_state
-from paxos_twisted_lab.simulator.applications import Workload
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.setup.applications import Workload
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from tests.apps.etcd.helpers import ALL_KEYS, Replica
 
 

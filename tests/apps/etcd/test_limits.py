@@ -26,7 +26,7 @@ from paxos_twisted.consensus.exported_state import make_initial_state
 from paxos_twisted.protocol.client import ANY_STALENESS, ReadRequest
 from paxos_twisted.protocol.command import Command, UserChange
 from paxos_twisted.replica.apply_queue import ApplyQueue
-from paxos_twisted.replica.reads import ReadCoordinator
+from paxos_twisted.replica.requests.reads import ReadCoordinator
 from paxos_twisted.server.clients.interfaces import ReadRun
 from paxos_twisted.server.clients.pending import ClientReadBatch
 from tests.apps.etcd.helpers import ALL_KEYS, Replica

@@ -30,14 +30,14 @@ from paxos_twisted_client.adapters.twisted import TwistedRunner, cancelable, mak
 from paxos_twisted_client.core.codec import Codec
 from paxos_twisted_client.core.pool import ClusterView, Pool
 from paxos_twisted_client.etcd import Event, Lock
-from paxos_twisted_lab.simulator import sockets
-from paxos_twisted_lab.simulator.clients import dial
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.environment import make_rng
-from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
-from paxos_twisted_lab.simulator.spec import ClusterSpec
-from paxos_twisted_lab.simulator.wan import Wan
+from paxos_twisted_lab.simulator.devices import sockets
+from paxos_twisted_lab.simulator.devices.wan import Wan
+from paxos_twisted_lab.simulator.faults.nemesis import FaultMix, Nemesis
+from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.world.clients import dial
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.environment import make_rng
 
 FAULTS = "kill", "power", "power_all", "stop", "admin_request", "pause", "partition", "one_way", "messages", "members"
 MIX = FaultMix(**{name: 0.0 for name in FaultMix.__struct_fields__ if name not in FAULTS})

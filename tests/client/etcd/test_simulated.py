@@ -12,7 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.protocol.client import ANY_STALENESS
-from paxos_twisted.server.clients.watches import hub, native
+from paxos_twisted.server.etcd.watches import hub, native
 from paxos_twisted_client import (
     ClientClosedError,
     CompactedError,
@@ -31,8 +31,8 @@ from paxos_twisted_client.etcd import Compare, Delete, Get, Lock, Put, periods
 from paxos_twisted_client.etcd.hold import Hold
 from paxos_twisted_client.etcd.keeper import LeaseKeeper
 from paxos_twisted_client.etcd.queue import LockKeeper
-from paxos_twisted_lab.simulator import sockets
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
+from paxos_twisted_lab.simulator.devices import sockets
 from tests.client.etcd.simulation import Simulation, Store, run_seed
 
 slow = pytest.mark.stage("checks")

@@ -4,7 +4,7 @@ import random
 
 from paxos_twisted.common.limits import Limits
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.catch_up import CatchUpScheduler
+from paxos_twisted.consensus.base.catch_up import CatchUpScheduler
 from paxos_twisted.consensus.multipaxos import MultiPaxos, Settings
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, HeartbeatRequest, Learn
 from tests.consensus.harness import make_idle_links

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
+from paxos_twisted.consensus.base.catch_up import CatchUpReply, CatchUpRequest
 from paxos_twisted.consensus.multipaxos.messages import Prepare
 from paxos_twisted.consensus.primary_backup.messages import (
     Ack,

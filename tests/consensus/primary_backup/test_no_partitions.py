@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from paxos_twisted.common.limits import Limits
-from paxos_twisted.consensus.catch_up import CatchUpReply
+from paxos_twisted.consensus.base.catch_up import CatchUpReply
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.events import SplitBrainDetected
 from paxos_twisted.consensus.primary_backup.messages import Ack, Heartbeat, NewView, Resign

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.batch_queue import BatchQueue
+from paxos_twisted.consensus.base.batch_queue import BatchQueue
 from paxos_twisted.consensus.engine import Batch
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import Message

@@ -5,7 +5,7 @@ import pytest
 
 from paxos_twisted.common.limits import ALPHA_MAX, LIMITS, Limits
 from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId
-from paxos_twisted.consensus.catch_up import CatchUpReply
+from paxos_twisted.consensus.base.catch_up import CatchUpReply
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState
 from paxos_twisted.consensus.events import LeaderChanged, ViewChanged
 from paxos_twisted.consensus.multipaxos import Accept

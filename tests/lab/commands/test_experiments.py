@@ -124,7 +124,7 @@ INJECTED_BUGS = [
         """
         import sys
         if "paxos_twisted.server" in sys.orig_argv:
-            from paxos_twisted.statemachine.sessions import SessionManager
+            from paxos_twisted.statemachine.clients.sessions import SessionManager
             SessionManager.find = lambda self, command: None
             SessionManager.peek = lambda self, commands: {}
         """,

@@ -13,9 +13,9 @@ from paxos_twisted_lab.experiment import Experiment, run_script
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, run_crash_test
 from paxos_twisted_lab.faults import Fault, InjectedFault
 from paxos_twisted_lab.report.model import DOWN
-from paxos_twisted_lab.simulator.backend import SimulatedBackend
 from paxos_twisted_lab.simulator.scenarios.messages import get_multipaxos_invariants
-from tests.lab.simulator.test_backend import run_simulated
+from paxos_twisted_lab.simulator.world.backend import SimulatedBackend
+from tests.lab.simulator.world.test_backend import run_simulated
 
 pytestmark = pytest.mark.simulation
 

@@ -17,7 +17,7 @@ from paxos_twisted_lab.host_load import HostSample
 from paxos_twisted_lab.machines import __main__ as runner
 from paxos_twisted_lab.machines import publisher
 from paxos_twisted_lab.report.model import Report, ScenarioResult
-from paxos_twisted_lab.simulator.backend import SimulatedBackend
+from paxos_twisted_lab.simulator.world.backend import SimulatedBackend
 
 pytestmark = [pytest.mark.stage("checks"), pytest.mark.simulation]
 

@@ -18,7 +18,7 @@ from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
-from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.tracing.trace import Trace
 
 ROOT = Path(__file__).parents[3]
 
@@ -43,7 +43,8 @@ def compute_digests(checkout: Path, names: Sequence[str], hash_seed: int = 0) ->
     """Perform the named runs in a new process that imports the code in `checkout`, omitting those that it lacks."""
     path = os.pathsep.join(str(checkout / directory) for directory in (".", "client", "lab"))
     env = os.environ | {"PYTHONPATH": path, "PYTHONHASHSEED": str(hash_seed)}
-    return json.loads(subprocess.check_output([sys.executable, __file__, "run", *names], env=env))
+    script = checkout / Path(__file__).relative_to(ROOT)  # Its own copy, because modules may have moved since.
+    return json.loads(subprocess.check_output([sys.executable, script, "run", *names], env=env))
 
 
 def _digest_run(name: str) -> str:

@@ -31,15 +31,15 @@ from paxos_twisted.cli.watch import TracePrinter
 from paxos_twisted.common.process import GC_THRESHOLD
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import ENGINE_SETTINGS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.clients import SimClient
-from paxos_twisted_lab.simulator.cluster import SimCluster, describe
-from paxos_twisted_lab.simulator.inspection import get_view_log
-from paxos_twisted_lab.simulator.invariants import InvariantError
-from paxos_twisted_lab.simulator.linearizability import check_order
-from paxos_twisted_lab.simulator.network import CONNECTION_TIMEOUT_MS
-from paxos_twisted_lab.simulator.spec import ClusterSpec
-from paxos_twisted_lab.simulator.trace import Trace
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.linearizability import check_order
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.tracing.trace import Trace
+from paxos_twisted_lab.simulator.world.clients import SimClient
+from paxos_twisted_lab.simulator.world.cluster import SimCluster, describe
+from paxos_twisted_lab.simulator.world.inspection import get_view_log
+from paxos_twisted_lab.simulator.world.network import CONNECTION_TIMEOUT_MS
 
 Link = tuple[NodeId, NodeId]
 

@@ -3,14 +3,14 @@
 import pytest
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted_lab.simulator.admin import Operator
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.clients import SimClient
-from paxos_twisted_lab.simulator.environment import SimEnvironment
-from paxos_twisted_lab.simulator.invariants import InvariantError, StopChecker
-from paxos_twisted_lab.simulator.node import SimNode
-from paxos_twisted_lab.simulator.spec import ClusterSpec
-from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError, StopChecker
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
+from paxos_twisted_lab.simulator.world.admin import Operator
+from paxos_twisted_lab.simulator.world.clients import SimClient
+from paxos_twisted_lab.simulator.world.environment import SimEnvironment
+from paxos_twisted_lab.simulator.world.node import SimNode
 
 SPEC = ClusterSpec(nodes=1)
 NODE = NodeId(1)

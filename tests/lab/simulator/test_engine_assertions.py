@@ -24,8 +24,8 @@ from paxos_twisted.consensus.primary_backup.log import LogEntry
 from paxos_twisted.consensus.primary_backup.view import View
 from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.protocol.command import NOOP
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from tests.check_sites import format_site, walk_source
 
 pytestmark = pytest.mark.stage("checks")

@@ -4,7 +4,7 @@ from operator import attrgetter
 
 import pytest
 
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from tests.lab.simulator import lasting_faults
 from tests.lab.simulator.lasting_faults import Case, DiskFault, list_cases, run_case
 

@@ -11,15 +11,15 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.consensus.base.outbox import Outbox
 from paxos_twisted.consensus.epaxos import interference
 from paxos_twisted.consensus.multipaxos.acceptor import Acceptor
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
-from paxos_twisted.consensus.outbox import Outbox
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted_lab.simulator import main
+from paxos_twisted_lab.simulator.counterexamples.shrink import find_minimal_case
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.mutation import BrokenMutantError, Mutant, apply_mutant, find_failing_run, run_baseline
-from paxos_twisted_lab.simulator.shrink import find_minimal_case
 from tests.golden import simulated
 
 pytestmark = pytest.mark.simulation
@@ -95,7 +95,7 @@ def test_mutant_must_declare_invariants(caught_by: set[str]) -> None:
 def test_paxossim_fails_for_a_broken_mutant(args: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setitem(MUTANTS, "broken", BROKEN_MUTANTS["the patch raises"])
-    monkeypatch.setattr("paxos_twisted_lab.simulator.gallery.sort_mutants", lambda: [MUTANTS["broken"]])
+    monkeypatch.setattr("paxos_twisted_lab.simulator.counterexamples.gallery.sort_mutants", lambda: [MUTANTS["broken"]])
     result = CliRunner().invoke(main.cli, args)
     assert result.exit_code == main.EXIT_VIOLATION, result.output
     assert "AttributeError" in result.output

@@ -12,33 +12,33 @@ from click.testing import CliRunner
 from msgspec.structs import asdict, replace
 
 from paxos_twisted.common.limits import LIMITS
-from paxos_twisted.observability.recording import RecordedVote
-from paxos_twisted.observability.trace_types import TraceLine
-from paxos_twisted.replica.join_guard import JoinState
-from paxos_twisted.replica.reads import PendingReadIndex
+from paxos_twisted.observability.recording.page import RecordedVote
+from paxos_twisted.observability.traces.trace_types import TraceLine
+from paxos_twisted.replica.durability.join_guard import JoinState
+from paxos_twisted.replica.requests.reads import PendingReadIndex
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import PROBE_PROFILE, SimCluster
-from paxos_twisted_lab.simulator.counterexample import _describe_conflict, find_counterexample
-from paxos_twisted_lab.simulator.gallery import build_entries
-from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, highest_round_counter
-from paxos_twisted_lab.simulator.invariants import InvariantError
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
+from paxos_twisted_lab.simulator.counterexamples.counterexample import _describe_conflict, find_counterexample
+from paxos_twisted_lab.simulator.counterexamples.gallery import build_entries
+from paxos_twisted_lab.simulator.faults.majority import check_bare_majority, choose_majority
+from paxos_twisted_lab.simulator.faults.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.main import cli
-from paxos_twisted_lab.simulator.majority import check_bare_majority, choose_majority
 from paxos_twisted_lab.simulator.mutants import MUTANTS
-from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
-from paxos_twisted_lab.simulator.reduced_limits import (
+from paxos_twisted_lab.simulator.scenario import Scenario, run_scenario
+from paxos_twisted_lab.simulator.scenarios import SCENARIOS
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.reduced_limits import (
     SMALL_CONSTANTS,
     list_simulated_modules,
     make_reduced_limits,
     override_constants,
 )
-from paxos_twisted_lab.simulator.scenario import Scenario, run_scenario
-from paxos_twisted_lab.simulator.scenarios import SCENARIOS
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.swarm import RunResult, SimConfig, generate_plan, run_seed, run_swarm
-from paxos_twisted_lab.simulator.trace import Trace
-from paxos_twisted_lab.simulator.trace_filter import narrow_description
+from paxos_twisted_lab.simulator.tracing.trace import Trace
+from paxos_twisted_lab.simulator.tracing.trace_filter import narrow_description
+from paxos_twisted_lab.simulator.world.cluster import PROBE_PROFILE, SimCluster
+from paxos_twisted_lab.simulator.world.inspection import get_multipaxos_engine, highest_round_counter
 from tests.lab.simulator.digests import ROOT, RUNS, SEEDS, SIM_CONFIGS, compute_digests
 
 pytestmark = pytest.mark.simulation
@@ -400,7 +400,7 @@ def test_mutants_command_records_and_prints_counterexample(tmp_path: Path) -> No
 
 @pytest.mark.long
 def test_gallery_counterexamples_include_root_cause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted_lab.simulator.counterexample.EXTRA_SEARCH_EVENTS", 0)
+    monkeypatch.setattr("paxos_twisted_lab.simulator.counterexamples.counterexample.EXTRA_SEARCH_EVENTS", 0)
     causes = {
         "disk-copy-unverified": "gets an older copy of its disk.",
         "read-below-phase-1": "serves a read from its state at slot",
@@ -448,7 +448,7 @@ def test_replay_prints_and_records_a_run(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_exercise_solution_matches_sheet(monkeypatch: pytest.MonkeyPatch) -> None:
     search = Mock(return_value=find_counterexample(MUTANTS["learner-minority"]))
-    monkeypatch.setattr("paxos_twisted_lab.simulator.counterexample.find_counterexample", search)
+    monkeypatch.setattr("paxos_twisted_lab.simulator.counterexamples.counterexample.find_counterexample", search)
     result = CliRunner().invoke(cli, ["exercise", "--runs", "1", "--seed", "3"])
     assert result.exit_code == 0
     solution = re.search(r"Solution: 1 ([A-F])\.", result.stderr)

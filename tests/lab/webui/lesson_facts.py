@@ -13,7 +13,7 @@ from typing import Final
 
 from paxos_twisted.consensus.epaxos.proposal import ProposalStep
 from paxos_twisted.consensus.primary_backup.settings import Settings
-from paxos_twisted.observability.instance_recorder import RecordedInstance
+from paxos_twisted.observability.recording.instance_recorder import RecordedInstance
 from tests.lab.webui.lesson_run import Facts, LessonRun
 
 FIRST: Final = "deposit 10"

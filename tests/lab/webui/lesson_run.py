@@ -6,9 +6,9 @@ from itertools import pairwise
 from typing import Any
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.instance_recorder import RecordedInstance
-from paxos_twisted.observability.protocol_state import PaxosState, Phase1State
-from paxos_twisted.observability.recording import RecordedEvent, RecordedMessage
+from paxos_twisted.observability.recording.instance_recorder import RecordedInstance
+from paxos_twisted.observability.recording.page import RecordedEvent, RecordedMessage
+from paxos_twisted.observability.recording.protocol_state import PaxosState, Phase1State
 from paxos_twisted_lab.webui.lessons import Lesson, LessonAttempt
 
 Facts = Callable[["LessonRun"], Iterator[None]]

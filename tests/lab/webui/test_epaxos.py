@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
-from paxos_twisted.observability.recording import Recording
+from paxos_twisted.observability.recording.page import Recording
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
-from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
+from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
 from paxos_twisted_lab.webui.game import Game, GameConfig
 from tests.cluster_tools import check_output
 from tests.lab.webui.browser import Browser

@@ -8,9 +8,9 @@ import pytest
 from twisted.internet.error import ProcessDone, ProcessTerminated
 from twisted.python.failure import Failure
 
-from paxos_twisted_lab.simulator import shrink
-from paxos_twisted_lab.simulator.core_rules import CORE_RULES
-from paxos_twisted_lab.simulator.invariants import Violation
+from paxos_twisted_lab.simulator.checks.invariants import Violation
+from paxos_twisted_lab.simulator.counterexamples import shrink
+from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.webui.gallery import SEARCHES_MAX, GallerySession, ReplayCache
 

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import HeartbeatReply, HeartbeatRequest
-from paxos_twisted.observability.message_metadata import get_recorded_fields
-from paxos_twisted.observability.recording import RecordedEvent, Recording
-from paxos_twisted.observability.recording_segment import RecordingSegment, RecordingUpdate
+from paxos_twisted.observability.recording.message_metadata import get_recorded_fields
+from paxos_twisted.observability.recording.page import RecordedEvent, Recording
+from paxos_twisted.observability.recording.recording_segment import RecordingSegment, RecordingUpdate
 from tests.lab.webui.browser import Browser
 
 pytestmark = [pytest.mark.integration, pytest.mark.requires("chromium"), pytest.mark.stage("examples")]

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from paxos_twisted_lab.simulator.gallery import build_entries, render_gallery
+from paxos_twisted_lab.simulator.counterexamples.gallery import build_entries, render_gallery
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
-from paxos_twisted_lab.simulator.trace import RecordingOptions, Trace
+from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
 from tests.lab.webui.browser import CHROMIUM, Browser
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -141,7 +141,7 @@ def test_bundled_player_matches_sources(tmp_path: Path) -> None:
         pytest.skip(f"the packages cannot be fetched, or need a newer Node.js: {stderr[:100]}")
     subprocess.run(["npm", "run", "check"], cwd=copy, check=True, timeout=120)
     subprocess.run(["npm", "run", "build"], cwd=copy, check=True, timeout=240)
-    bundle_path = "paxos_twisted/observability/player.html"
+    bundle_path = "paxos_twisted/observability/recording/player.html"
     is_same = (tmp_path / bundle_path).read_bytes() == (ROOT / bundle_path).read_bytes()
     assert is_same, "run: make generate"
 

@@ -8,7 +8,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from paxos_twisted_lab.simulator.core_rules import CORE_RULES
+from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
 from paxos_twisted_lab.webui.lessons import LESSONS_DIR, load_lessons, make_later_terms_pattern
 from tests.cluster_tools import start
 from tests.lab.webui.browser import Browser

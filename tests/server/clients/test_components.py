@@ -19,9 +19,9 @@ from paxos_twisted.server.clients.fair_queue import USAGE_WINDOW_S
 from paxos_twisted.server.clients.interfaces import CommandRun, ReadRun, Request
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.protocol import ClientProtocol, Login
-from paxos_twisted.server.connections import ConnectionRegistry
-from paxos_twisted.server.framing import FrameConnection
-from paxos_twisted.server.turn import TurnScheduler
+from paxos_twisted.server.net.connections import ConnectionRegistry
+from paxos_twisted.server.net.framing import FrameConnection
+from paxos_twisted.server.net.turn import TurnScheduler
 from tests.server.helpers import NODE_1, FakeMetrics, FakeRequestSink, deposit_request, encode
 
 CLIENT = ClientId(7)

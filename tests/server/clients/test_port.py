@@ -51,7 +51,7 @@ from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.clients.admission import DECODE_BYTES_PER_COST, FRAMES_PER_TURN_MAX, LEADER_WAIT_TIMEOUT_S
 from paxos_twisted.server.clients.availability import RETRY_AFTER_MS, DrainCause
 from paxos_twisted.server.clients.port import KEEPALIVE_INTERVAL_S
-from paxos_twisted.statemachine.adapter import get_state_machine_class
+from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.users import hash_token, make_session_id
 from tests.apps.helpers import make_chat
 from tests.server.helpers import (

@@ -11,11 +11,11 @@ from google.protobuf.message import Message
 from paxos_twisted.apps.etcd import executor, state_machine, store
 from paxos_twisted.apps.etcd import operations as ops
 from paxos_twisted.consensus.exported_state import make_initial_state
-from paxos_twisted.server.clients.watches import history
 from paxos_twisted.server.etcd import json_codec, paced_results, protobuf_codec, range_reader
 from paxos_twisted.server.etcd.calls import LazyMessage
 from paxos_twisted.server.etcd.conversion import ResponseFactory, parse_request
 from paxos_twisted.server.etcd.schema import METHODS, Method
+from paxos_twisted.server.etcd.watches import history
 from tests.apps.etcd.helpers import Replica
 from tests.compat.random_requests import RequestGenerator
 

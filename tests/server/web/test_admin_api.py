@@ -15,14 +15,14 @@ from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.protocol.client import OpReply
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
-from paxos_twisted.replica.state_access import StateUnavailableError
+from paxos_twisted.replica.integrity.state_access import StateUnavailableError
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.http import AdminRequestError, ProposalTimeoutError
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.disk import flip_bit
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.devices.disk import flip_bit
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_run, start_cluster
 
 
@@ -167,7 +167,9 @@ def test_node_that_has_recovered_serves_stale_backup_without_quorum(engine: str,
 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_stale_backup_waits_for_replay_that_no_checksum_covers(engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_twisted.replica.replay_check.ChecksumRecorder.take_record", lambda *_, **__: None)
+    monkeypatch.setattr(
+        "paxos_twisted.replica.integrity.replay_check.ChecksumRecorder.take_record", lambda *_, **__: None
+    )
     survivor = Survivor(engine)
     survivor.cluster.restart(survivor.node)
     for _ in range(2):

@@ -15,7 +15,7 @@ from paxos_twisted.common.principal import Principal
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.protocol.command import MemberInfo, UserChange
-from paxos_twisted.replica.log_tail import LogTail
+from paxos_twisted.replica.catch_up.log_tail import LogTail
 from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.web.audit import AuditLog
 from paxos_twisted.server.web.authorization import ARCHIVE_GRACE_MS, Authorizer

@@ -24,8 +24,8 @@ from paxos_twisted.common.limits import (
     HTTP_REQUEST_TIMEOUT_S,
     HTTP_RESPONSE_TIMEOUT_S,
 )
-from paxos_twisted.observability.metric_types import NodeLabels
-from paxos_twisted.observability.metrics import Metrics
+from paxos_twisted.observability.metrics.catalog import Metrics
+from paxos_twisted.observability.metrics.metric_types import NodeLabels
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, HandshakeRejected
 from paxos_twisted.server.web.http import (

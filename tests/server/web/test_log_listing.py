@@ -15,9 +15,9 @@ from paxos_twisted.config.render import make_config
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.server.web import log_listing
 from paxos_twisted.server.web.admin_api import AdminApi
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.spec import ClusterSpec
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from tests.admin.statuses import make_status
 
 

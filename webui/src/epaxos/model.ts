@@ -1,4 +1,4 @@
-// EPaxos instances at a point in time. See `paxos_twisted.observability.instance_recorder` for the recorded fields.
+// EPaxos instances at a point in time. See `paxos_twisted.observability.recording.instance_recorder` for the recorded fields.
 
 export const STATUSES = ["unknown", "pre-accepted", "accepted", "committed", "executed"];
 export const COMMITTED = 3;

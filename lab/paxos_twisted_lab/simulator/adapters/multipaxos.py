@@ -34,7 +34,7 @@ from paxos_twisted.consensus.settings import Settings
 from paxos_twisted.protocol.command import split_run
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
-from paxos_twisted_lab.simulator.invariants import (
+from paxos_twisted_lab.simulator.checks.invariants import (
     ROUND,
     AnyCommand,
     InvariantError,
@@ -45,7 +45,7 @@ from paxos_twisted_lab.simulator.invariants import (
     Subject,
     encode_command,
 )
-from paxos_twisted_lab.simulator.model import ReferenceModel
+from paxos_twisted_lab.simulator.checks.model import ReferenceModel
 
 SETTINGS = Settings(
     alpha=64,

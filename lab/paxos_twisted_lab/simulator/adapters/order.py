@@ -15,9 +15,9 @@ from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.records import Record, SnapshotCompleteRecord
 from paxos_twisted.protocol.command import Command, InternalCommand
 from paxos_twisted.statemachine.state_machine import Footprint
-from paxos_twisted.statemachine.table import ShardedTable
-from paxos_twisted_lab.simulator.invariants import InvariantError, Invariants, NodeView
-from paxos_twisted_lab.simulator.model import ModelError, ReferenceModel
+from paxos_twisted.statemachine.tables.table import ShardedTable
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError, Invariants, NodeView
+from paxos_twisted_lab.simulator.checks.model import ModelError, ReferenceModel
 
 ExecutionId = tuple[int, int, int]
 """A tuple of `(client, seq, earlier executions)`. The count is needed because a request can commit twice."""

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
-from paxos_twisted.consensus.catch_up import CatchUpReply, CatchUpRequest
+from paxos_twisted.consensus.base.catch_up import CatchUpReply, CatchUpRequest
 from paxos_twisted.consensus.detectors.failure import DELAY_GROWTH_MAX
 from paxos_twisted.consensus.primary_backup.messages import (
     Ack,
@@ -52,7 +52,7 @@ from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted_lab.simulator.adapters.base import EngineAdapter
 from paxos_twisted_lab.simulator.adapters.multipaxos import SETTINGS as VIEW_SETTINGS
 from paxos_twisted_lab.simulator.adapters.multipaxos import MultiPaxosInvariants
-from paxos_twisted_lab.simulator.invariants import (
+from paxos_twisted_lab.simulator.checks.invariants import (
     ROUND,
     AnyCommand,
     InvariantError,
@@ -62,7 +62,7 @@ from paxos_twisted_lab.simulator.invariants import (
     Subject,
     encode_command,
 )
-from paxos_twisted_lab.simulator.model import ReferenceModel
+from paxos_twisted_lab.simulator.checks.model import ReferenceModel
 
 SETTINGS = Settings(**{name: getattr(VIEW_SETTINGS, name) for name in VIEW_SETTINGS.__struct_fields__})
 """Simulation settings, copied from those for Multi-Paxos."""

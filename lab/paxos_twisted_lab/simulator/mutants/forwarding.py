@@ -3,7 +3,7 @@
 from typing import Any
 
 from paxos_twisted.protocol.forwarding import UNAVAILABLE, ForwardRejected
-from paxos_twisted.replica.forwarding import Forwarder
+from paxos_twisted.replica.requests.forwarding import Forwarder
 from paxos_twisted_lab.simulator.mutation import mutant
 
 

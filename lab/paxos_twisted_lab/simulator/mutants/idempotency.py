@@ -3,7 +3,7 @@
 from typing import Any
 
 from paxos_twisted.consensus.epaxos import interference
-from paxos_twisted.statemachine.idempotency import IdempotencyStore
+from paxos_twisted.statemachine.clients.idempotency import IdempotencyStore
 from paxos_twisted_lab.simulator.mutation import mutant
 
 

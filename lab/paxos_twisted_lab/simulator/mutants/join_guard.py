@@ -6,13 +6,14 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.node_metadata import JoinHandshake, NodeMetadata, PeerWatermark, metadata_for_epoch
-from paxos_twisted.replica import join_guard, reconfiguration
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
-from paxos_twisted.replica.divergence import DivergenceDetector
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.join_guard import JoinGuard, PeerJoinState
-from paxos_twisted.replica.peer_progress import PeerProgress
-from paxos_twisted.replica.write_barrier import WriteBarrier
+from paxos_twisted.replica.durability import join_guard
+from paxos_twisted.replica.durability.join_guard import JoinGuard, PeerJoinState
+from paxos_twisted.replica.durability.write_barrier import WriteBarrier
+from paxos_twisted.replica.integrity.divergence import DivergenceDetector
+from paxos_twisted.replica.integrity.peer_progress import PeerProgress
+from paxos_twisted.replica.membership import reconfiguration
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted_lab.simulator.mutation import mutant
 

@@ -14,12 +14,13 @@ from paxos_twisted.consensus.node_metadata import NodeMetadata, metadata_for_epo
 from paxos_twisted.consensus.primary_backup.view import FIRST_VIEW_NUMBER, first_view
 from paxos_twisted.consensus.primary_backup.view_service import PaxosViewService
 from paxos_twisted.protocol.command import ApplicationVersion, MemberInfo, Reconfiguration
-from paxos_twisted.replica import epoch_transition, reconfiguration
 from paxos_twisted.replica.apply_queue import ApplyQueue
+from paxos_twisted.replica.catch_up.snapshots import SnapshotStore
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.learner import ReconfigurationConfig
-from paxos_twisted.replica.peer_requests import EpochInfo, Peer, PeerReport
-from paxos_twisted.replica.reconfiguration import (
+from paxos_twisted.replica.membership import epoch_transition, reconfiguration
+from paxos_twisted.replica.membership.non_voter import ReconfigurationConfig
+from paxos_twisted.replica.membership.peer_requests import EpochInfo, Peer, PeerReport
+from paxos_twisted.replica.membership.reconfiguration import (
     FinishTurn,
     LeaveEpoch,
     Output,
@@ -28,9 +29,8 @@ from paxos_twisted.replica.reconfiguration import (
     ReplaceLog,
     StartEpoch,
 )
-from paxos_twisted.replica.snapshots import SnapshotStore
-from paxos_twisted.server.epoch_host import EpochHost
-from paxos_twisted.server.handshake import LocalNode
+from paxos_twisted.server.epoch.epoch_host import EpochHost
+from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.truncation import TruncationIndex
 from paxos_twisted_lab.simulator.mutation import mutant

@@ -8,6 +8,8 @@ import msgspec
 from paxos_twisted.apps.bank.state_machine import BankResult
 from paxos_twisted.common.limits import ROUND_STRIDE
 from paxos_twisted.common.types import NO_ROUND, NodeId, Slot
+from paxos_twisted.consensus.base.outbox import Outbox
+from paxos_twisted.consensus.base.readiness import ReadinessTracker
 from paxos_twisted.consensus.engine import ReturnedBatch
 from paxos_twisted.consensus.events import StepDownCause
 from paxos_twisted.consensus.multipaxos import replica
@@ -18,21 +20,19 @@ from paxos_twisted.consensus.multipaxos.proposer import Proposer
 from paxos_twisted.consensus.multipaxos.replica import MultiPaxos
 from paxos_twisted.consensus.multipaxos.replicator import Replicator
 from paxos_twisted.consensus.multipaxos.restore import restore
-from paxos_twisted.consensus.outbox import Outbox
-from paxos_twisted.consensus.readiness import ReadinessTracker
 from paxos_twisted.consensus.records import PromiseRecord, VoteRecord
 from paxos_twisted.consensus.voters import VoterTracker
 from paxos_twisted.protocol.client import OpReply
 from paxos_twisted.protocol.command import NOOP, Command, split_run, wrap_in_array
-from paxos_twisted.replica import cluster_clock
-from paxos_twisted.replica.catch_up_throttle import CatchUpThrottle
-from paxos_twisted.replica.cluster_clock import ClusterClock
-from paxos_twisted.replica.request_handler import RequestHandler
-from paxos_twisted.replica.retries import RetryFilter
+from paxos_twisted.replica.catch_up.catch_up_throttle import CatchUpThrottle
+from paxos_twisted.replica.clocks import cluster_clock
+from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
+from paxos_twisted.replica.requests.request_handler import RequestHandler
+from paxos_twisted.replica.requests.retries import RetryFilter
 from paxos_twisted.replica.status import ReplicaStatus
 from paxos_twisted.statemachine import replicated_state
+from paxos_twisted.statemachine.clients.sessions import SessionManager
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.statemachine.sessions import SessionManager
 from paxos_twisted_lab.simulator.mutation import mutant
 
 # Durability before acknowledgment

@@ -5,8 +5,8 @@ from typing import Any
 
 from paxos_twisted.consensus.epaxos import interference
 from paxos_twisted.protocol.command import UserChange
+from paxos_twisted.statemachine.clients.sessions import FORBIDDEN, SessionManager
 from paxos_twisted.statemachine.replicated_state import USERS_TABLE_ID, ReplicatedState
-from paxos_twisted.statemachine.sessions import FORBIDDEN, SessionManager
 from paxos_twisted.statemachine.users import User, UserTable
 from paxos_twisted_lab.simulator.mutation import mutant
 

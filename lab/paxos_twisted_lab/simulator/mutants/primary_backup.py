@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from paxos_twisted.common.types import NodeId, Slot
-from paxos_twisted.consensus.catch_up import CatchUpReply
+from paxos_twisted.consensus.base.catch_up import CatchUpReply
 from paxos_twisted.consensus.primary_backup import replica
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import IMMEDIATE_TYPES, Ack, Heartbeat, NewView, Update

@@ -16,7 +16,7 @@ from paxos_twisted.consensus.read_index import (
 )
 from paxos_twisted.protocol.command import Reconfiguration
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.replica.reads import ReadBatch, ReadCoordinator
+from paxos_twisted.replica.requests.reads import ReadBatch, ReadCoordinator
 from paxos_twisted_lab.simulator.mutation import mutant
 
 

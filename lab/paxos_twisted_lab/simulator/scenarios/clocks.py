@@ -1,10 +1,10 @@
 """Scenarios with wall-clock skew."""
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.observability.trace_types import Transition
-from paxos_twisted.replica.peer_progress import PROGRESS_INTERVAL_MS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
+from paxos_twisted.observability.traces.trace_types import Transition
+from paxos_twisted.replica.integrity.peer_progress import PROGRESS_INTERVAL_MS
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 
 YEAR_MS = 365 * 24 * 3600 * 1000
 

@@ -5,10 +5,10 @@ from typing import Any
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, Prepare
 from paxos_twisted.protocol.command import NOOP
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import get_multipaxos_invariants
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.inspection import get_multipaxos_invariants
 
 
 @scenario(1, "failover", "liveness, durability")

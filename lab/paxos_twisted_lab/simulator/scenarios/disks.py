@@ -5,11 +5,11 @@ import msgspec
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.records import VoteRecord, payload_size
 from paxos_twisted.server.peers.faults import FaultRule
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.disk import flip_bit
+from paxos_twisted_lab.simulator.devices.disk import flip_bit
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.members import wait_for_epoch
 from paxos_twisted_lab.simulator.scenarios.steps import corrupt, take_snapshot, wait
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 
 @scenario(42, "power-cut-all", "durability, agreement")

@@ -23,12 +23,12 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.consensus.epaxos.recovery import InstanceValue, Recovery
 from paxos_twisted.protocol.command import NOOP
 from paxos_twisted_lab.simulator.adapters.epaxos import EPaxosInvariants, InstanceId
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import get_epaxos_engine, get_epaxos_invariants
-from paxos_twisted_lab.simulator.linearizability import search_order
+from paxos_twisted_lab.simulator.checks.linearizability import search_order
 from paxos_twisted_lab.simulator.scenario import PIPELINED, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.snapshots import COMPACTING_LIMITS
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.inspection import get_epaxos_engine, get_epaxos_invariants
 
 EPAXOS = "epaxos"
 

@@ -17,10 +17,10 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.inspection import get_epaxos_engine
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits, override_constants
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits, override_constants
+from paxos_twisted_lab.simulator.world.inspection import get_epaxos_engine
 
 EPAXOS = "epaxos"
 

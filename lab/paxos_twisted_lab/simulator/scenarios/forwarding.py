@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from paxos_twisted.server.peers.faults import FaultRule
-from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
+from paxos_twisted_lab.simulator.faults.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 
 

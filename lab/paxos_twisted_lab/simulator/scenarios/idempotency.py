@@ -5,9 +5,9 @@ from itertools import count
 from msgspec.structs import replace
 
 from paxos_twisted.apps.bank.state_machine import DEPOSIT, BankOp
-from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.faults.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.scenario import LOAD, Harness, scenario
+from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
 
 RETAINED_KEYS = 12
 

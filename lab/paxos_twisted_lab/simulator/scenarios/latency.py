@@ -10,10 +10,10 @@ import msgspec
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.settings import Settings
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import get_epaxos_invariants
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.inspection import get_epaxos_invariants
 
 ROUND_TRIP_MS = 80
 SLACK_MS = 25

@@ -12,11 +12,11 @@ from paxos_twisted.consensus.epaxos.messages import Commit, Heartbeat, Heartbeat
 from paxos_twisted.protocol.command import NOOP, MemberInfo
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.server.peers.faults import FaultRule
-from paxos_twisted_lab.simulator.applications import NEXT_FORMAT, VersionedStoreWorkload, WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import get_multipaxos_invariants
-from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
+from paxos_twisted_lab.simulator.faults.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
+from paxos_twisted_lab.simulator.setup.applications import NEXT_FORMAT, VersionedStoreWorkload, WorkloadProfile
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.inspection import get_multipaxos_invariants
 
 
 def wait_for_epoch(cluster: SimCluster, epoch: int) -> None:

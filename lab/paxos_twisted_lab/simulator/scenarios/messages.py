@@ -5,9 +5,9 @@ from typing import Any
 from paxos_twisted.common.types import NO_SLOT, NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, Learn, PreVote
 from paxos_twisted.server.peers.faults import FaultRule
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine, get_multipaxos_invariants
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.inspection import get_multipaxos_engine, get_multipaxos_invariants
 
 
 @scenario(17, "duplicates", "exactly-once, agreement")

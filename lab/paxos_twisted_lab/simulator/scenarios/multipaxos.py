@@ -3,13 +3,10 @@
 from typing import Any
 
 from paxos_twisted.common.types import NO_ROUND, NodeId
-from paxos_twisted.consensus.catch_up import CatchUpReply
+from paxos_twisted.consensus.base.catch_up import CatchUpReply
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, Promise
 from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.records import VoteRecord
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import get_multipaxos_engine
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
 from paxos_twisted_lab.simulator.scenario import LOAD, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.steps import (
     DEPOSIT_100,
@@ -21,7 +18,10 @@ from paxos_twisted_lab.simulator.scenarios.steps import (
     take_snapshot,
     wait,
 )
+from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
 from paxos_twisted_lab.simulator.swarm import SMALL_FRAMES
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.inspection import get_multipaxos_engine
 
 LATE_ACCEPT_MS = 3000
 

@@ -8,11 +8,11 @@ from paxos_twisted.apps.bank.model import BankModel
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import Accept, HeartbeatReply, HeartbeatRequest
 from paxos_twisted.consensus.read_index import ConfirmLeader, ConfirmLeaderReply
-from paxos_twisted_lab.simulator.clients import SimClient
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import highest_round_counter
-from paxos_twisted_lab.simulator.linearizability import search_order
+from paxos_twisted_lab.simulator.checks.linearizability import search_order
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
+from paxos_twisted_lab.simulator.world.clients import SimClient
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.inspection import highest_round_counter
 
 
 @scenario(7, "duel", "agreement, liveness through backoff")

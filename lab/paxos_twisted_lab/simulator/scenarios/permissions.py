@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from paxos_twisted_lab.simulator.nemesis import FaultMix, Nemesis
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.faults.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.scenario import PIPELINED, Harness, scenario
+from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
 
 USER_NAMES = ("ann", "bob", "cleo")
 PERMISSIONS = ("all", "account 1", "account 2", "account *")

@@ -6,8 +6,8 @@ from typing import Any
 from paxos_twisted.apps.auction.operations import Bid
 from paxos_twisted.apps.auction.state_machine import BidResult
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.base_replica import ADU_PERSIST_IDLE_MS
-from paxos_twisted.consensus.catch_up import CatchUpReply
+from paxos_twisted.consensus.base.base_replica import ADU_PERSIST_IDLE_MS
+from paxos_twisted.consensus.base.catch_up import CatchUpReply
 from paxos_twisted.consensus.node_metadata import JoinHandshake
 from paxos_twisted.consensus.primary_backup.messages import (
     Ack,
@@ -22,13 +22,6 @@ from paxos_twisted.consensus.primary_backup.messages import (
 from paxos_twisted.consensus.primary_backup.settings import Mode
 from paxos_twisted.consensus.records import ViewEnteredRecord
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import (
-    get_primary_backup_engine,
-    get_primary_backup_invariants,
-    get_view_log,
-)
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.steps import (
     DEPOSIT_100,
@@ -39,6 +32,13 @@ from paxos_twisted_lab.simulator.scenarios.steps import (
     find_records,
     submit,
     wait,
+)
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.inspection import (
+    get_primary_backup_engine,
+    get_primary_backup_invariants,
+    get_view_log,
 )
 
 PRIMARY_BACKUP = "primary-backup"

@@ -9,10 +9,10 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.epaxos.messages import Commit, PreAccept
 from paxos_twisted.consensus.epaxos.quorums import fast_quorum
 from paxos_twisted.server.peers.faults import FaultRule
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.inspection import get_epaxos_engine, get_multipaxos_engine
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
+from paxos_twisted_lab.simulator.world.inspection import get_epaxos_engine, get_multipaxos_engine
 
 SOME_CONFLICTS = WorkloadProfile(requests=100_000, think_ms=100, accounts=2, private_key_share=0.5, timeout_ms=2000)
 ADAPTATION_MS_MAX = 4000

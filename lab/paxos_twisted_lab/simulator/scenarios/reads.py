@@ -12,10 +12,7 @@ from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply, Le
 from paxos_twisted.consensus.primary_backup.messages import Ack
 from paxos_twisted.consensus.read_index import ConfirmLeaderReply, ReadIndexReply
 from paxos_twisted.protocol.command import HashCheckpoint, MemberInfo
-from paxos_twisted.replica.expediter import EXPEDITE_DURATION_MS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.clients import SimClient
-from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted.replica.requests.expediter import EXPEDITE_DURATION_MS
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.steps import (
     DEPOSIT_100,
@@ -26,6 +23,9 @@ from paxos_twisted_lab.simulator.scenarios.steps import (
     submit,
     wait,
 )
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.clients import SimClient
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 
 def _send_request(cluster: SimCluster, node: NodeId, *, is_read: bool) -> SimClient:

@@ -5,13 +5,13 @@ from functools import partial
 from typing import Any
 
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.consensus.readiness import READY_LAG_MS
+from paxos_twisted.consensus.base.readiness import READY_LAG_MS
 from paxos_twisted.consensus.state_transfer import SnapshotData
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 RETAINED_LOG_BYTES = 3000
 

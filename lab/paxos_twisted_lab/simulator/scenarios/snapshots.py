@@ -14,11 +14,11 @@ from paxos_twisted.consensus.state_transfer import (
     SnapshotRequest,
 )
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
-from paxos_twisted_lab.simulator.reduced_limits import make_reduced_limits
 from paxos_twisted_lab.simulator.scenario import LOAD, PIPELINED, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.steps import take_snapshot
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 COMPACTING_LIMITS = make_reduced_limits(log_retention_slots=0, chunk_bytes=20, truncate_rows=4)
 """Limits that compact the whole log before a snapshot, and split snapshots into many chunks."""

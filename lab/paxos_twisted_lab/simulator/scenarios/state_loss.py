@@ -3,11 +3,11 @@
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import HeartbeatReply
 from paxos_twisted.consensus.state_transfer import ProgressReport
-from paxos_twisted.replica.peer_progress import PROGRESS_INTERVAL_MS
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted.replica.integrity.peer_progress import PROGRESS_INTERVAL_MS
 from paxos_twisted_lab.simulator.scenario import LOAD, Harness, scenario
 from paxos_twisted_lab.simulator.scenarios.steps import DEPOSIT_100, drop, execute, wait
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 
 def _check_no_progress(harness: Harness, cluster: SimCluster, text: str) -> None:

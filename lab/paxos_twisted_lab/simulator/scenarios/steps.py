@@ -6,9 +6,9 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, BankOp
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.records import LogRecord
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.applications import WorkloadProfile
-from paxos_twisted_lab.simulator.clients import SimClient
-from paxos_twisted_lab.simulator.cluster import SimCluster
+from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
+from paxos_twisted_lab.simulator.world.clients import SimClient
+from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 DEPOSIT_100 = BankOp(DEPOSIT, 1, 100)
 READ_BALANCE = BankOp(BALANCE, 1)

@@ -1,0 +1,1 @@
+"""The invariants and reference models that hold for every engine. `adapters` has those of each engine."""

@@ -1,0 +1,1 @@
+"""The search for short runs that show why a rule is needed."""

@@ -1,0 +1,220 @@
+"""Counterexamples that show why a safety rule is needed, as short traces and as replays."""
+
+import itertools
+import re
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Sequence
+from copy import copy
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from paxos_twisted.common.types import Slot
+from paxos_twisted.observability.recording.page import RecordedEvent, RecordedVote
+from paxos_twisted.observability.traces.trace_types import DECIDED, FAULT, TraceLine
+from paxos_twisted_lab.simulator.checks.invariants import Violation
+from paxos_twisted_lab.simulator.counterexamples.shrink import ShrinkResult, find_minimal_case, run_small_cluster
+from paxos_twisted_lab.simulator.mutation import Mutant, run_baseline, run_mutated
+from paxos_twisted_lab.simulator.swarm import RunResult
+from paxos_twisted_lab.simulator.tracing.trace import RecordingOptions, Trace
+from paxos_twisted_lab.simulator.tracing.trace_filter import (
+    LINK_CHANGES,
+    format_nodes,
+    group_steps,
+    narrow_description,
+    select_relevant_lines,
+)
+from paxos_twisted_lab.simulator.world.recorder import Recorder, get_event_kind
+
+EXTRA_SEARCH_EVENTS: Final = 8000
+"""The number of events for which the search of full-size runs continues after the first failure."""
+
+IDLE_MS_MAX: Final = 4
+"""The length to which idle periods are shortened in a replay."""
+
+TRANSIT_MS_MIN: Final = 2
+"""The minimum transit time of a message in a replay, which keeps it visible."""
+
+CONSEQUENCES: Final = {
+    "agreement": "This violates agreement: replicas can apply different commands in that slot.",
+    "instance-agreement": "This violates agreement: replicas can execute different values for that instance.",
+    "dependency-visibility": "Replicas can therefore execute them in different orders.",
+    "state-equality": "The replicas have diverged.",
+    "linearizability": "The clients' history is not linearizable.",
+    "uniqueness": "Two different values can therefore be chosen.",
+    "promise-integrity": "Its peers rely on its promises and votes, so two different values can be chosen.",
+}
+"""A sentence that explains why a violation matters, by invariant."""
+
+
+class Counterexample(NamedTuple):
+    """A run that fails because of a mutant, with the trace lines that explain the failure."""
+
+    mutant: Mutant
+    violation: Violation
+    lines: Sequence[TraceLine]
+    recorder: Recorder
+
+    @property
+    def conclusion(self) -> str:
+        """A human-readable statement of the failure."""
+        return self.mutant.consequence or self.violation.summary
+
+
+def find_counterexample(mutant: Mutant) -> Counterexample | None:
+    """Return the shortest failing run found, trying the small cluster first, or None if no cluster run fails."""
+    if case := find_minimal_case(mutant):
+        rerun = partial(run_small_cluster, mutant, case.seed, case.excluded, is_lenient=case.is_lenient)
+        return record_counterexample(rerun, mutant)
+    candidates, events = [], 0
+    for seed in range(mutant.seeds_max):
+        run = run_mutated(mutant, seed)
+        if run.violation and run.nodes:
+            # Prefer a violation in a specific slot, then a small cluster, then a short run.
+            candidates.append((not run.violation.slots, run.nodes, run.events, seed))
+        events += run.events if candidates else 0
+        if events > EXTRA_SEARCH_EVENTS:
+            break
+    for *_, seed in sorted(candidates):
+        if not run_baseline(mutant, seed).error:
+            return record_counterexample(partial(run_mutated, mutant, seed), mutant)
+    return None
+
+
+def record_counterexample(run: Callable[..., RunResult | ShrinkResult], mutant: Mutant) -> Counterexample:
+    """Repeat a failing run with a recorder, and select the lines that explain its violation."""
+    result = run(trace=Trace(0, recording=RecordingOptions("", include_heartbeats=False)))
+    violation, recorder = result.violation, result.recorder
+    assert recorder is not None
+    assert violation is not None
+    recording = recorder.get_recording()
+    proposals = [
+        proposal for slot in violation.slots if slot.isdecimal() for proposal in recorder.get_proposals(Slot(int(slot)))
+    ]
+    for message in recording.messages:
+        message.text = narrow_description(message, proposals)
+    lines = [replace(line, text=narrow_description(line, proposals)) for line in recorder.lines]
+    return Counterexample(mutant, violation, select_relevant_lines(lines, recording, violation), recorder)
+
+
+def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
+    """Pack a recording of only the selected lines and the failing slot, with idle periods shortened."""
+    mutant, violation, lines, recorder = counterexample
+    recording = copy(recorder.get_recording())
+    recording.timers = []  # A counterexample advances in steps, not in milliseconds.
+    if violation.invariant == "linearizability":
+        recording.end_ms = lines[-1].time_ms
+    end_ms = recording.end_ms
+    votes = [vote for vote in recording.votes if vote.time_ms <= end_ms]
+    messages = {
+        index: message
+        for index, message in enumerate(recording.messages)
+        # A line repeats its message's description, possibly followed by a delivery note.
+        if any(
+            (line.time_ms, line.node) == (message.sent_ms, message.src) and line.text.startswith(message.text)
+            for line in lines
+        )
+    }
+    arrivals = {message.sent_ms + max(message.latency_ms, 1) for message in messages.values()}
+    times = sorted({line.time_ms for line in lines} | {end_ms} | arrivals)
+    replay_times = [IDLE_MS_MAX]
+    for previous, current in itertools.pairwise(times):
+        replay_times.append(replay_times[-1] + min(current - previous, IDLE_MS_MAX))
+
+    def compress(time_ms: int) -> int:
+        return 0 if time_ms < times[0] else replay_times[min(bisect_left(times, time_ms), len(times) - 1)]
+
+    new_indexes = {old: new for new, old in enumerate(messages)}
+    recording.messages = [
+        replace(
+            message,
+            sent_ms=compress(message.sent_ms),
+            latency_ms=max(compress(message.sent_ms + message.latency_ms) - compress(message.sent_ms), TRANSIT_MS_MIN),
+            cause=new_indexes.get(message.cause, -1),
+        )
+        for message in messages.values()
+    ]
+    recording.votes = [replace(vote, time_ms=compress(vote.time_ms)) for vote in votes]
+    mentioned = {(line.replica, line.slot) for line in lines}
+    recording.instances = [
+        replace(change, t=compress(change.t))
+        for change in recording.instances
+        if change.t <= end_ms
+        and (change.instance is None or (change.instance.replica, change.instance.slot) in mentioned)
+    ]
+    recording.links = [
+        (compress(time_ms), node, peer, is_up) for time_ms, node, peer, is_up in recording.links if time_ms <= end_ms
+    ]
+    states = {(compress(state.time_ms), state.node): state for state in recording.states if state.time_ms <= end_ms}
+    recording.states = [replace(state, time_ms=time_ms) for (time_ms, _), state in states.items()]
+    protocol = {
+        (compress(time_ms), node, type(state)): state
+        for time_ms, node, state in recording.protocol
+        if time_ms <= end_ms
+    }
+    recording.protocol = [(time_ms, node, state) for (time_ms, node, _), state in protocol.items()]
+    recording.events = [
+        RecordedEvent(
+            compress(step[-1].time_ms),
+            step[-1].node,
+            get_event_kind(step[0]),
+            _describe_step(step, len(recording.nodes)),
+        )
+        for step in group_steps(lines)
+    ]
+    if introduction := mutant.patch.__doc__:
+        recording.events.insert(0, RecordedEvent(0, 0, "mutation", " ".join(["Injected bug:", *introduction.split()])))
+    conclusion = mutant.consequence or f"{violation.summary} {CONSEQUENCES.get(violation.invariant, '')}".strip()
+    extra_fields: dict[str, Any] = {"rule": mutant.rule}
+    slot = "".join(violation.slots) if violation.invariant in ("agreement", "uniqueness", "promise-integrity") else ""
+    if slot.isdecimal() and (proposals := recorder.get_proposals(Slot(int(slot)))):
+        extra_fields |= {"slot": int(slot), "proposals": proposals}
+        if violation.invariant == "agreement" and not mutant.consequence:
+            conclusion = _describe_conflict(counterexample, proposals, votes) or conclusion
+    recording.events.append(RecordedEvent(replay_times[-1] + IDLE_MS_MAX, 0, "violation", conclusion))
+    recording.start_ms, recording.end_ms = 0, replay_times[-1] + 2 * IDLE_MS_MAX
+    recording.calls, recording.clients = [], 0
+    return recording.pack() | extra_fields
+
+
+def _describe_conflict(
+    counterexample: Counterexample, proposals: Sequence[tuple[int, int, str]], votes: Sequence[RecordedVote]
+) -> str:
+    """Explain how two rounds conflict in one slot, or return "" if the violation does not involve two rounds."""
+    slot, lines = proposals[0][0], counterexample.lines
+    values = {rnd: value for _, rnd, value in proposals}
+    rounds = [rnd for rnd in counterexample.violation.rounds if rnd in values]
+    if len(rounds) != 2:
+        return ""
+    chosen, conflicting = rounds
+    vote_times = {
+        vote.node: vote.time_ms for vote in reversed(votes) if vote.rnd == chosen and 0 <= slot - vote.slot < vote.count
+    }
+    text = (
+        f'A quorum ({format_nodes(vote_times)}) voted for "{values[chosen]}" in slot {slot}, round {chosen}, '
+        f'so that value is chosen. Round {conflicting} violates agreement by proposing "{values[conflicting]}".'
+    )
+    prepare = next((line for line in lines if line.kind == "Prepare" and line.rnd == conflicting), None)
+    if conflicting > chosen and prepare and vote_times.get(prepare.node, prepare.time_ms) < prepare.time_ms:
+        # After a crash, the proposer may have lost its vote instead.
+        faults = [line for line in lines if line.node == prepare.node and line.kind == FAULT]
+        if all(line.transition in LINK_CHANGES for line in faults):
+            text += f" Its proposer, node {prepare.node}, ignored its own vote."
+    return text
+
+
+def _describe_step(step: Sequence[TraceLine], cluster_size: int) -> str:
+    """Describe an action that one or more nodes perform in a single sentence."""
+    line = step[0]
+    subject = ("each of " if len(step) > 1 else "") + format_nodes(other.node for other in step)
+    action = (f"applies {line.text}" if line.kind == DECIDED else line.text).removesuffix(".")
+    if not line.to:
+        return f"{subject.capitalize()} {action}."
+    receivers = "all peers" if len(line.to) == cluster_size - 1 > 1 else format_nodes(line.to)
+    return f"{line.kind} to {receivers}: {subject} {action}."
+
+
+def count_sentences(texts: Iterable[str]) -> int:
+    """Count the sentences in `texts` by their closing punctuation."""
+    return sum(len(re.findall(r"[.?!](?= |$)", text)) for text in texts)

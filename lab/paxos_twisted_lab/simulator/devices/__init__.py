@@ -1,0 +1,1 @@
+"""Simulated time, disks, sockets and links."""

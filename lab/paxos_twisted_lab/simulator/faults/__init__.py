@@ -1,0 +1,1 @@
+"""The faults and hostile workloads of the swarm."""

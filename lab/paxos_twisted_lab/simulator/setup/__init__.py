@@ -1,0 +1,1 @@
+"""The description of a simulated cluster and its workload."""

@@ -1,0 +1,1 @@
+"""The Prometheus metrics. `catalog` lists those of a node."""

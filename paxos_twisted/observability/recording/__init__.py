@@ -1,0 +1,1 @@
+"""Recordings of messages and protocol states, and the page that replays them."""

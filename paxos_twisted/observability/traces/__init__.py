@@ -1,0 +1,1 @@
+"""Message traces for people to read, as in `paxosctl watch`."""

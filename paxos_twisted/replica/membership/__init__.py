@@ -1,0 +1,1 @@
+"""The move of a node from one membership epoch to the next."""

@@ -1,0 +1,172 @@
+"""Watches on the native client port.
+
+A watch ends with its first frame of events, and the client asks for more once it has consumed them. A slow consumer
+therefore needs no buffer on either side, and does not delay the lease renewals on its connection.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+from twisted.internet.interfaces import IReactorTime
+
+from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED, Code
+from paxos_twisted.apps.etcd.state_machine import Etcd
+from paxos_twisted.common.limits import SUBSCRIPTION_BUFFER_BYTES
+from paxos_twisted.common.types import NO_NODE, NodeId
+from paxos_twisted.protocol.client import Changes, Unsubscribe, Watch
+from paxos_twisted.server.clients.subscriptions import Subscriber
+from paxos_twisted.server.etcd.watches.history import Event, HistoryReader
+from paxos_twisted.server.etcd.watches.hub import (
+    EMPTY_RANGE,
+    SHARE_COST,
+    TOO_MANY_WATCHERS,
+    BaseWatchStream,
+    Watcher,
+    WatchHub,
+)
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+
+_REASONS: Final = {PERMISSION_DENIED: "forbidden", EMPTY_RANGE: "invalid", TOO_MANY_WATCHERS: "limit"}
+
+
+class _NativeCall:
+    """A native connection as a `WatchCall`."""
+
+    is_stalled = True  # Retaining history would not help, because the client's next watch could not start there.
+
+    def __init__(self, subscriber: Subscriber, remove: Callable[[Subscriber], None]) -> None:
+        self.handler_bytes = 0
+        self._subscriber = subscriber
+        self._remove = remove
+
+    @property
+    def caller(self) -> "_NativeCall":
+        return self
+
+    @property
+    def is_blocked(self) -> bool:
+        return self._subscriber.is_blocked
+
+    def send(self, changes: Changes) -> None:
+        self._subscriber.send_events(msgspec.msgpack.encode(changes))
+        if self._subscriber.buffer_space_bytes <= 0:
+            self._subscriber.write_pending()
+
+    def finish(self, code: Code = Code.UNAVAILABLE, message: str = "") -> None:
+        self._remove(self._subscriber)
+        self._subscriber.on_no_leader()
+
+
+class _NativeStream(BaseWatchStream):
+    """The watchers of one native connection."""
+
+    call: _NativeCall
+
+    def on_watch(self, request: Watch) -> None:
+        if (watcher := self._watchers.get(request.id)) is not None:
+            # Without this progress, the cursor of a quiet range would be compacted before the next failover.
+            is_current = watcher in watcher.range.idle
+            self.call.send(Changes(request.id, (self._dispatcher.revision + 1, 0) if is_current else request.cursor))
+        elif (failure := self._check_range(request.key, request.range_end)) is not None:
+            self.call.send(Changes(request.id, request.cursor, (), _REASONS[failure], failure.message))
+        else:
+            revision, position = request.cursor
+            watcher = self._add(request.id, request.key, request.range_end, revision)
+            watcher.position = max(watcher.position, position)
+            self._start(watcher)
+            if not watcher.is_canceled:
+                self.call.send(Changes(request.id, request.cursor))
+
+    def cancel(self, watch_id: int) -> None:
+        if (watcher := self._watchers.get(watch_id)) is not None:
+            self._remove(watcher)
+
+    def _is_response_full(self, size: int, cost: int, cost_max: int) -> bool:
+        # Each frame costs the client a round trip, so one that has events gets a whole share of work.
+        return size >= SUBSCRIPTION_BUFFER_BYTES or cost >= (SHARE_COST if size else cost_max)
+
+    def _respond(self, watcher: Watcher, events: list[Event], size: int, revision: int, position: int) -> None:
+        is_behind = position < self._dispatcher.position
+        cursor = (self._history.get_change(position).revision, position) if is_behind else (revision + 1, 0)
+        changes = tuple((kv.key, kv.value if kv.version else None, kv.mod_revision) for kv, _ in events)
+        self._remove(watcher)
+        self.call.send(Changes(watcher.watch_id, cursor, changes))
+
+    def _cancel_compacted(self, watcher: Watcher) -> None:
+        self._remove(watcher)
+        text = f"the changes before revision {self._store.compact_revision} have been compacted"
+        self.call.send(Changes(watcher.watch_id, (0, 0), (), "compacted", text))
+
+
+class NativeWatches:
+    """The node's watch hub and its native clients. It takes the place of a `SubscriptionManager`.
+
+    Args:
+        state: The state of the etcd application.
+        clock: The reactor.
+        leader: Returns the known leader, or `NO_NODE`.
+    """
+
+    def __init__(self, state: ReplicatedState, clock: IReactorTime, leader: Callable[[], NodeId]) -> None:
+        assert isinstance(state.application, Etcd)
+        self.hub = WatchHub(HistoryReader(state.application.store, lambda: 0), state.users, clock)
+        self._users = state.users
+        self._leader = leader
+        self._streams: dict[Subscriber, _NativeStream] = {}
+
+    # Called by connections
+
+    def handle_request(self, subscriber: Subscriber, message: Watch | Unsubscribe) -> None:
+        """Start, probe or cancel a watch."""
+        if (stream := self._streams.get(subscriber)) is None:
+            call = _NativeCall(subscriber, self.remove_subscriber)
+            stream = self._streams[subscriber] = _NativeStream(call, subscriber.user_id, self.hub.resources)
+            self.hub.add_stream(stream)
+        if isinstance(message, Unsubscribe):
+            stream.cancel(message.id)
+        elif not self.hub.may_deliver():
+            stream.call.finish()
+        else:
+            stream.on_watch(message)
+            if self._leader() == NO_NODE:  # This node may be partitioned from the others.
+                subscriber.on_no_leader()
+
+    def is_authorized(self, subscriber: Subscriber) -> bool:
+        """Return whether a connection's user still has permission for all of its watches."""
+        stream = self._streams.get(subscriber)
+        return stream is None or self._users.has_permission(subscriber.user_id, stream.list_permissions())
+
+    def measure(self, subscriber: Subscriber) -> int:
+        """Return the memory that a connection's watches use, in bytes."""
+        return self._streams[subscriber].call.handler_bytes if subscriber in self._streams else 0
+
+    def on_writable(self, subscriber: Subscriber) -> None:
+        """Resume delivery to a connection that has drained."""
+        if subscriber in self._streams:
+            self._streams[subscriber].on_writable()
+
+    def remove_subscriber(self, subscriber: Subscriber) -> None:
+        """Remove all watches of a connection."""
+        if subscriber in self._streams:
+            self.hub.close_stream(self._streams.pop(subscriber))
+
+    # Called by the driver
+
+    @property
+    def has_subscribers(self) -> bool:
+        """Whether a native client may be waiting for events."""
+        return bool(self._streams) and self.hub.dispatcher.is_needed
+
+    def on_installed(self) -> None:
+        """Do nothing, because dispatch detects the changes that a snapshot has skipped."""
+
+    def redirect_all(self) -> None:
+        """End all watches, and tell the clients to try another node."""
+        for stream in list(self._streams.values()):
+            stream.call.finish()
+
+    def push(self) -> None:
+        """Deliver new events."""
+        if self.hub.dispatcher.revision != self.hub.dispatcher.store.revision:
+            self.hub.push()

@@ -1,0 +1,1 @@
+"""Framed connections, their handshakes and their limits, which peers and clients share."""

@@ -1,0 +1,1 @@
+"""The recording of a live node's recent activity for the web UI."""

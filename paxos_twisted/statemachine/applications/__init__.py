@@ -1,0 +1,1 @@
+"""The `Application` interface, and the adapter that runs such a class as a `StateMachine`."""

@@ -1,0 +1,93 @@
+"""The environment in which the methods of a custom application run.
+
+Ordinary Python can depend on the process, and can change things that nothing replicates. The guard removes those
+possibilities where that can be done for a single call. Tests look for the rest, by replaying the log in another
+process.
+"""
+
+import decimal
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import Token
+from functools import cached_property
+from typing import Any, Final
+
+from paxos_twisted.common.caching import cache_by_class
+from paxos_twisted.statemachine.applications.attributes import STATE_HINT, Helper
+from paxos_twisted.statemachine.applications.fingerprint import read_code
+from paxos_twisted.statemachine.applications.recursion import PYTHON_FRAMES_MAX, DepthLimit
+from paxos_twisted.statemachine.tables.scope import MethodScope, running_scope
+
+DECIMAL_CONTEXT: Final = decimal.Context(
+    prec=28,
+    rounding=decimal.ROUND_HALF_EVEN,
+    Emin=-999_999,
+    Emax=999_999,
+    capitals=1,
+    clamp=0,
+    flags=[],
+    traps=[decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow],
+)
+"""Python's default context. The actual one belongs to a thread, and any code that has run there may have changed it."""
+
+Environment = tuple[Token[MethodScope | None], decimal.Context, int]
+"""The running scope, the decimal context and Python's recursion limit."""
+
+
+class MethodGuard:
+    """The guard of one instance of an application.
+
+    Args:
+        definition: The application's class.
+        scope: The scope of its tables, which has the rules of the cluster's format.
+    """
+
+    def __init__(self, definition: type, scope: MethodScope) -> None:
+        self.helpers: Sequence[Helper] = ()
+        """The mutable objects that hold the application's tables, once they have been found."""
+        self._definition = definition
+        self._scope = scope
+
+    @cached_property
+    def _depth_limit(self) -> DepthLimit:
+        """The recursion limit. It is created on demand, because clients never run a method."""
+        return _get_depth_limit(self._definition)
+
+    def run(self, name: str, method: Callable[..., Any], arguments: Mapping[str, Any], *, is_query: bool) -> Any:
+        """Call a command, a query or `on_upgrade`, and return its result.
+
+        Raises:
+            RuntimeError: The method has written to an unregistered table, or has changed a helper object.
+            LimitError: A command has recursed too deeply. A query may end in a `RecursionError` instead.
+        """
+        is_limited = self._scope.rules.isolates_methods and not is_query and name in self._depth_limit.recursive_names
+        outer = self.enter()
+        try:
+            value = self._depth_limit.run(method, arguments) if is_limited else method(**arguments)
+        finally:
+            changed = self.leave(outer)
+        if changed:
+            raise RuntimeError(f"{name} changed {changed}, which would not be replicated; {STATE_HINT}")
+        return value
+
+    def enter(self) -> Environment:
+        """Set up the environment for the application's code, and return the one that `leave` must restore."""
+        outer = running_scope.set(self._scope), decimal.getcontext(), sys.getrecursionlimit()
+        if self._scope.rules.isolates_methods:
+            decimal.setcontext(DECIMAL_CONTEXT.copy())
+        sys.setrecursionlimit(PYTHON_FRAMES_MAX)
+        return outer
+
+    def leave(self, outer: Environment) -> str:
+        """Restore the environment and the helper objects. Return the path of a helper that was changed, or ""."""
+        token, decimal_context, recursion_limit = outer
+        running_scope.reset(token)
+        decimal.setcontext(decimal_context)
+        sys.setrecursionlimit(recursion_limit)
+        changed = [helper.path for helper in self.helpers if helper.restore()] if self.helpers else ()
+        return changed[0] if changed else ""
+
+
+@cache_by_class
+def _get_depth_limit(definition: type) -> DepthLimit:
+    return DepthLimit(read_code(definition).sources)

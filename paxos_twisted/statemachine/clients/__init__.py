@@ -1,0 +1,1 @@
+"""What the replicated state keeps and enforces for each client: sessions, idempotency keys, quotas and permissions."""

@@ -1,0 +1,1 @@
+"""Replicated tables, with their types, indexes and access checks."""

@@ -1,0 +1,200 @@
+"""Data that a table derives from its rows: secondary indexes, and the rows' total size.
+
+The table reports every write, including those of a rollback, and every row that it loads from a snapshot. Derived data
+is therefore the same on all replicas, whatever the application does, and is neither stored nor replicated.
+
+An index is declared by the names of fields, not by a function. A function could raise an exception for a row that
+already exists, or return values that cannot be compared, and no replica could then load its state.
+"""
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+from operator import attrgetter, itemgetter
+from typing import Any, Final, Generic, Protocol, Self, TypeVar
+
+import msgspec
+from msgspec import inspect
+from sortedcontainers import SortedList
+
+from paxos_twisted.statemachine.tables.ordering import KeyRange, SortKey, make_sort_key
+from paxos_twisted.statemachine.tables.scope import Scope
+
+Key = TypeVar("Key")
+Row = TypeVar("Row")
+
+ABSENT: Final[Any] = object()
+"""The row of a key that does not exist."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Derived(Protocol):
+    """Data that follows the rows of a table."""
+
+    @property
+    def definition(self) -> object:
+        """A value that is equal for two objects if they derive the same data from the same rows."""
+        ...
+
+    def update(self, key: Any, old: Any, new: Any) -> None:
+        """Account for a write. `old` is `ABSENT` for an insertion, and `new` for a deletion."""
+
+    def make_empty(self) -> Self:
+        """Return an object with the same definition and no data."""
+        ...
+
+    def replace_contents(self, other: Self) -> None:
+        """Take over the data of an object with the same definition."""
+
+
+class ByteCounter:
+    """The total size of a table's encoded keys and rows."""
+
+    definition: Final = "bytes"
+
+    def __init__(self) -> None:
+        self.total = 0
+
+    def update(self, key: Any, old: Any, new: Any) -> None:
+        """See `Derived`."""
+        if old is not ABSENT:
+            self.total -= len(_encode((key, old)))
+        if new is not ABSENT:
+            self.total += len(_encode((key, new)))
+
+    def make_empty(self) -> Self:
+        """See `Derived`."""
+        return type(self)()
+
+    def replace_contents(self, other: Self) -> None:
+        """See `Derived`."""
+        self.total = other.total
+
+
+class IndexedRows(Protocol):
+    """What an index needs from its table."""
+
+    name: str
+    shared: bool
+    scope: Scope
+
+    def __getitem__(self, key: Any, /) -> Any: ...
+
+
+class Index(Generic[Key, Row]):
+    """The rows of a table, in the order of some of their fields. Create one with `Table.add_index`.
+
+    Rows with equal fields are in key order. None comes first, an `Enum` sorts by its value, and a naive `datetime`
+    counts as UTC. An index spans all keys, so a method that declares keys cannot read it, unless the table is shared.
+    """
+
+    def __init__(self, table: IndexedRows, row_type: Any, fields: tuple[str | int, ...]) -> None:
+        self.definition = fields
+        self._table = table
+        self._row_type = row_type
+        columns = [_find_field(table.name, row_type, field) for field in fields or (None,)]
+        self._getters = [getter for getter, _ in columns]
+        self._sort_keys = [sort_key for _, sort_key in columns]
+        self._entries: SortedList[tuple[Any, ...]] = SortedList()  # The sort key of each field, then the row's key.
+        self._changes = 0  # Lets iterators detect changes.
+
+    def scan(
+        self,
+        start: Any = None,
+        stop: Any = None,
+        *,
+        prefix: Any = (),
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Iterator[tuple[Key, Row]]:
+        """Iterate over a range of rows, without visiting the others.
+
+        Each bound is a tuple with values for the first indexed fields, or a single value for the first one.
+
+        Args:
+            start: The inclusive lower bound, or None.
+            stop: The exclusive upper bound, or None.
+            prefix: Values that the first fields must equal.
+            reverse: Whether to begin at the upper end of the range.
+            limit: The maximum number of rows, or None.
+
+        Returns:
+            An iterator of the table's `(key, row)` pairs.
+
+        Raises:
+            TypeError: A bound does not match the fields.
+            RuntimeError: A row was added, deleted or moved within the index during iteration.
+        """
+        self._table.scope.check_all(self._table)
+        bounds = KeyRange(*(None if bound is None else self._convert_bound(bound) for bound in (start, stop)))
+        return islice(self._scan(bounds.within(self._convert_bound(prefix)), reverse=reverse), limit)
+
+    def _scan(self, bounds: KeyRange, *, reverse: bool) -> Iterator[tuple[Key, Row]]:
+        changes = self._changes
+        for entry in self._entries.irange(bounds.start, bounds.stop, inclusive=(True, False), reverse=reverse):
+            yield entry[-1], self._table[entry[-1]]
+            if self._changes != changes:
+                raise RuntimeError(f"an index of table {self._table.name!r} changed during iteration; use list() first")
+
+    def _convert_bound(self, bound: Any) -> tuple[Any, ...]:
+        values = bound if isinstance(bound, tuple) else (bound,)
+        if len(values) > len(self._sort_keys):
+            raise TypeError(f"{bound!r} has more values than the index of table {self._table.name!r} has fields")
+        return tuple(sort_key(value) for sort_key, value in zip(self._sort_keys, values, strict=False))
+
+    def _make_entry(self, key: Key, row: Row) -> tuple[Any, ...] | None:
+        if row is ABSENT:
+            return None
+        return *[sort_key(get(row)) for get, sort_key in zip(self._getters, self._sort_keys, strict=True)], key
+
+    def update(self, key: Key, old: Row, new: Row) -> None:
+        """Follow a write. Only the table may call this.
+
+        :meta private:
+        """
+        old_entry = self._make_entry(key, old)
+        new_entry = self._make_entry(key, new)
+        if old_entry != new_entry:
+            self._changes += 1
+            if old_entry is not None:
+                self._entries.remove(old_entry)
+            if new_entry is not None:
+                self._entries.add(new_entry)
+
+    def make_empty(self) -> Self:
+        """See `Derived`.
+
+        :meta private:
+        """
+        return type(self)(self._table, self._row_type, self.definition)
+
+    def replace_contents(self, other: Self) -> None:
+        """See `Derived`.
+
+        :meta private:
+        """
+        self._entries = other._entries
+
+
+def _find_field(table: str, row_type: Any, field: str | int | None) -> tuple[Callable[[Any], Any], SortKey]:
+    """Return the function that extracts a field from a row, and the field's sort key. None is the whole row."""
+    info = inspect.type_info(row_type)
+    if isinstance(info, inspect.Metadata):
+        info = info.type
+    types: dict[str | int | None, inspect.Type] = {None: info}
+    types.update(enumerate(getattr(info, "item_types", ())))
+    types.update((part.name, part.type) for part in getattr(info, "fields", ()))
+    if field not in types:
+        choices = ", ".join(repr(name) for name in types if name is not None) or "none"
+        raise TypeError(f"the rows of table {table!r} have no field {field!r}; their fields are: {choices}")
+    try:
+        sort_key = make_sort_key(types[field])
+        for part in getattr(info, "fields", ()):
+            # A default can be left out of the encoding, so it is the only value that the table does not validate.
+            if part.name == field and not part.required and part.default_factory is msgspec.NODEFAULT:
+                sort_key(msgspec.UNSET if part.default is msgspec.NODEFAULT else part.default)
+    except TypeError as error:
+        raise TypeError(f"table {table!r} cannot be indexed by {field or 'its rows'}: {error}") from None
+    if field is None:
+        return lambda row: row, sort_key
+    return attrgetter(field) if isinstance(field, str) else itemgetter(field), sort_key

@@ -1,0 +1,148 @@
+"""Tests for application versions and the fingerprints of their code."""
+
+import importlib
+import re
+import sys
+from collections.abc import Callable
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, Put, Stored
+from paxos_twisted.protocol.client import encode_request_batch
+from paxos_twisted.server.clients.codec import RequestCodec
+from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
+from paxos_twisted.statemachine.applications.fingerprint import read_code
+from paxos_twisted.statemachine.applications.versions import InstalledVersions, check_version_history
+from tests.versioned_application import EDITED_VERSION_1, VERSION_1, VERSION_2
+
+Install = Callable[..., tuple[InstalledVersions, Any]]
+
+
+@pytest.fixture
+def install(tmp_path: Path) -> Install:
+    """Return a function that loads an application from a new directory, and returns its versions and newest class."""
+    directories = (tmp_path / str(index) for index in count())
+
+    def load(source: str, helper: str = "") -> tuple[InstalledVersions, Any]:
+        directory = next(directories)
+        (directory / "rules").mkdir(parents=True)
+        (directory / "rules" / "fees.py").write_text(helper)
+        (directory / "sample_app.py").write_text(source)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.syspath_prepend(directory)
+            try:
+                module = importlib.import_module("sample_app")
+                newest = get_state_machine_class(getattr(module, "TallyV2", module.Tally))
+                newest.name = "tally"
+                return InstalledVersions(newest), newest
+            finally:
+                for name in ("sample_app", "rules", "rules.fees"):
+                    sys.modules.pop(name, None)
+
+    return load
+
+
+@pytest.mark.parametrize(
+    ("source", "problem"),
+    [
+        pytest.param(VERSION_2, "^$", id="new version"),
+        pytest.param(VERSION_1.replace('"', "'").replace("+ amount", "+ (  # Note\namount)"), "^$", id="formatting"),
+        pytest.param(VERSION_1.replace("(Application):", '(Application):\n    """Doc."""'), "^$", id="docstring"),
+        pytest.param(f"import os\n{VERSION_1}X = 1\nif __name__ == '__main__': print(X)", "^$", id="unrelated code"),
+        pytest.param(EDITED_VERSION_1, "was edited", id="rule"),
+        pytest.param(VERSION_1.replace("amount: int", "amount: int = 1"), "never a harmless edit", id="signature"),
+        pytest.param(VERSION_1 + "Tally.on_import = print", "was edited", id="patched"),
+        pytest.param(VERSION_2.replace("version = 2", ""), "never a harmless edit", id="subclass without version"),
+        pytest.param(VERSION_2.replace(VERSION_1, EDITED_VERSION_1), "was edited", id="old rule edited too"),
+        pytest.param(EDITED_VERSION_1 + "    version = 2", "no longer contains", id="old rule not kept"),
+    ],
+)
+def test_only_unchanged_rules_may_replay_a_log(install: Install, source: str, problem: str) -> None:
+    recorded = install(VERSION_1)[0].newest
+    assert re.search(problem, install(source)[0].describe_incompatibility(recorded))
+
+
+@pytest.mark.parametrize(
+    ("statement", "call"),
+    [
+        ("from rules.fees import fee", "fee"),
+        ("from rules.fees import *", "fee"),
+        ("from rules import fees", "fees.fee"),
+        ("import rules.fees", "rules.fees.fee"),
+        ("import rules.fees as other", "other.fee"),
+        ("def late():\n from rules.fees import fee\n return fee()", "late"),
+    ],
+)
+def test_fingerprint_covers_used_parts_of_helper_modules(install: Install, statement: str, call: str) -> None:
+    source = f"{statement}\n" + VERSION_1.replace("+ amount", f"+ {call}()")
+    helper = "RATES = [1]\ndef fee(): return RATES[-1]\n"
+    recorded = install(source, helper)[0].newest
+    assert install(source, helper + "def unused(): pass")[0].newest == recorded
+    for edited in helper.replace("[1]", "[2]"), helper + "RATES.append(2)", helper + "@RATES.append\ndef rate(): pass":
+        assert install(source, edited)[0].newest != recorded
+
+
+def test_suggested_declaration_accepts_exactly_one_edit(install: Install) -> None:
+    recorded = install(VERSION_1)[0].newest
+    renamed = VERSION_1.replace("self.accounts", "self.sums")
+    (declaration,) = re.findall("`(harmless_edits.*?)`", install(renamed)[0].describe_incompatibility(recorded))
+    declared = f"{renamed}    {declaration}"
+    assert not install(declared)[0].describe_incompatibility(recorded)
+    assert install(declared.replace("+ amount", "- amount"))[0].describe_incompatibility(recorded)
+
+
+def test_fingerprint_is_stable_across_releases_and_python_versions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = """
+from paxos_twisted.api import Application
+class Tally(Application):
+    def apply(self, op, client=None, *rest):
+        match op:
+            case [first, *_] if first > 1.5: return f"a{op!r:>{client}}" "é" f"{first=}"
+        return {key: lambda: b"x" for key in op[1:]}
+"""
+    (tmp_path / "stable_app.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    assert read_code(type("Tally", (), {"__module__": "stable_app"})).fingerprint == "62a8f81ee866004a"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "problem"),
+    [
+        ("amount: int, fee", "fee", "must keep the parameters"),
+        ("fee: int = 1", "fee: int", "give new ones a default"),
+        ("type.\n\n    @command", "type.\n\n    @query", "cannot change whether a method is a query"),
+        ("super().__init__()", "self.accounts = Table('accounts', int, Account)", "tables"),
+        ("version = 2", "version = 0", "at least 1"),
+    ],
+)
+def test_incompatible_version_is_rejected(install: Install, old: str, new: str, problem: str) -> None:
+    with pytest.raises((TypeError, ValueError), match=problem):
+        check_version_history(install(VERSION_2.replace(old, new))[1])
+
+
+@pytest.mark.parametrize(
+    ("attribute", "value", "problem"),
+    [
+        ("op_type", Get, "operation types"),
+        ("result_type", Stored, "result types"),
+        ("read_types", (Put,), "read types"),
+    ],
+)
+def test_version_must_keep_its_message_types(attribute: str, value: Any, problem: str) -> None:
+    with pytest.raises(ValueError, match=problem):
+        check_version_history(type("StoreV2", (KeyValueStore,), {"version": 2, attribute: value}))
+
+
+def test_unknown_operation_does_not_affect_the_rest_of_its_frame(install: Install) -> None:
+    codec = RequestCodec(install(VERSION_1)[1](), supports_read_index=True)
+    ops = [["add", "a", 1], ["fees", "a"], ["add", "a", 2]]
+    frame = encode_request_batch([msgspec.msgpack.encode([1, 7, -1, seq, 1, op]) for seq, op in enumerate(ops, 1)])
+    unknown, remainder = codec.remove_unsupported_calls(frame)
+    assert [call.seq for call, _ in unknown] == [2]
+    assert [command.op.amount for command in codec.decode(remainder).commands] == [1, 2]
