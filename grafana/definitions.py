@@ -6,6 +6,7 @@ from grafana import panels as p
 from grafana.layout import DashboardSpec, Section, collapsed_section, panel_row, section
 from grafana.panel_types import Panel
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.statemachine.optional import get_topics
 from paxos_twisted.statemachine.state_machine import StateMachine
 
 SCRAPE_HEALTH: Final = section("Scrape health", panel_row(6, (12, p.SCRAPES), (12, p.SCRAPE_TIME)))
@@ -198,7 +199,7 @@ def application_dashboard(application: StateMachine) -> DashboardSpec:
             section("Current status", panel_row(3, (8, p.HEALTH), (8, p.LEADER), (8, p.LATENCY_NOW))),
             section("Requests", panel_row(8, (12, p.REQUESTS_BY_OP), (12, p.LATENCY_BY_OP))),
             *([grid_section("Application state", metric_panels)] if metric_panels else []),
-            *([subscriptions] if application.topics is not None else []),
+            *([subscriptions] if get_topics(application) is not None else []),
             section("Failovers", panel_row(7, (12, p.KNOWN_LEADER), (12, p.REQUESTS_UNSERVED))),
             SCRAPE_HEALTH,
         ),

@@ -11,6 +11,7 @@ from paxos_twisted.admin.admin_client import NodeStatus
 from paxos_twisted.admin.consistency_check import CheckResult, Statuses, Verdict
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.verdict import Outcome
+from paxos_twisted.statemachine.optional import has_deadlines
 from paxos_twisted_lab.report.model import ScenarioResult
 from paxos_twisted_lab.windowed_checker import WindowVerdict
 
@@ -57,7 +58,7 @@ def check_exactly_once(before: Statuses, after: Statuses, counts: CommandCounts)
     if duplicates := count_duplicates(before, after):
         text += f"; duplicate slots: {duplicates:,}"
     statuses = [status for status in after.values() if isinstance(status, NodeStatus)]
-    proposes_commands = any(APPLICATIONS[status.application].state_machine().has_deadlines for status in statuses)
+    proposes_commands = any(has_deadlines(APPLICATIONS[status.application].state_machine()) for status in statuses)
     maximum = math.inf if proposes_commands else counts.completed + counts.indeterminate
     passed = all(counts.completed <= count <= maximum for count in applied.values())
     return CheckResult(name, Verdict.OK if passed else Verdict.VIOLATION, text)

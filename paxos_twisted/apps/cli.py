@@ -23,6 +23,7 @@ from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.apps.struct_json import get_kind, to_kebab_case
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.statemachine.applications.methods import Declined, ReturnValue
+from paxos_twisted.statemachine.optional import get_client_operations
 
 BUILTIN_COMMANDS: Final = {
     "status": "show the connection and round-trip times",
@@ -388,7 +389,7 @@ def load_app_cli(app: App) -> AppCli:
     app_cli: AppCli = (app.find_component("cli", AppCli) or AppCli)()
     app_cli.application = app.name
     if not app_cli.commands:
-        app_cli.commands = [_derive_command(*item) for item in app.state_machine().client_operations.items()]
+        app_cli.commands = [_derive_command(*item) for item in get_client_operations(app.state_machine()).items()]
     return app_cli
 
 

@@ -10,6 +10,7 @@ from uuid import UUID
 from msgspec import inspect
 
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
+from paxos_twisted.statemachine.optional import get_client_operations
 from paxos_twisted.statemachine.state_machine import StateMachine
 
 EXTRA_ITEMS_MAX: Final = 2
@@ -43,7 +44,7 @@ class TypeDrivenGenerator(OpGenerator):
 
     def __init__(self, application: StateMachine) -> None:
         try:
-            factories = {op: _make_factory(inspect.type_info(op)) for op in application.client_operations.values()}
+            factories = {op: _make_factory(inspect.type_info(op)) for op in get_client_operations(application).values()}
         except RecursionError:
             raise LookupError("cannot generate values of a recursive type; define a subclass of OpGenerator") from None
         self._make_op = _make_union_factory([*factories.values()])

@@ -38,6 +38,7 @@ from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.statemachine.applications.adapter import FireTimer
 from paxos_twisted.statemachine.applications.context import TIMERS_TABLE
 from paxos_twisted.statemachine.clients.idempotency import IdempotencyStore
+from paxos_twisted.statemachine.optional import Recoverable
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.tables.row_validation import RowValidator
 from paxos_twisted.storage.backup import BackupHeader
@@ -135,7 +136,8 @@ def import_rows(file: Path, config: Config) -> RestoredState:
     if isinstance(application, RowValidator):
         for table, key, reason in application.find_invalid_rows():
             fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}")
-    application.on_import()
+    if isinstance(application, Recoverable):
+        application.on_import()
     application.rebuild_indexes()
     idempotency.finish_import()
     state = ReplicatedState(application, shared.session_ttl_slots, is_ordered=ENGINES[shared.engine].is_totally_ordered)

@@ -280,3 +280,14 @@ def _read_if_present(file: Path) -> str:
         return os.fsdecode(file.read_bytes())
     except OSError:
         return ""
+
+
+def list_process_ids() -> list[int]:
+    """Return the IDs of all processes on this host."""
+    if os.path.exists("/proc/self/stat"):
+        names = os.listdir("/proc/")
+    else:
+        import subprocess  # noqa: PLC0415 - slow to import, and not needed on Linux
+
+        names = subprocess.run(["/bin/ps", "-Ao", "pid="], capture_output=True, text=True, check=False).stdout.split()
+    return [int(name) for name in names if name.isdecimal()]

@@ -20,6 +20,7 @@ from paxos_twisted.config.schema import (
 from paxos_twisted.consensus.epaxos.settings import Settings as EPaxosSettings
 from paxos_twisted.consensus.primary_backup.settings import Mode
 from paxos_twisted.consensus.settings import Settings
+from paxos_twisted.statemachine.optional import RequiresLeader
 
 DURATION_MS_MIN = 20
 """The engine's tick interval, which is the shortest duration it can measure."""
@@ -133,7 +134,7 @@ def _check_application(application: str, engine: str, base_dir: Path, report: Va
         app = find_application(application, base_dir) if application else None
         if application and app is None:
             parse_choice(application, tuple(APPLICATIONS))
-        if app is not None and engine == "epaxos" and app.state_machine().requires_leader:
+        if app is not None and engine == "epaxos" and isinstance(app.state_machine(), RequiresLeader):
             report.error(("engine",), f"application {app.name} requires an engine with a leader; use multipaxos")
     except ValueError as error:
         report.error(("application",), str(error))

@@ -13,8 +13,9 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.replica.interfaces import LatencyRecorder
+from paxos_twisted.statemachine.optional import Metered
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.statemachine.state_machine import StateMachine, get_cost_function
+from paxos_twisted.statemachine.state_machine import get_cost_function
 
 Commands = Sequence[Command[Any] | None]
 
@@ -45,7 +46,9 @@ class ApplyQueue:
         self.size_bytes = 0
         """Total size of the queued runs. A run counts in full until its last command is dequeued."""
         self._cost_function = get_cost_function(state.application)
-        self._has_variable_costs = type(state.application).has_variable_cost is not StateMachine.has_variable_cost
+        self._has_variable_cost = (
+            state.application.has_variable_cost if isinstance(state.application, Metered) else None
+        )
         self._state = state
         self._limits = limits
         self._clock = clock
@@ -110,13 +113,13 @@ class ApplyQueue:
             )
             if not commands:
                 return
-            extra_cost = state.application.extra_cost
+            extra_cost = state.extra_cost
             if slot == run.slot:
                 self._checksum_before_run = state.checksum
             results = state.apply(slot, commands)
             if state.applied == run.slot + run.count - 1:
                 self._on_run_applied(run, state.checksum - self._checksum_before_run)
-            self.remaining_budget -= cost + state.application.extra_cost - extra_cost
+            self.remaining_budget -= cost + state.extra_cost - extra_cost
             if metrics is not None:
                 metrics.on_apply(self._clock() - start)
             yield slot, commands[: len(results)], results
@@ -187,7 +190,7 @@ class ApplyQueue:
         if cost_function is None and len(commands) <= max_cost:
             return len(commands), len(commands)
         total = 0
-        is_variable = self._state.application.has_variable_cost if self._has_variable_costs else None
+        is_variable = self._has_variable_cost
         for count, command in enumerate(commands):
             if command is None or command.op is None:
                 cost = 0

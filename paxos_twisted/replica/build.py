@@ -31,6 +31,7 @@ from paxos_twisted.replica.requests.reconfiguration_proposer import Reconfigurat
 from paxos_twisted.replica.requests.request_handler import RequestHandler
 from paxos_twisted.replica.requests.retries import RetryFilter
 from paxos_twisted.replica.status import StatusReader
+from paxos_twisted.statemachine.optional import UsesLocalClock
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 
@@ -59,7 +60,8 @@ def build_replica(
     cluster_clock = None if time is None else time.cluster_clock
     if cluster_clock is not None:
         cluster_clock.start_epoch(len(config.peers) + 1, engine.quorum_size)
-    state.application.local_clock = clock
+    if isinstance(state.application, UsesLocalClock):
+        state.application.local_clock = clock
     writes = WriteBarrier(io.disk, recovered.last_record, io.host.flush_soon, limits)
     # All other components send through the join guard, so that they reach only accepted peers.
     join_guard = JoinGuard(

@@ -63,6 +63,8 @@ from paxos_twisted.replica.requests.request_handler import RequestHandler
 from paxos_twisted.replica.requests.retries import RetryFilter
 from paxos_twisted.replica.status import ReplicaStatus, StatusReader
 from paxos_twisted.statemachine.failures import ApplicationFailed
+from paxos_twisted.statemachine.metadata import StateMetadata
+from paxos_twisted.statemachine.optional import UsesLocalClock, has_deadlines
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotBuilder,
@@ -130,7 +132,9 @@ class Driver:
         self.limits = config.limits
         self.addresses = config.addresses
         self.engine = recovered.engine
-        self.state = state
+        self._state = state
+        self.state: StateMetadata = state
+        """What the server may know about the state at any time. For its data, ask `access`."""
         """The state, for metadata such as the applied slot. Application data is available through `access`."""
         self.access = components.access
         self.host = io.host
@@ -304,16 +308,17 @@ class Driver:
         self.engine.on_clock(self._clock())
         for peer in self._peers:
             self.engine.on_received(peer, self._bytes_received(peer))
-        self.engine.on_loading(self.state.is_discarded)
+        self.engine.on_loading(self._state.is_discarded)
         self.engine.on_tick(self.now_ms)
 
     def _detect_outage(self) -> None:
         """Tell an application with deadlines if its clients may have been unable to renew them."""
-        if not (self.is_ordered and self.state.application.has_deadlines):
+        application = self._state.application
+        if not (self.is_ordered and isinstance(application, UsesLocalClock) and has_deadlines(application)):
             return
         if self.engine.round != self._last_tick_round or not self.reads.is_fresh(self._outage_ms):
             self._last_tick_round = self.engine.round
-            self.call_guarded("propose", self.state.application.on_outage)
+            self.call_guarded("propose", application.on_outage)
         # This takes effect at the next tick, so that a stall cannot excuse itself.
         self._outage_ms = min(OUTAGE_STALENESS_MS + 2 * self.reads.round_trip_ms, OUTAGE_SLOW_LINK_MS)
 
@@ -428,7 +433,7 @@ class Driver:
     def describe(self) -> dict[str, Any]:
         """Return the engine and state machine fields of the /status response."""
         engine = self.engine
-        state = self.state
+        state = self._state
         snapshot = self.snapshots.latest
         return {
             "engine": engine.name,
@@ -477,12 +482,12 @@ class Driver:
 
     def change_users(self, change: UserChange, on_done: Callable[[UserChangeOutcome], object]) -> None:
         """Propose a user change. `on_done` receives the outcome, and is never called if the proposal is lost."""
-        self.state.users.pending_changes[change.nonce] = on_done
+        self._state.users.pending_changes[change.nonce] = on_done
         self._propose_change(change)
 
     def change_settings(self, change: SettingsChange, on_done: Callable[[], object]) -> None:
         """Propose a settings change. `on_done` is called when it is applied, and never if the proposal is lost."""
-        self.state.settings.pending_changes[change.nonce] = on_done
+        self._state.settings.pending_changes[change.nonce] = on_done
         self._propose_change(change)
 
     def _propose_change(self, change: InternalCommand) -> None:
@@ -512,7 +517,7 @@ class Driver:
 
     def _release_held_commands(self) -> None:
         """Propose or redirect the held commands if their wait is over. When an epoch ends, the host redirects them."""
-        if self._retries.held_cost and not self._must_hold_commands and self.state.reconfiguration is None:
+        if self._retries.held_cost and not self._must_hold_commands and self._state.reconfiguration is None:
             self._retries.release()
 
     def _sample_load(self) -> LoadSample:
@@ -531,7 +536,7 @@ class Driver:
 
     def _on_progress(self, report: ProgressReport) -> None:
         if self.divergence.detect_mismatch(report):
-            slot = self.state.applied if report.slot == NO_SLOT else report.slot
+            slot = self._state.applied if report.slot == NO_SLOT else report.slot
             self.host.on_event(StateDiverged(report.sender, slot, self.divergence.find_differing_tables(report)))
             if self.divergence.is_outvoted:  # This node would otherwise serve its wrong state, and copy it to peers.
                 self._progress.send_report(self.writes.durable_record_no)  # Only the peers remain to raise the alert.
@@ -633,9 +638,9 @@ class Driver:
         """Execute the reads that are ready, and send new events to subscribers."""
         # Once a reconfiguration is applied, the next epoch can acknowledge writes that never reach this log. The old
         # members would still confirm their leader, and the read would miss those writes [rule 40].
-        if self.access.permits(Outlet.READ) and self.state.reconfiguration is None:
+        if self.access.permits(Outlet.READ) and self._state.reconfiguration is None:
             self.reads.flush(max(self.apply_queue.remaining_budget, self.limits.apply_cost_per_turn // 4))
-        elif self.state.is_discarded:  # Another node can answer sooner. Subscriptions continue after the load.
+        elif self._state.is_discarded:  # Another node can answer sooner. Subscriptions continue after the load.
             self.reads.abort_pending()
         elif self.access.status is StateStatus.LOST:  # Unlike a replay, this may last indefinitely.
             self.reads.abort_pending()
@@ -647,7 +652,7 @@ class Driver:
 
     def _schedule_remaining_work(self) -> None:
         """Continue in the next turn if the budget has run out, so that heartbeats and votes get through in between."""
-        if (self.apply_queue.command_count and not self.state.is_discarded) or self.reads.has_ready_reads:
+        if (self.apply_queue.command_count and not self._state.is_discarded) or self.reads.has_ready_reads:
             self.host.flush_soon()
 
     # The engine's output
@@ -716,7 +721,7 @@ class Driver:
                 if self.forwarder.pending_cost:
                     self.forwarder.on_applied(commands)
                 self._clients.send_results(commands, results)
-                reconfiguration = self.state.reconfiguration
+                reconfiguration = self._state.reconfiguration
         except UnsupportedCommandError as error:  # Skipping it would make this state differ from the other nodes'.
             self.host.stop(str(error))
             raise
@@ -725,7 +730,7 @@ class Driver:
 
     def _report_failures(self) -> None:
         """Emit an event for each application exception that the state machine has caught."""
-        if failures := self.state.failures:
+        if failures := self._state.failures:
             for failure in failures:
                 self.host.on_event(failure)
             failures.clear()

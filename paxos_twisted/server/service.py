@@ -35,6 +35,7 @@ from paxos_twisted.observability.applied_log import AppliedLog, SlotObserver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.security.identity import Identity, get_node_cert_path
 from paxos_twisted.server.epoch.assemble import ComponentFactory, NodeNetwork
+from paxos_twisted.server.extensions import find_extension
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
 from paxos_twisted.server.net.connection_limits import DESIRED_FD_LIMIT
 from paxos_twisted.server.net.connections import ConnectionRegistry
@@ -136,6 +137,7 @@ def make_node(
         from paxos_twisted.observability.chat_log import ChatLog  # noqa: PLC0415  # It imports the application.
 
         slot_observers.append(ChatLog(application))
+    extension = find_extension(config.shared.application)
     factory = ComponentFactory(
         file_config,
         node.id,
@@ -146,13 +148,12 @@ def make_node(
         monitor.events,
         runtime_options,
         slot_observers,
+        extension.make_event_source,
     )
     front_ends = []
     if (etcd_address := node.etcd_listen or node.etcd) is not None:
-        from paxos_twisted.server.etcd.api import EtcdApi  # noqa: PLC0415  # These need the etcd extra.
-        from paxos_twisted.server.etcd.port import EtcdService  # noqa: PLC0415
-
-        front_ends.append(EtcdService(etcd_address, EtcdApi, network, lifecycle, monitor.registry))
+        assert extension.make_front_end is not None, "the configuration allows this port only for the etcd application"
+        front_ends.append(extension.make_front_end(etcd_address, network, lifecycle, monitor.registry))
     observers: list[EpochObserver] = [monitor, listener, peers, *front_ends]
     if config.auction.duration is not None:
         from paxos_twisted.server.services.auction_opener import AuctionOpener  # noqa: PLC0415  # It imports the application.
@@ -173,6 +174,7 @@ def make_node(
             monitor.events.event_log,
             AuditLog(node.data_dir),
             lambda: replica.reconfigurator,
+            extension.list_contenders,
         )
         site = make_node_site(config, node.id, connections, status, admin_api, monitor)
         abort_requests = site.abort_requests

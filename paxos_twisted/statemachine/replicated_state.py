@@ -36,6 +36,16 @@ from paxos_twisted.statemachine.clients.quotas import QuotaTracker
 from paxos_twisted.statemachine.clients.sessions import CACHED_REJECTIONS, RejectionCode, SessionManager
 from paxos_twisted.statemachine.effects import ChecksumBase, ReplayMismatchError, checksum_effects
 from paxos_twisted.statemachine.failures import ApplicationFailed, describe_for_caller, reraise_if_nondeterministic
+from paxos_twisted.statemachine.optional import (
+    ChecksUsers,
+    Derived,
+    HasExactQuota,
+    Metered,
+    Recoverable,
+    Timestamped,
+    TrimsResults,
+    Upgradable,
+)
 from paxos_twisted.statemachine.rules import get_rules
 from paxos_twisted.statemachine.settings import ReplicatedSettings
 from paxos_twisted.statemachine.state_machine import StateMachine
@@ -207,17 +217,38 @@ class ReplicatedState:
         )
         """Decoder for a run that has been passed through `wrap_in_array`."""
         self._decode_result = msgspec.msgpack.Decoder(application.result_type).decode
-        is_retained_as_is = type(application).retain_result is StateMachine.retain_result
-        self._retain_result = None if is_retained_as_is else application.retain_result
+        # The optional interfaces that each command needs are looked up once, because that is slow.
+        self._retain_result = application.retain_result if isinstance(application, TrimsResults) else None
+        self._timestamped = application if isinstance(application, Timestamped) else None
+        self._metered = application if isinstance(application, Metered) else None
+        self._has_exact_quota = isinstance(application, HasExactQuota)
         self._permissions = PermissionFilter(application, self.users)
-        application.attach_users(self.users)
-        application.get_user_name, application.on_failure = self.users.get_name, self.failures.append
+        if isinstance(application, ChecksUsers):
+            application.attach_users(self.users)
+        if isinstance(application, Derived):
+            application.get_user_name = self.users.get_name
+            application.on_failure = self.failures.append
         for table in application.tables():
             table.undo_log = self._undo_log
             table.shard_rows = self.limits.shard_rows
         for each in self.tables().values():
             if isinstance(each, Table) and each.scope is UNREGISTERED:
                 each.scope = UNRESTRICTED
+
+    @property
+    def session_count(self) -> int:
+        """The number of client sessions."""
+        return len(self.sessions)
+
+    @property
+    def idempotency_usage(self) -> tuple[int, int]:
+        """The number of idempotency keys, and their size in bytes."""
+        return len(self.idempotency.records), self.idempotency.size
+
+    @property
+    def extra_cost(self) -> int:
+        """The running total of the work that the application could not predict. See `Metered`."""
+        return 0 if self._metered is None else self._metered.extra_cost
 
     def activate_version(self, version: ApplicationVersion | None) -> None:
         """Select the application version, before loading data or between epochs. None keeps the current one.
@@ -286,8 +317,8 @@ class ReplicatedState:
         """Execute a read against the applied state. Return a `Rejection` if it is forbidden or raises."""
         assert not self.is_discarded
         try:
-            if self.application.uses_time:
-                self.application.time_ms = wall_time_ms()
+            if self._timestamped is not None:
+                self._timestamped.time_ms = wall_time_ms()
             if client > CLIENT_ID_MAX and not self.users.has_permission(
                 extract_user_id(client), self.application.required_permissions(op)
             ):
@@ -348,8 +379,8 @@ class ReplicatedState:
                 self._recent_reads.popitem(last=False)
             if not self.is_awaited(command.client):
                 return None
-        if self.application.uses_time:
-            self.application.time_ms = getattr(command, "time_ms", 0)
+        if self._timestamped is not None:
+            self._timestamped.time_ms = getattr(command, "time_ms", 0)
         try:
             if is_keyed and not self.application.is_read(op):
                 result = self._execute_once(cast("KeyedCommand[Any]", command))
@@ -418,7 +449,7 @@ class ReplicatedState:
 
     def _select_executor(self) -> Callable[[Any, int], Any]:
         """Return the function that executes operations. It is valid until the quota status or the users change."""
-        if self.is_full or self.users.has_users or self.application.has_exact_quota:
+        if self.is_full or self.users.has_users or self._has_exact_quota:
             return self._execute_if_allowed
         return self.application.apply
 
@@ -464,7 +495,7 @@ class ReplicatedState:
             raise _QuotaExceededError
         result = self.application.apply(op, command.client)
         # Everything that can raise comes first, because a rollback covers only the application's tables.
-        encoded = _encode(self.application.retain_result(result))
+        encoded = _encode(result if self._retain_result is None else self._retain_result(result))
         redacted = self._permissions.redact(user_id, op, result)
         self.quotas.record_writes(user_id, self._undo_log)
         self.idempotency.add(key, fingerprint, encoded)
@@ -477,7 +508,7 @@ class ReplicatedState:
     @property
     def is_over_state_quota(self) -> bool:
         """Whether the next operation is rejected if it would grow the state."""
-        return self._is_too_large() if self.application.has_exact_quota and self.is_ordered else self.is_full
+        return self._is_too_large() if self._has_exact_quota and self.is_ordered else self.is_full
 
     def _run_maintenance(self, slot: Slot) -> None:
         """Expire sessions and keys, and check the state quota. All replicas do this at the same slots."""
@@ -529,6 +560,7 @@ class ReplicatedState:
         previous_version = self.application.version
         self.activate_version(reconfiguration.application_version)
         if self.application.version > previous_version:
+            assert isinstance(self.application, Upgradable)
             self.application.on_upgrade(previous_version)
             self.quotas.record_writes(None, self._undo_log)
             self._undo_log.clear()
@@ -553,7 +585,8 @@ class ReplicatedState:
         """
         if self.incarnation and self.settings.is_recovery_pending and not self.is_discarded:
             self.settings.is_recovery_pending = False
-            self.application.on_recovery(extract_start_ms(self.incarnation))
+            if isinstance(self.application, Recoverable):
+                self.application.on_recovery(extract_start_ms(self.incarnation))
             self._undo_log.clear()
 
     def start_epoch(self, epoch: int) -> None:

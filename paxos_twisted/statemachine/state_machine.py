@@ -10,11 +10,8 @@ from typing import Any, ClassVar, NamedTuple, get_args
 
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import ROW_OVERHEAD_BYTES
-from paxos_twisted.common.principal import OPERATOR
-from paxos_twisted.statemachine.failures import ApplicationFailed
 from paxos_twisted.statemachine.tables.table import Table
-from paxos_twisted.statemachine.topics import TopicDirectory
-from paxos_twisted.statemachine.users import ALL_PERMISSIONS, UserTable
+from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 
 
 class Footprint(NamedTuple):
@@ -51,7 +48,8 @@ class StateMachine(ABC):
     Report expected failures as results with error codes, and leave messages to the client. An exception is treated as a
     bug: every replica rolls the operation back (see `Table`) and rejects it.
 
-    Subclasses must set `op_type` and `result_type`, and implement `apply`. Everything else has a default.
+    Subclasses must set `op_type` and `result_type`, and implement `apply`. Everything else has a default. What only
+    some state machines need, such as time, is in `paxos_twisted.statemachine.optional`.
     """
 
     name: str
@@ -60,19 +58,11 @@ class StateMachine(ABC):
     op_type: Any
     """The type of `Command.op`: a msgspec struct or a tagged union of structs, without sets."""
 
-    has_nested_operations: ClassVar[bool] = False
-    """Whether an operation may be nested arbitrarily deep, so that nodes must check its depth before proposing it."""
-
     result_type: Any
     """The type returned by `apply`. Results must match it exactly, because a snapshot restores them as that type."""
 
     version: ClassVar[int] = 1
-    harmless_edits: ClassVar[Mapping[str, str]] = {}
-    definition: ClassVar[type | None] = None
-    """The `Application` from which this class is derived, if any. It also documents the previous two attributes."""
-
-    on_failure: Callable[[ApplicationFailed], object] = staticmethod(lambda failure: None)
-    """Receives the exceptions that the state machine has handled itself."""
+    """The version of the behavior. See `optional.Upgradable`."""
 
     format: int = LATEST_FORMAT
     """The cluster format version. See `paxos_twisted.common.format_version`.
@@ -100,17 +90,6 @@ class StateMachine(ABC):
         """
         return [value for value in vars(self).values() if isinstance(value, Table)]
 
-    def take_over(self, previous: "StateMachine") -> None:
-        """Take the rows of an earlier version, which must not be used afterward. New tables keep their initial rows."""
-        old_tables = {table.name: table for table in previous.tables()}
-        for table in self.tables():
-            if (old := old_tables.get(table.name)) is not None:
-                table.replace_contents(old if old.row_type == table.row_type else table.convert(old))
-
-    def on_upgrade(self, previous_version: int) -> None:
-        """Adjust the tables after `take_over` and `rebuild_indexes`, at the same point in every replica's log."""
-        return
-
     def rebuild_indexes(self) -> None:
         """Recompute derived data after a snapshot was installed or an operation was rolled back.
 
@@ -127,27 +106,6 @@ class StateMachine(ABC):
         # The application may rely on a row that every real state has. Its indexes then stay until the next rebuild.
         with suppress(Exception):
             self.rebuild_indexes()
-
-    def on_recovery(self, time_ms: int) -> None:
-        """Adjust the tables after a restore, import or forced recovery, which may have lost acknowledged writes.
-
-        Use this to advance counters whose values must never be issued twice, such as fencing tokens. It runs before
-        the first operation of the new incarnation, and must be deterministic. An exception stops the node.
-
-        Args:
-            time_ms: The Unix time of the recovery. It is the same on all replicas, and differs each time that a backup
-                is restored.
-        """
-        return
-
-    def on_import(self) -> None:
-        """Adjust rows that were imported from JSON Lines. An export has no users, so their IDs will be reused."""
-        return
-
-    @property
-    def client_operations(self) -> Mapping[str, Any]:
-        """The operation types that command lines and generators use, by their name in CamelCase."""
-        return {struct.__name__: struct for struct in get_union_members(self.op_type)}
 
     def op_name(self, op: Any) -> str:
         """Return the name of `op` for metrics and histories, such as "deposit".
@@ -187,17 +145,6 @@ class StateMachine(ABC):
         """
         return "ok"
 
-    def retain_result(self, result: Any) -> Any:
-        """Return the value to store for retries of a write. Override this if write results can be large.
-
-        Args:
-            result: A value returned by `apply`, which is the reply to the first attempt.
-
-        Returns:
-            An instance of `result_type` of at most a few hundred bytes. The default is `result`.
-        """
-        return result
-
     # Permissions. The operator has all permissions; `paxosctl user list` shows those of other users.
 
     def required_permissions(self, op: Any) -> Sequence[str]:
@@ -211,40 +158,6 @@ class StateMachine(ABC):
             `ALL_PERMISSIONS`.
         """
         return (ALL_PERMISSIONS,)
-
-    get_user_name: Callable[[int], str] = staticmethod(lambda user_id: OPERATOR)
-    """Returns the name of a user ID."""
-
-    def attach_users(self, users: UserTable) -> None:
-        """Receive the user table, with which `apply` can check permissions that depend on the state.
-
-        Args:
-            users: The replicated users. The application must not modify them.
-        """
-        return
-
-    def result_permissions(self, op: Any) -> Sequence[str]:
-        """Return the permissions needed to see the full result of `op`.
-
-        Args:
-            op: The operation.
-
-        Returns:
-            Permissions that are all required. A user who lacks one gets the result from `redact`. The default is empty.
-        """
-        return ()
-
-    def redact(self, op: Any, result: Any) -> Any:
-        """Remove the parts of a result that require `result_permissions`.
-
-        Args:
-            op: The operation.
-            result: Its full result.
-
-        Returns:
-            The instance of `result_type` to send instead.
-        """
-        return result
 
     # Admission control. Batches are limited by the total cost of their operations.
 
@@ -261,32 +174,7 @@ class StateMachine(ABC):
         """
         return 1
 
-    extra_cost: int = 0
-    """A local running total, to which `apply` adds work that `cost` cannot predict because it depends on the state.
-
-    The node defers further operations to the next reactor turn once this has used up the turn's budget.
-    """
-
-    def has_variable_cost(self, op: Any) -> bool:
-        """Return whether `op` can add so much to `extra_cost` that the node must check it before the next command.
-
-        This is used only if `cost` is overridden.
-
-        Args:
-            op: The operation.
-
-        Returns:
-            False by default.
-        """
-        return False
-
     # Quotas. When disk space or a quota runs out, only operations that do not grow the state are accepted.
-
-    has_exact_quota: ClassVar[bool] = False
-    """Whether the state quota is checked before every operation instead of periodically.
-
-    Set this if single operations can add megabytes. It needs `requires_leader` and a `size` that takes constant time.
-    """
 
     def may_grow_state(self, op: Any) -> bool:
         """Return whether `op` could grow the state, based on `op` alone. Reads and deletes cannot.
@@ -321,9 +209,6 @@ class StateMachine(ABC):
 
     # Interference. Leaderless engines order two commands only if their footprints conflict.
 
-    requires_leader: ClassVar[bool] = False
-    """Whether configurations with a leaderless engine are rejected."""
-
     def footprint(self, op: Any) -> Footprint:
         """Return the keys that `op` may read or write. They must not depend on the state.
 
@@ -357,42 +242,6 @@ class StateMachine(ABC):
         """
         return type(op) in self.read_types
 
-    # Time. Applications never read a clock; the proposing node writes the time into the log entry.
-
-    uses_time: bool = False
-    """Whether commands carry a timestamp. See `TimedCommand`."""
-
-    time_ms: int = 0
-    """The Unix time of the operation that is being applied, if `uses_time` is set."""
-
-    has_deadlines: bool = False
-    """Whether nodes should poll `due_operations`."""
-
-    def due_operations(self, now_ms: int) -> Sequence[Any]:
-        """Return the operations whose deadline has passed, for the node to propose.
-
-        This is called at most every 100 ms and sees only the applied state. An operation may be proposed repeatedly or
-        by several nodes, so it must be idempotent.
-
-        Args:
-            now_ms: The cluster time in Unix milliseconds.
-
-        Returns:
-            Hashable instances of `op_type`.
-        """
-        return ()
-
-    local_clock: Callable[[], float] = staticmethod(lambda: 0.0)
-    """The node's monotonic clock in seconds, for timers behind `due_operations`. Writes must not depend on it."""
-
-    def on_outage(self) -> None:
-        """Restart timers that are based on `local_clock`, because clients may have been unable to write.
-
-        A node with a leader-based engine calls this at startup, when the leader changes, and on every tick while it is
-        out of contact with a quorum. It must be fast and must not modify the tables.
-        """
-        return
-
     # Metrics. To bound cardinality, never use client-supplied values as labels.
 
     metrics: tuple[MetricSpec, ...] = ()
@@ -405,12 +254,6 @@ class StateMachine(ABC):
             One entry for each of `metrics`, in order: a number, or a mapping from label value to number.
         """
         return ()
-
-    topics: TopicDirectory | None = None
-    """The topics to which clients can subscribe, or None if there are none."""
-
-    has_watches: ClassVar[bool] = False
-    """Whether clients can watch key ranges. Only the etcd application supports this."""
 
 
 def get_union_members(union_type: Any) -> tuple[type[Any], ...]:

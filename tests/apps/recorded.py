@@ -200,7 +200,7 @@ def record() -> None:
         rng = random.Random(name)
         make_op = getattr(EdgeCaseGenerator(rng), name)
         log: list[Command[Any] | None] = list(generate_commands(make_op, rng))
-        if APPLICATIONS[name].state_machine().uses_time:
+        if name in ("chat", "auction"):
             times = (NOW_MS + 500 * slot + rng.randrange(10_000) for slot in range(len(log)))
             log = [command and stamp(command, time_ms) for command, time_ms in zip(log, times, strict=True)]
         runs = [msgspec.msgpack.encode(log[start : start + 50]) for start in range(0, len(log), 50)]

@@ -15,6 +15,7 @@ from paxos_twisted.apps.chat.limits import CHAT_PAGE_MESSAGES_MAX
 from paxos_twisted.apps.kv import state_machine as kv
 from paxos_twisted.apps.kv.limits import KV_PAGE_KEYS_MAX
 from paxos_twisted.protocol.command import Command
+from paxos_twisted.statemachine.optional import HasDeadlines
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.state_machine import StateMachine
 from tests.apps.helpers import apply_at, make_auction_house, make_chat, stamp
@@ -95,7 +96,7 @@ APPLICATIONS: list[Any] = [
 
 
 def get_derived_state(application: Any) -> list[Any]:
-    return [application.size(), application.due_operations(10**12)]
+    return [application.size(), isinstance(application, HasDeadlines) and application.due_operations(10**12)]
 
 
 @pytest.mark.parametrize(("make_application", "generate_op"), APPLICATIONS)

@@ -16,7 +16,7 @@ MODULES = [
     *sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("apps/*/state_machine.py")),
     *(f"apps/etcd/{name}.py" for name in ("executor", "leases", "store", "tombstones", "validation")),
     "common/names.py",
-    *(f"statemachine/{name}.py" for name in ("replicated_state", "sessions", "table")),
+    *(f"statemachine/{name}.py" for name in ("replicated_state", "clients/sessions", "tables/table")),
 ]
 
 UNICODE_METHODS = {

@@ -48,6 +48,7 @@ from paxos_twisted.protocol.command import Command
 from paxos_twisted.server.web.http import json_response as json_page
 from paxos_twisted.server.web.http import text_response as http_sentence
 from paxos_twisted.statemachine.applications.adapter import TimerFired
+from paxos_twisted.statemachine.optional import get_client_operations
 from paxos_twisted_client.cli.auction_screen import Countdown
 from paxos_twisted_client.cli.outcomes import format_outcome
 from paxos_twisted_client.core.session import FAILED, Request
@@ -137,7 +138,7 @@ def test_client_output_is_escaped(app_cli: AppCli) -> None:
     application = APPLICATIONS[app_cli.application].state_machine()
     result_types = [member for member in union_members(application.result_type) if member is not TimerFired]
     formatted_count = 0
-    for op in map(make_hostile, application.client_operations.values()):
+    for op in map(make_hostile, get_client_operations(application).values()):
         for result in map(make_hostile, result_types):
             try:
                 texts = [app_cli.format_result(op, result), app_cli.format_note(op, result)]

@@ -50,6 +50,7 @@ from paxos_twisted.security.identity import ANONYMOUS, Identity, get_node_cert_p
 from paxos_twisted.server.net.handshake import HandshakeError, decode_hello
 from paxos_twisted.server.service import make_node
 from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS
+from paxos_twisted.statemachine.optional import Timestamped
 from paxos_twisted.statemachine.replicated_state import (
     ReplicatedState,
     SnapshotError,
@@ -193,7 +194,7 @@ def request_target(name: str, *, json_lines: bool = False) -> FuzzTarget:
     transports: dict[Principal | None, FakeTransport] = {}
 
     def apply(command: Any) -> None:
-        if application.uses_time:
+        if isinstance(application, Timestamped):
             command = stamp(command, NOW_MS + len(log))
         run = incremental.decoder.decode(wrap_in_array(encode(command), 1))
         log.extend(run)

@@ -8,6 +8,7 @@ from paxos_twisted.apps.etcd.operations import Put
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.protocol.command import UserChange
 from paxos_twisted.statemachine import replicated_state
+from paxos_twisted.statemachine.optional import Recoverable, Upgradable
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from tests.statemachine.applications.test_application import Replica
 
@@ -39,7 +40,7 @@ class SeededDirectory(Directory):
         super().rebuild_indexes()
 
 
-class SeededBank(Bank):
+class SeededBank(Bank, Recoverable, Upgradable):
     """Its hooks need a row that every real state has."""
 
     def __init__(self) -> None:

@@ -11,10 +11,10 @@ import os
 import select
 import signal
 import struct
-import subprocess
 from contextlib import suppress
 from typing import Final
 
+from paxos_twisted.common.portability import list_process_ids
 from paxos_twisted_client.adapters.clock import lease_clock_ns
 
 MESSAGE: Final = struct.Struct("qq")
@@ -40,12 +40,8 @@ def signal_session(session_id: int, number: int) -> None:
 
 
 def _list_groups(session_id: int) -> set[int]:
-    if os.path.exists("/proc/self"):
-        names = os.listdir("/proc")
-    else:
-        names = subprocess.run(["/bin/ps", "-Ao", "pid="], capture_output=True, text=True, check=False).stdout.split()
     groups = set()
-    for pid in map(int, filter(str.isdecimal, names)):
+    for pid in list_process_ids():
         with suppress(OSError):  # It has exited.
             if os.getsid(pid) == session_id:
                 groups.add(os.getpgid(pid))

@@ -22,6 +22,7 @@ from paxos_twisted.protocol.client import (
 from paxos_twisted.protocol.command import check_nesting
 from paxos_twisted.protocol.schema import Schema
 from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter, get_contract
+from paxos_twisted.statemachine.optional import Watchable, get_topics, has_nested_operations
 from paxos_twisted.statemachine.topics import Topic
 
 
@@ -38,7 +39,7 @@ _load_state_machine = cache(App.state_machine)
 class Codec:
     """The request encoder and reply decoder for one application."""
 
-    __slots__ = ("_decode_op", "_state_machine", "application", "decode", "encode", "is_read")
+    __slots__ = ("_decode_op", "_has_nested_operations", "_state_machine", "application", "decode", "encode", "is_read")
 
     def __init__(self, application: str | App) -> None:
         """Create a codec for an application, which may be given by its registered name."""
@@ -49,13 +50,14 @@ class Codec:
             OpReply[result_type] | ReplyBatch[result_type] | RequestRejected | Redirect | NoLeader | OutcomeUnknown
         )
         reply_type |= MembershipUpdate | ProtocolError
-        if state_machine.topics is not None:
+        if get_topics(state_machine) is not None:
             reply_type |= Events[msgspec.Raw]
-        if state_machine.has_watches:
+        if isinstance(state_machine, Watchable):
             reply_type |= Changes
         self.application = app.name
         self._decode_op = _make_decoder(state_machine.op_type).decode
         self.is_read = state_machine.is_read
+        self._has_nested_operations = has_nested_operations(state_machine)
         """Return whether an operation is read-only."""
         self.encode = msgspec.msgpack.Encoder().encode
         """Encode an outgoing message."""
@@ -100,7 +102,7 @@ class Codec:
         """
         try:
             self._decode_op(encoded := msgspec.msgpack.encode(op))
-            if self._state_machine.has_nested_operations:
+            if self._has_nested_operations:
                 check_nesting(encoded, NESTING_MAX)
         except msgspec.ValidationError as error:
             raise TypeError(f"{op}: {error}") from None
@@ -125,7 +127,7 @@ class Codec:
         Raises:
             ValueError: It has no such topic.
         """
-        topics = self._state_machine.topics
+        topics = get_topics(self._state_machine)
         if topics is None or (topic := topics.find(name)) is None:
             raise ValueError(f"{self.application} has no topic {name!r}; its topics are: {topics or 'none'}")
         return topic

@@ -21,6 +21,7 @@ from paxos_twisted.consensus.primary_backup.settings import Mode
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted.statemachine.applications.adapter import TIMER_NAME
+from paxos_twisted.statemachine.optional import RequiresLeader, Timestamped, has_deadlines
 from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError, Violation
@@ -76,7 +77,9 @@ class SimConfig(msgspec.Struct, frozen=True):
     @property
     def is_supported(self) -> bool:
         """Whether the application can run on the engine."""
-        return not (self.engine == "epaxos" and APPLICATIONS[self.application].state_machine().requires_leader)
+        return not (
+            self.engine == "epaxos" and isinstance(APPLICATIONS[self.application].state_machine(), RequiresLeader)
+        )
 
     def format_options(self) -> str:
         """Format the non-default values as command-line options, each with a leading space."""
@@ -298,7 +301,7 @@ def generate_lan_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> 
 
 def _uses_cluster_time(application: str) -> bool:
     state_machine = APPLICATIONS[application].state_machine()
-    return state_machine.uses_time or state_machine.has_deadlines
+    return isinstance(state_machine, Timestamped) or has_deadlines(state_machine)
 
 
 def _adapt_to_wan(plan: RunPlan, wan: Wan) -> RunPlan:
@@ -406,7 +409,7 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
     run.slots = len(cluster.model.results)
     if cluster.model.is_custom:
         application = cluster.model.application
-        unused = set() if application.has_deadlines else {TIMER_NAME}
+        unused = set() if has_deadlines(application) else {TIMER_NAME}
         run.untested = frozenset(application.op_names) - cluster.model.succeeded - unused
     run.events = cluster.scheduler.events
     run.leader_changes = cluster.leader_changes()

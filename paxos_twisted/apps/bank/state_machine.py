@@ -10,7 +10,8 @@ import msgspec
 from msgspec import Meta
 
 from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX
-from paxos_twisted.statemachine.state_machine import Footprint, StateMachine
+from paxos_twisted.statemachine.optional import Redacts
+from paxos_twisted.statemachine.state_machine import Footprint
 from paxos_twisted.statemachine.tables.row_validation import InvalidRow
 from paxos_twisted.statemachine.tables.table import Table
 
@@ -52,7 +53,7 @@ class BankResult(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The destination's balance after a transfer that succeeded or failed with "full". Only its owners see it."""
 
 
-class Bank(StateMachine):
+class Bank(Redacts):
     """The state machine for accounts and their balances [rule 17].
 
     Invariants: no balance is negative, and a transfer preserves the sum of all balances.

@@ -60,7 +60,17 @@ from paxos_twisted.apps.etcd.permissions import format_permission, list_permissi
 from paxos_twisted.apps.etcd.store import Store
 from paxos_twisted.apps.etcd.validation import count_parts, is_oversized, validate_step, validate_txn
 from paxos_twisted.common.limits import CHEAP_REQUEST_COST_MAX
-from paxos_twisted.statemachine.state_machine import MetricSpec, StateMachine
+from paxos_twisted.statemachine.optional import (
+    ChecksUsers,
+    HasDeadlines,
+    HasExactQuota,
+    Metered,
+    Recoverable,
+    TrimsResults,
+    UsesLocalClock,
+    Watchable,
+)
+from paxos_twisted.statemachine.state_machine import MetricSpec
 from paxos_twisted.statemachine.tables.row_validation import InvalidRow
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.users import UserTable, extract_user_id
@@ -98,7 +108,7 @@ _OP_NAMES: Final = {
 }
 
 
-class Etcd(StateMachine):
+class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, TrimsResults, UsesLocalClock, Watchable):
     """The state machine for etcd's multi-version key space and leases."""
 
     name = "etcd"
@@ -106,10 +116,6 @@ class Etcd(StateMachine):
     result_type = EtcdResult
     op_names = tuple(dict.fromkeys(_OP_NAMES.values()))
     read_types = (Range, ReadTxn, LeaseTimeToLive, LeaseLeases)
-    has_deadlines = True
-    requires_leader = True
-    has_exact_quota = True
-    has_watches = True
     metrics = (
         MetricSpec("etcd_revision", "Current revision."),
         MetricSpec("etcd_compact_revision", "Oldest revision that can be read or watched."),

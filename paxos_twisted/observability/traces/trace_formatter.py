@@ -21,8 +21,7 @@ from paxos_twisted.observability.traces.trace_templates import (
 )
 from paxos_twisted.observability.traces.trace_types import DECIDED, TraceLine, Transition
 from paxos_twisted.protocol.command import Command, wrap_in_array
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.statemachine.state_machine import StateMachine
+from paxos_twisted.statemachine.metadata import ApplicationMetadata, StateMetadata
 
 DECODED_COMMANDS_MAX: Final = 100
 """Maximum run length to decode. Longer runs are described only by their command count."""
@@ -44,7 +43,7 @@ class TraceFormatter:
     """
 
     def __init__(
-        self, node: NodeId, state: ReplicatedState, now_ns: Callable[[], int], emit: Callable[[TraceLine], object]
+        self, node: NodeId, state: StateMetadata, now_ns: Callable[[], int], emit: Callable[[TraceLine], object]
     ) -> None:
         self._node = node
         self._state = state
@@ -116,7 +115,7 @@ class TraceFormatter:
         return self._state.decoder.decode(wrap_in_array(body, message.count))
 
 
-def describe_commands(application: StateMachine, commands: Sequence[AnyCommand], count: int) -> str:
+def describe_commands(application: ApplicationMetadata, commands: Sequence[AnyCommand], count: int) -> str:
     """Describe a run by its first command and the number of further commands."""
     if not commands:
         return f"{count} commands"
@@ -124,7 +123,7 @@ def describe_commands(application: StateMachine, commands: Sequence[AnyCommand],
     return f'"{describe_command(application, commands[0])}"{suffix}'
 
 
-def describe_command(application: StateMachine, command: AnyCommand) -> str:
+def describe_command(application: ApplicationMetadata, command: AnyCommand) -> str:
     """Describe one command in a few words."""
     if command is None:
         return "no-op"

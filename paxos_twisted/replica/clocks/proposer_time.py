@@ -11,6 +11,7 @@ import msgspec
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import CLIENT_ID_MAX, Command, add_time
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
+from paxos_twisted.statemachine.optional import HasDeadlines, Timestamped, has_deadlines
 from paxos_twisted.statemachine.state_machine import StateMachine
 
 DUE_POLL_INTERVAL_MS: Final = 100
@@ -47,8 +48,8 @@ class ProposerTimeSource:
     """
 
     def __init__(self, application: StateMachine, cluster_clock: ClusterClock, rng: Random) -> None:
-        self.uses_time = application.uses_time
-        self.has_deadlines = application.has_deadlines
+        self.uses_time = isinstance(application, Timestamped)
+        self.has_deadlines = has_deadlines(application)
         self.proposed_count = 0
         """Number of due operations proposed so far."""
         self._application = application
@@ -77,7 +78,8 @@ class ProposerTimeSource:
         if now_ms < self._next_poll_ms or not self.cluster_clock.is_ready:
             return []
         self._next_poll_ms = now_ms + DUE_POLL_INTERVAL_MS
-        ops = self._application.due_operations(self.cluster_clock())
+        application = self._application
+        ops = application.due_operations(self.cluster_clock()) if isinstance(application, HasDeadlines) else ()
         if not ops and not self._in_flight:
             return []
         in_flight = {op: self._in_flight[op] for op in ops if op in self._in_flight}

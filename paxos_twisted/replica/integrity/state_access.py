@@ -140,6 +140,14 @@ class StateAccess:
             raise StateUnavailableError(self._explain(outlet))
         return self._state
 
+    @property
+    def unchecked_state(self) -> ReplicatedState:
+        """The state, whatever its status. This is for handing it to the next epoch, and for the simulator's checks.
+
+        Nothing that is derived from it may leave the node, unless `permits` allows that at the time.
+        """
+        return self._state
+
     def _find_disputing_peer(self) -> NodeId | None:
         return next(filter(self._join_guard.is_established, self._divergence.disputing_peers), None)
 

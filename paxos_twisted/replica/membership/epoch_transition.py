@@ -53,10 +53,10 @@ def switch_epoch(
         return None
     if (runs := driver.tail.get_runs_after(base)) is None:
         return None
-    assert base == driver.state.checksum_base.slot
+    assert base == driver.access.unchecked_state.checksum_base.slot
     return _write_transition(
         driver,
-        driver.state,
+        driver.access.unchecked_state,
         runs,
         msgspec.structs.replace(metadata, epoch_base_slot=start_slot),
         formats,

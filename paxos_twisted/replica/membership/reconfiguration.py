@@ -448,7 +448,7 @@ class Reconfigurator:
 
     def _transition_as_member(self, command: Reconfiguration) -> Procedure:
         driver = self._driver
-        state = self._driver.state
+        state = self._driver.access.unchecked_state
         yield from self._require_support(command.format, command.application_version)
         # The old engine must get no further input. A vote that it wrote after the transition record would be read back
         # as a vote in the new epoch, where phase 1 could revive a command that this epoch discarded [rule 33].

@@ -251,12 +251,12 @@ class ReadCoordinator:
         """Execute a batch and return its cost. If it proves too expensive, the rest goes to the back of the queue."""
         read = self._state.read
         wall_time_ms = self._wall_time_ms
-        application = self._state.application
-        initial_cost = application.extra_cost
+        state = self._state
+        initial_cost = state.extra_cost
         results = []
         for request in batch.reads:
             results.append(read(request.op, request.client, wall_time_ms))
-            if application.extra_cost - initial_cost >= max_extra_cost:
+            if state.extra_cost - initial_cost >= max_extra_cost:
                 break
         self.reads_served += len(results)
         if len(results) < len(batch.reads):
@@ -264,7 +264,7 @@ class ReadCoordinator:
         else:
             self.pending_cost -= batch.cost
         batch.send_results(results)
-        return batch.cost + application.extra_cost - initial_cost
+        return batch.cost + state.extra_cost - initial_cost
 
     def _may_start_request(self) -> bool:
         if not self._in_flight:

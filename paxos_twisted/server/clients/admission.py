@@ -5,9 +5,9 @@ read ready sockets  →  admit_pending()  →  one batch to the driver
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from twisted.internet.interfaces import IReactorTime
 
@@ -28,9 +28,13 @@ from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.fair_queue import FairQueue, QueuedFrame, UsageTracker
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
+    DecodedRequest,
+    FrameSource,
+    Payload,
     PeerSource,
     QueueSource,
     ReadRun,
+    Request,
     RequestSink,
     RequestSource,
 )
@@ -64,6 +68,27 @@ Rejecting them immediately would cause a retry storm that competes with the elec
 """
 
 
+class _Batch:
+    """The commands that are passed to the driver together, and the work that it took to collect them."""
+
+    __slots__ = ("bodies", "commands", "decode_cost", "forwarded_cost", "local_cost")
+
+    def __init__(self) -> None:
+        self.bodies: list[bytes] = []
+        self.commands: list[Command[Any]] = []
+        self.local_cost = 0
+        """The cost of the commands, and of the requests that were read or rejected on this node."""
+        self.forwarded_cost = 0
+        """The cost of the commands on their way from a follower to the leader, at either end."""
+        self.decode_cost = 0
+        """The cost of decoding frames. It uses this turn's time, but none of the driver's budget."""
+
+
+def _measure(payload: Payload) -> int:
+    """Return the bytes that a waiting request occupies, unless its source accounts for them."""
+    return 0 if isinstance(payload, DecodedRequest) else len(payload)
+
+
 class AdmissionController:
     """The scheduler of all client requests on a node. It knows no codec or socket.
 
@@ -92,7 +117,7 @@ class AdmissionController:
         self._clock = clock
         self._limits = limits
         self._lost_leader = NO_NODE  # Cleared when the link to that node is restored.
-        self._incoming: deque[tuple[QueueSource, Sized, float]] = deque()  # (source, payload, arrival time)
+        self._incoming: deque[tuple[QueueSource, Payload, float]] = deque()  # (source, payload, arrival time)
         self._read_batches: dict[int, ClientReadBatch] = {}  # This turn's reads, by maximum staleness.
         self._has_full_read_batch = False
         self._queue = FairQueue()
@@ -143,16 +168,16 @@ class AdmissionController:
     def memory_usage(self) -> Iterator[tuple[QueueSource, int]]:
         """Yield (source, bytes) for the frames that have not been admitted yet."""
         for source, payload, _ in self._incoming:
-            yield source, len(payload)
+            yield source, _measure(payload)
         for source, frames in self.queued_frames.items():
-            yield source, sum(len(frame.payload) for frame in frames)
+            yield source, sum(_measure(frame.payload) for frame in frames)
 
     def remove_source(self, source: RequestSource) -> None:
         """Drop the queued frames and the sessions of a closed source."""
         self._pending.remove_channel(source)
         self._queue.remove_source(source)
 
-    def on_frames(self, source: RequestSource, frames: Iterator[Sized], received_at: float | None = None) -> int:
+    def on_frames(self, source: FrameSource, frames: Iterator[bytes], received_at: float | None = None) -> int:
         """Buffer a client's frames until the end of the turn.
 
         Args:
@@ -165,11 +190,7 @@ class AdmissionController:
             frames when its queue has drained.
         """
         if received_at is None:
-            if self._last_read_turn != self._turn.turn_count:
-                self._last_read_turn = self._turn.turn_count
-                self.arrival_time = self._clock.seconds()
-                self._turn.schedule_flush()
-            received_at = self.arrival_time
+            received_at = self._note_arrival()
         count = 0
         for payload in frames:
             self._incoming.append((source, payload, received_at))
@@ -178,6 +199,18 @@ class AdmissionController:
                 self._enqueue_incoming()
                 break
         return count
+
+    def on_decoded(self, source: RequestSource, request: DecodedRequest) -> None:
+        """Buffer a request that needs no decoding until the end of the turn."""
+        self._incoming.append((source, request, self._note_arrival()))
+
+    def _note_arrival(self) -> float:
+        """Return the arrival time of this turn's requests, and make sure that the turn ends with their admission."""
+        if self._last_read_turn != self._turn.turn_count:
+            self._last_read_turn = self._turn.turn_count
+            self.arrival_time = self._clock.seconds()
+            self._turn.schedule_flush()
+        return self.arrival_time
 
     def enqueue_forwarded(self, run: ForwardedRun) -> None:
         """Buffer a follower's run, which competes for the budget like a frame from its user."""
@@ -198,6 +231,7 @@ class AdmissionController:
             )
             usage.update(self._turn.now, request_sink.quorum_latency_s)
             heavy_budget = usage.inflight_cost_max - request_sink.inflight_cost if usage.heavy_users else inf
+            # New requests may skip the fair queue only if it is empty and all of them might be admitted at once.
             if queue.frames or budget <= 0 or heavy_budget <= 0 or self._turn_budget <= 0:
                 self._enqueue_incoming()
             if self._turn_budget <= 0:
@@ -205,6 +239,7 @@ class AdmissionController:
                 return
             if budget <= -CHEAP_RESERVE_COST or (heavy_budget <= 0 and queue.next_user_id in usage.heavy_users):
                 return
+            # A reserve beyond the budget keeps cheap requests, such as lease renewals, from waiting behind scans.
             cheap_only = budget <= 0
             if cheap_only and request_sink.is_throttled:
                 queue.prioritize_cheap(CHEAP_REQUEST_COST_MAX)
@@ -217,73 +252,95 @@ class AdmissionController:
         """Move new frames to the fair queue, with an estimated cost."""
         while self._incoming:
             source, payload, received_at = self._incoming.popleft()
-            estimated_cost = min(SPLIT_COST // 4 + len(payload) // 32, self._limits.apply_cost_per_turn)
+            estimated_cost = min(SPLIT_COST // 4 + _measure(payload) // 32, self._limits.apply_cost_per_turn)
             if type(payload) is ForwardedRun:
                 estimated_cost = payload.cost
             self._queue.add(source, QueuedFrame(payload, received_at, estimated_cost))
 
     def _admit_batch(self, budget: float, *, cheap_only: bool) -> None:
         """Take requests up to a total cost of about `budget`, and pass them to the driver as one batch."""
-        incoming, queue, queued_frames, pending = self._incoming, self._queue, self._queue.frames, self._pending
-        bodies: list[bytes] = []
-        commands: list[Command[Any]] = []
-        total_cost = decode_cost = forwarded_cost = 0
-        while total_cost + forwarded_cost < budget and decode_cost < self._turn_budget:
-            if queued_frames:
-                if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
-                    break
-                entry = queue.pop()
-                if entry is None:
-                    continue
-                source, (payload, received_at, estimated_cost) = entry
-            elif incoming:
-                source, payload, received_at = incoming.popleft()
-                estimated_cost = self._limits.apply_cost_per_turn
-            else:
+        batch = _Batch()
+        while batch.local_cost + batch.forwarded_cost < budget and batch.decode_cost < self._turn_budget:
+            entry = self._take_next(cheap_only)
+            if entry is None:
                 break
+            source, (payload, received_at, estimated_cost) = entry
             if type(source) is PeerSource:
-                assert isinstance(payload, ForwardedRun)
-                forwarded_cost += payload.cost
-                self._usage.costs[source.user_id] += payload.cost
-                self._request_sink.on_forwarded(payload, is_draining=self.availability.is_draining)
-                continue
-            if source.is_closed:
-                queue.remove_source(source)
-                continue
-            decode_cost += len(payload) // DECODE_BYTES_PER_COST
-            request = None
-            try:
-                request = source.decode(payload)
-                if request is None:
-                    decode_cost += 1
-                elif request.cost > estimated_cost:
-                    self._requeue(source, payload, request, received_at)
-                elif source.uses_forwarding and isinstance(request, CommandRun) and self._is_serving_follower:
-                    forwarded_cost += request.cost
-                    self._usage.costs[source.user_id] += request.cost
-                    self._forward(source, request, received_at)
-                else:
-                    total_cost += request.cost
-                    self._usage.costs[source.user_id] += request.cost
-                    if isinstance(request, ReadRun):
-                        self._admit_reads(source, request, received_at)
-                    elif self.availability.is_draining:
-                        self._reject_draining(source, request.commands)
-                    elif pending.add_commands(source, request.commands, received_at):
-                        bodies.append(request.body)
-                        commands += request.commands
-            except Exception as error:
-                pending.on_application_error(source, error, request or payload)
-            if self._has_full_read_batch:
-                self._submit_reads()
-        queue.commit_pop()
-        self._turn_budget -= decode_cost + total_cost + forwarded_cost
+                self._admit_from_peer(batch, source, payload)
+            elif source.is_closed:
+                self._queue.remove_source(source)
+            else:
+                self._admit_from_client(batch, source, payload, received_at, estimated_cost)
+        self._submit(batch)
+
+    def _take_next(self, cheap_only: bool) -> tuple[QueueSource, tuple[Payload, float, int]] | None:
+        """Remove the request whose turn it is, and return it with its source, arrival time and estimated cost."""
+        queue = self._queue
+        while queue.frames:
+            if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
+                return None
+            if (entry := queue.pop()) is not None:
+                return entry
+        if not self._incoming:
+            return None
+        # Nobody is waiting, so the request is split only if it would exceed a whole turn.
+        source, payload, received_at = self._incoming.popleft()
+        return source, (payload, received_at, self._limits.apply_cost_per_turn)
+
+    def _admit_from_peer(self, batch: _Batch, source: PeerSource, run: Payload) -> None:
+        assert isinstance(run, ForwardedRun)
+        batch.forwarded_cost += run.cost
+        self._usage.costs[source.user_id] += run.cost
+        self._request_sink.on_forwarded(run, is_draining=self.availability.is_draining)
+
+    def _admit_from_client(
+        self, batch: _Batch, source: RequestSource, payload: Any, received_at: float, estimated_cost: int
+    ) -> None:
+        """Decode a request, and route it unless it costs more than its place in the queue has paid for."""
+        request = None
+        try:
+            if isinstance(payload, DecodedRequest):
+                request = payload.make_run()
+            else:
+                batch.decode_cost += len(payload) // DECODE_BYTES_PER_COST
+                request = source.decode(payload)  # type: ignore[attr-defined]  # Only a `FrameSource` offers frames.
+            if request is None:
+                batch.decode_cost += 1  # Otherwise, a flood of tiny frames that need no reply would be free.
+            elif request.cost > estimated_cost:
+                self._requeue(source, payload, request, received_at)
+            else:
+                self._route(batch, source, request, received_at)
+        except Exception as error:  # The application's `cost` or `is_read` has failed, which must not stop the node.
+            self._pending.on_application_error(source, error, request or payload)
+        if self._has_full_read_batch:
+            self._submit_reads()
+
+    def _route(self, batch: _Batch, source: RequestSource, request: Request, received_at: float) -> None:
+        """Send a request to the leader, to the reads or into the batch, or reject it if the node is draining."""
+        self._usage.costs[source.user_id] += request.cost
+        if source.uses_forwarding and isinstance(request, CommandRun) and self._is_serving_follower:
+            batch.forwarded_cost += request.cost
+            self._forward(source, request, received_at)
+            return
+        batch.local_cost += request.cost
+        if isinstance(request, ReadRun):
+            self._admit_reads(source, request, received_at)
+        elif self.availability.is_draining:
+            self._reject_draining(source, request.commands)
+        elif self._pending.add_commands(source, request.commands, received_at):
+            batch.bodies.append(request.body)
+            batch.commands += request.commands
+
+    def _submit(self, batch: _Batch) -> None:
+        """Charge a batch to this turn, and pass its reads and commands to the driver."""
+        self._queue.commit_pop()
+        self._turn_budget -= batch.decode_cost + batch.local_cost + batch.forwarded_cost
         if self._read_batches:
             self._submit_reads()
-        if commands:
-            if pending.observer is not None:
-                pending.observer.on_calls_submitted(commands)
-            self._request_sink.on_requests(b"".join(bodies), commands, total_cost)
+        if batch.commands:
+            if self._pending.observer is not None:
+                self._pending.observer.on_calls_submitted(batch.commands)
+            self._request_sink.on_requests(b"".join(batch.bodies), batch.commands, batch.local_cost)
 
     @property
     def _is_serving_follower(self) -> bool:
@@ -296,9 +353,7 @@ class AdmissionController:
                 self._pending.observer.on_calls_submitted(run.commands)
             self._request_sink.forward(run.body, run.commands, run.cost)
 
-    def _requeue(
-        self, source: RequestSource, payload: Sized, request: CommandRun | ReadRun, received_at: float
-    ) -> None:
+    def _requeue(self, source: RequestSource, payload: Any, request: Request, received_at: float) -> None:
         """Return a request whose cost was underestimated to the queue, in parts with exact costs."""
         if isinstance(request, ReadRun):
             is_valid = self._pending.check_reads(source, request.reads)
@@ -306,7 +361,8 @@ class AdmissionController:
             clients = {command.client for command in request.commands}
             is_valid = all(self._pending.attach_session(source, client) for client in clients)
         if is_valid:
-            parts = source.split(payload, request)
+            is_frame = not isinstance(payload, DecodedRequest)
+            parts = cast(FrameSource, source).split(payload, request) if is_frame else [(payload, request.cost)]
             self._queue.requeue(source, [QueuedFrame(part, received_at, cost) for part, cost in parts])
             self._enqueue_incoming()
 

@@ -30,6 +30,7 @@ from paxos_twisted.server.clients.interfaces import (
     ReadRun,
 )
 from paxos_twisted.statemachine.applications.adapter import get_contract
+from paxos_twisted.statemachine.optional import Watchable, get_topics, has_nested_operations
 from paxos_twisted.statemachine.state_machine import StateMachine, get_cost_function, get_union_members
 
 ENVELOPE_DEPTH = 3
@@ -71,16 +72,16 @@ class RequestCodec:
         frame_type |= RequestBatch[application.op_type]  # type: ignore[name-defined]
         if supports_read_index:
             frame_type |= ReadRequestBatch[application.op_type]  # type: ignore[name-defined]
-        if application.topics is not None:
+        if get_topics(application) is not None:
             frame_type |= Subscribe | Unsubscribe
-        if application.has_watches:
+        if isinstance(application, Watchable):
             frame_type |= Watch | Unsubscribe
         self.frame_type = frame_type
         """The union of the message types that clients may send."""
         self._decode = msgspec.msgpack.Decoder(frame_type).decode
         self.contract = get_contract(application)
         """The schemas of a custom application, or None."""
-        self._is_nested = application.has_nested_operations
+        self._is_nested = has_nested_operations(application)
         self._checks_calls = self.contract is not None and self.contract.checks_calls
         self.decode = self._decode_and_check if self._is_nested or self._checks_calls else self._decode
         self.encode = msgspec.msgpack.Encoder().encode

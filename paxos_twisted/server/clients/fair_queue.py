@@ -19,12 +19,11 @@ user's request arrives.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Sized
 from heapq import heapify, heappop, heappush
 from math import inf
 from typing import Final, NamedTuple
 
-from paxos_twisted.server.clients.interfaces import QueueSource
+from paxos_twisted.server.clients.interfaces import Payload, QueueSource
 
 USAGE_WINDOW_S: Final = 0.1
 """The period over which users' costs are compared. Its result applies to the next period."""
@@ -70,7 +69,7 @@ class UsageTracker:
 class QueuedFrame(NamedTuple):
     """A request frame that awaits admission."""
 
-    payload: Sized
+    payload: Payload
     received_at: float
     """The time at which the frame was read."""
     cost: int

@@ -1,9 +1,10 @@
 """Typed requests, and the interfaces on either side of admission control.
 
-A client API implements `RequestSource`. The driver implements `RequestSink`.
+A client API implements `RequestSource`, and offers either frames or `DecodedRequest`s. The driver implements
+`RequestSink`.
 """
 
-from collections.abc import Sequence, Sized
+from collections.abc import Sequence
 from typing import Any, Protocol, final
 
 import msgspec
@@ -64,12 +65,7 @@ class ReplyChannel(Protocol):
 
 
 class RequestSource(ReplyChannel, Protocol):
-    """An ordered stream of one user's requests.
-
-    Requests wait as opaque payloads, whose `len` is their size in bytes. Decoded requests can be many times larger, so
-    a source decodes a payload only when admission control asks for it. An exception from `decode` or `split` counts as
-    an application failure and fails the source.
-    """
+    """An ordered stream of one user's requests."""
 
     uses_forwarding: bool
     """Whether a follower forwards this source's commands to the leader instead of redirecting them.
@@ -78,20 +74,45 @@ class RequestSource(ReplyChannel, Protocol):
     `OutcomeUnknown`, `NoLeader`, a retryable rejection, or the `Redirect` that ends an epoch.
     """
 
-    def decode(self, payload: Any) -> Request | None:
-        """Decode and validate a payload, or return None if the source has handled or rejected it."""
+    def set_queued(self, is_queued: bool) -> None:
+        """Apply or release backpressure. A queued source may add only a bounded number of payloads."""
         ...
 
-    def split(self, payload: Any, request: CommandRun | ReadRun) -> Sequence[tuple[Sized, int]]:
+
+class FrameSource(RequestSource, Protocol):
+    """A source whose requests wait as frames.
+
+    Decoded requests can be many times larger, so a frame is decoded only when admission control asks for it. An
+    exception from `decode` or `split` counts as an application failure and fails the source.
+    """
+
+    def decode(self, payload: bytes) -> Request | None:
+        """Decode and validate a frame, or return None if the source has handled or rejected it."""
+        ...
+
+    def split(self, payload: bytes, request: CommandRun | ReadRun) -> Sequence[tuple[bytes, int]]:
         """Divide an expensive request into (payload, cost) parts, of which there may be only one.
 
         A part's cost must be at least what `decode` will report for it.
         """
         ...
 
-    def set_queued(self, is_queued: bool) -> None:
-        """Apply or release backpressure. A queued source may add only a bounded number of payloads."""
-        ...
+
+class DecodedRequest:
+    """Operations that their source has decoded and measured already, such as the calls of the etcd port.
+
+    They cannot be split, so they must be either cheap or a single operation. Their source accounts for their memory.
+    """
+
+    __slots__ = ()
+
+    def make_run(self) -> Request | None:
+        """Return the operations that are still wanted, if any. If they have to wait again, this is called again."""
+        raise NotImplementedError
+
+
+Payload = bytes | DecodedRequest | ForwardedRun
+"""What waits for admission: a client's frame or decoded request, or a run that a follower has forwarded."""
 
 
 @final

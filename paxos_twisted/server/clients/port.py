@@ -37,17 +37,18 @@ from paxos_twisted.server.clients.authentication import Authenticator
 from paxos_twisted.server.clients.availability import Availability
 from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.server.clients.denials import wait_until_current
+from paxos_twisted.server.clients.events import EventContext, EventSource, EventSourceFactory
 from paxos_twisted.server.clients.interfaces import (
     RequestSink,
 )
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.protocol import ClientProtocol, Login
 from paxos_twisted.server.clients.subscriptions import SubscriptionManager
-from paxos_twisted.server.etcd.lock_reports import report_expiries
-from paxos_twisted.server.etcd.watches.native import NativeWatches
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.framing import FrameConnection, set_dead_peer_timeout
 from paxos_twisted.server.net.handshake import LocalNode
+from paxos_twisted.statemachine.metadata import ApplicationMetadata, StateMetadata
+from paxos_twisted.statemachine.optional import get_topics
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 BUSY_KEEPALIVE: Final = msgspec.msgpack.encode(ReplyBatch(()))
@@ -72,9 +73,10 @@ class ClientPort:
         pending: The table through which the driver replies.
         supports_read_index: Whether clients may send reads that bypass the log.
         limits: The admission and session limits.
+        make_event_source: Creates the source of events, if an extension provides one instead of topics.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         *,
         local_node: LocalNode,
@@ -85,9 +87,10 @@ class ClientPort:
         pending: PendingRequests,
         supports_read_index: bool = False,
         limits: Limits = LIMITS,
+        make_event_source: EventSourceFactory | None = None,
     ) -> None:
         application, turn = state.application, connections.turn
-        self.application = application
+        self.application: ApplicationMetadata = application
         self.local_node = local_node
         self.connections = connections
         self.request_sink = request_sink
@@ -99,14 +102,14 @@ class ClientPort:
         self.authenticator = Authenticator(self.users, connections.clock, local_node.identity)
         self.availability = Availability(local_node.node, addresses)
         self.admission = AdmissionController(request_sink, pending, self.availability, turn, connections.clock, limits)
-        self.watches = (
-            NativeWatches(state, connections.clock, lambda: request_sink.leader) if application.has_watches else None
-        )
-        self.subscriptions: SubscriptionManager | NativeWatches | None = self.watches
-        """The subscription manager, or None if the application publishes no events."""
-        if application.topics is not None:
+        self.subscriptions: EventSource | None = None
+        """The source of events, or None if the application has none."""
+        if make_event_source is not None:
+            context = EventContext(state, connections.clock, local_node.node, lambda: request_sink.leader)
+            self.subscriptions = make_event_source(context)
+        elif (topics := get_topics(application)) is not None:
             self.subscriptions = SubscriptionManager(
-                application.topics,
+                topics,
                 self.codec.encode,
                 turn.schedule_flush,
                 lambda: request_sink.leader,
@@ -119,7 +122,7 @@ class ClientPort:
         """Hook with which another client API resubmits its requests. It must not raise."""
         self._leader = NO_NODE
         self._has_seen_leader = False
-        self._state = state
+        self._state: StateMetadata = state
         self._limits = limits
         self._members = MembershipUpdate((), self._revoked_nodes())
         self._last_keepalive_at = 0.0
@@ -130,7 +133,6 @@ class ClientPort:
         self._state.on_incarnation_change = self._close_streams
         self.users.on_change = self._reauthorize_streams
         self.connections.limiter.external_memory_usage = self._memory_usage
-        report_expiries(self._state, lambda: self.request_sink.leader == self.local_node.node)
 
     def accept_client(self, connection: FrameConnection, hello: ClientHello) -> ClientProtocol | None:
         """Complete a client's handshake and return its stream, or reject the connection and return None."""

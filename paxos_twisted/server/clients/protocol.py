@@ -31,6 +31,7 @@ from paxos_twisted.protocol.frames import FrameError
 from paxos_twisted.server.clients.admission import FRAMES_PER_TURN_MAX, AdmissionController
 from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.server.clients.denials import wait_until_current
+from paxos_twisted.server.clients.events import EventSource
 from paxos_twisted.server.clients.interfaces import (
     CommandRun,
     ReadRun,
@@ -38,8 +39,6 @@ from paxos_twisted.server.clients.interfaces import (
 )
 from paxos_twisted.server.clients.metrics import report_application_error
 from paxos_twisted.server.clients.pending import PendingRequests
-from paxos_twisted.server.clients.subscriptions import SubscriptionManager
-from paxos_twisted.server.etcd.watches.native import NativeWatches
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.framing import FrameConnection
 
@@ -53,7 +52,7 @@ class Login(NamedTuple):
 
 
 class ClientProtocol:
-    """Frame handler for a client connection, which can multiplex many sessions. Implements `RequestSource`.
+    """Frame handler for a client connection, which can multiplex many sessions. Implements `FrameSource`.
 
     Args:
         connection: The authenticated connection.
@@ -61,7 +60,7 @@ class ClientProtocol:
         codec: The wire format.
         admission: The queue for incoming frames.
         pending: The router of replies.
-        subscriptions: The subscription manager, or None if the application publishes no events.
+        subscriptions: The source of events, or None if the application has none.
         connections: The registry that counts rejected connections.
         on_closed: Called with this protocol when the connection is lost.
     """
@@ -74,7 +73,7 @@ class ClientProtocol:
         codec: RequestCodec,
         admission: AdmissionController,
         pending: PendingRequests,
-        subscriptions: SubscriptionManager | NativeWatches | None,
+        subscriptions: EventSource | None,
         connections: ConnectionRegistry,
         on_closed: Callable[["ClientProtocol"], object],
     ) -> None:
@@ -138,7 +137,7 @@ class ClientProtocol:
             self._subscriptions.remove_subscriber(self)
         self._on_closed(self)
 
-    # RequestSource
+    # FrameSource
 
     def decode(self, payload: bytes) -> Request | None:
         """Decode a frame. Subscription changes and invalid requests are handled here, and yield None."""
@@ -321,22 +320,20 @@ class ClientProtocol:
             self.is_closed = True
             self.connection.finish()  # The client reconnects to another node.
             return
-        if isinstance(self._subscriptions, NativeWatches):
-            self._subscriptions.handle_request(self, message)
-            return
-        if not self._subscriptions.can_subscribe(self.user_id, message.topic):
+        if not self._subscriptions.is_permitted(self.user_id, message):
+            # This node may not have applied the grant yet, so the denial waits until its state is current.
             self.is_closed = True
-            deny = partial(self._deny_subscription, message.topic)
+            deny = partial(self._deny_subscription, message)
             wait_until_current(self.connection, self._admission.availability, self._connections.clock, deny)
             return
         error = self._subscriptions.handle_request(self, message)
         if error is not None:
             self.fail(error)
 
-    def _deny_subscription(self, topic: str, is_current: bool) -> None:
-        assert isinstance(self._subscriptions, SubscriptionManager)
-        if is_current and not self._subscriptions.can_subscribe(self.user_id, topic):
-            self._close_with_error(format_subscription_denial(topic), "permission denied: cannot subscribe")
+    def _deny_subscription(self, message: Any, is_current: bool) -> None:
+        assert self._subscriptions is not None
+        if is_current and not self._subscriptions.is_permitted(self.user_id, message):
+            self._close_with_error(format_subscription_denial(message.topic), "permission denied: cannot subscribe")
         else:
             self.connection.finish()  # The client reconnects and tries again.
 

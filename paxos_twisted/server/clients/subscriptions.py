@@ -12,11 +12,12 @@ Each turn serves the current subscriptions, and then those that are catching up.
 """
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from paxos_twisted.common.limits import EVENTS_PER_FRAME_MAX, SUBSCRIPTIONS_PER_CONNECTION_MAX
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.protocol.client import Events, Subscribe, Unsubscribe
+from paxos_twisted.server.clients.events import Subscriber
 from paxos_twisted.server.clients.metrics import ClientMetrics
 from paxos_twisted.server.clients.round_robin import RoundRobinQueue
 from paxos_twisted.statemachine.topics import TopicDirectory
@@ -30,34 +31,6 @@ SUBSCRIPTION_BYTES: Final = 700
 
 SUBSCRIPTIONS_PER_TURN_MAX: Final = 512
 """Approximate maximum number of subscriptions to serve per turn and group. This many take a few milliseconds."""
-
-
-class Subscriber(Protocol):
-    """A client connection that can receive events."""
-
-    user_id: int
-
-    @property
-    def is_blocked(self) -> bool:
-        """Whether the connection is backpressured. It calls `SubscriptionManager.on_writable` when it drains."""
-        ...
-
-    @property
-    def buffer_space_bytes(self) -> int:
-        """The number of event bytes that can still be sent in this turn. It may be negative."""
-        ...
-
-    def send_events(self, payload: bytes) -> None:
-        """Queue a frame for the end of this turn. This must not raise."""
-        ...
-
-    def write_pending(self) -> None:
-        """Write the queued frames now, so that `is_blocked` accounts for them."""
-        ...
-
-    def on_no_leader(self) -> None:
-        """Notify the client that this node has lost its leader, so that it can fail over."""
-        ...
 
 
 class Subscription:
@@ -79,7 +52,7 @@ class Subscription:
 
 
 class SubscriptionManager:
-    """The subscriptions on one node.
+    """The subscriptions to topics on one node. Implements `EventSource`.
 
     Args:
         directory: The application's topics.
@@ -117,7 +90,14 @@ class SubscriptionManager:
         self._has_leader = True
         directory.observe(self._on_publish)
 
+    def attach(self, may_deliver: Callable[[], bool]) -> None:
+        """Do nothing. Events are sent only in `push`, which the driver calls only if they may be."""
+
     # Called by connections
+
+    def is_permitted(self, user_id: int, message: Subscribe | Unsubscribe) -> bool:
+        """Return whether a user may send a request."""
+        return self.can_subscribe(user_id, message.topic)
 
     def can_subscribe(self, user_id: int, topic: str) -> bool:
         """Return whether a user has permission to subscribe to `topic`."""

@@ -28,6 +28,7 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.replica.interfaces import ReplicaIO, ReplicaObservers
 from paxos_twisted.security.identity import Identity
+from paxos_twisted.server.clients.events import EventSourceFactory
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.clients.reply_delay import ReplyDelay
@@ -93,6 +94,7 @@ class ComponentFactory:
     runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
     slot_observers: Sequence[SlotObserver] = ()
     """The outputs that list every applied slot."""
+    make_event_source: EventSourceFactory | None = None
     cluster_clock: ClusterClock = field(default_factory=_make_cluster_clock)
     """The clock of all epochs, so that a membership change keeps the agreed time."""
 
@@ -181,6 +183,7 @@ class ComponentFactory:
             engine=engine,
             file_id=store.file_id,
             supports_read_index=not shared.reads_use_log,
+            make_event_source=self.make_event_source,
             make_pending=lambda: PendingRequests(
                 application,
                 self.metrics,

@@ -31,6 +31,7 @@ from paxos_twisted.replica.membership.reconfiguration import (
     SuspendDriver,
 )
 from paxos_twisted.server.clients.availability import DrainCause
+from paxos_twisted.server.clients.events import EventSourceFactory
 from paxos_twisted.server.clients.pending import PendingRequests
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.epoch.restore import make_recovered_state
@@ -58,6 +59,8 @@ class EpochResources(NamedTuple):
     observers: ReplicaObservers
     on_built: Callable[[Driver, ClientPort], None]
     """Called before the driver receives any input."""
+    make_event_source: EventSourceFactory | None
+    """The factory of the application's extension, if it has one."""
 
 
 class EpochRuntime(DriverHost, Protocol):
@@ -170,7 +173,7 @@ class EpochHost:
 
     def on_log_written(self, output: ReplaceLog) -> None:
         """Free the state, which the new log has made obsolete, so that the snapshot is not loaded beside it."""
-        self.inputs.driver.state.discard()
+        self.inputs.driver.access.unchecked_state.discard()
         if output.learner_state is not None:
             output.learner_state.discard()
 
@@ -186,7 +189,7 @@ class EpochHost:
         node whose application version has changed.
         """
         old_driver, old_clients = self.inputs.driver, self.clients
-        peers = self._build(recovered, learner_state or old_driver.state, old_clients)
+        peers = self._build(recovered, learner_state or old_driver.access.unchecked_state, old_clients)
         if self.clients is not old_clients:
             for stream in list(old_clients.streams):  # The clients reconnect and retry.
                 stream.connection.finish()
@@ -212,6 +215,7 @@ class EpochHost:
                 pending=resources.make_pending(),
                 supports_read_index=resources.supports_read_index,
                 limits=config.limits,
+                make_event_source=resources.make_event_source,
             )
         clients.availability.addresses = config.addresses
         clients.availability.drain_causes.discard(DrainCause.RECONFIGURING)
@@ -237,8 +241,8 @@ class EpochHost:
         turn = self._connections.turn
         turn.before_flush, turn.flush, turn.after_flush = clients.admit_pending, self.inputs.flush, self._after_flush
         clients.attach()
-        if clients.watches is not None:
-            clients.watches.hub.may_deliver = lambda: driver.access.permits(Outlet.WATCH)
+        if clients.subscriptions is not None:
+            clients.subscriptions.attach(lambda: driver.access.permits(Outlet.WATCH))
         clients.availability.is_removed = lambda: bool(driver.join_guard.metadata.fence_reason)
         driver.state.is_awaited = clients.pending.is_connected
 

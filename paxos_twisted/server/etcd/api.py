@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from paxos_twisted.apps.etcd.errors import COMPACTED, FUTURE_REVISION, PERMISSION_DENIED, Code, RpcError
 from paxos_twisted.apps.etcd.operations import DeferredResult, EtcdOp, Failure, Range, RangeResult, SortTarget, Txn
 from paxos_twisted.apps.etcd.permissions import list_permissions
-from paxos_twisted.apps.etcd.state_machine import Etcd, estimate_size
+from paxos_twisted.apps.etcd.state_machine import estimate_size
 from paxos_twisted.consensus.settings import TICK_MS
 from paxos_twisted.replica.integrity.state_access import Outlet
 from paxos_twisted.server.clients.shared_budget import SharedBudget
@@ -33,6 +33,7 @@ from paxos_twisted.server.etcd.paced_results import PacedResult
 from paxos_twisted.server.etcd.range_reader import RangeReader
 from paxos_twisted.server.etcd.submission import SERIALIZABLE, Route, Submitter
 from paxos_twisted.server.etcd.watch_stream import WatchStream
+from paxos_twisted.server.etcd.watches.native import NativeWatches
 
 RECHECK_INTERVAL_S: Final = 1.0
 """Interval at which tokens are checked for expiry, and the retention of the history is updated."""
@@ -82,13 +83,13 @@ class EtcdApi:
 
     def _attach_state(self) -> None:
         clients = self._components.clients
-        assert isinstance(clients.application, Etcd)
-        self._store = clients.application.store
+        watches = clients.subscriptions
+        assert isinstance(watches, NativeWatches)
+        self._store = watches.store
         self._users = clients.users
         self._authenticator = CallAuthenticator(clients)
         settings = self._components.driver.state.settings
-        assert clients.watches is not None
-        self._watches = clients.watches.hub
+        self._watches = watches.hub
         self._history = self._watches.dispatcher.history
         self._history.get_capacity = lambda: settings.state_quota_bytes  # `on_tick` releases what is retained.
         self._sweep: Iterator[None] = iter(())

@@ -22,13 +22,12 @@ _log = Logger()
 
 
 def report_expiries(state: ReplicatedState, is_leader: Callable[[], bool]) -> None:
-    """Log and count each lease that expires from now on, if the state is that of the etcd application.
+    """Log and count each lease that expires from now on.
 
     Only the leader reports. Any other node may be replaying an expiry that happened long ago.
     """
     application = state.application
-    if not isinstance(application, Etcd):
-        return
+    assert isinstance(application, Etcd)
 
     def on_expiry(lease_id: int) -> None:
         if not is_leader():
@@ -64,13 +63,9 @@ def list_contenders(state: ReplicatedState, start: int | None) -> ContenderPage:
     """Return the contenders for all locks whose leases have an ID from `start` onward, up to the size of a page.
 
     Every contender has a lease, so this need not examine the other keys.
-
-    Raises:
-        ValueError: The cluster runs another application.
     """
     application = state.application
-    if not isinstance(application, Etcd):
-        raise ValueError(f"only the etcd application has locks, and this cluster runs {application.name}")
+    assert isinstance(application, Etcd)
     contenders: list[Contender] = []
     cost = 0
     for lease_id, lease in application.leases.table.scan(start):

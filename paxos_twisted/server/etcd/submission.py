@@ -32,11 +32,11 @@ from paxos_twisted.common.types import NO_NODE, ClientId
 from paxos_twisted.protocol.client import ANY_STALENESS, OpReply, OutcomeUnknown, ReadRequest, Reply, RequestRejected
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.server.clients.admission import AdmissionController
-from paxos_twisted.server.clients.interfaces import CommandRun, ReadRun
+from paxos_twisted.server.clients.interfaces import CommandRun, DecodedRequest, ReadRun, Request
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.clients.shared_budget import SharedBudget
 from paxos_twisted.server.etcd import failures
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from paxos_twisted.statemachine.metadata import StateMetadata
 from paxos_twisted.statemachine.users import make_session_id
 
 REQUEST_TIMEOUT_S: Final = 7.0
@@ -94,18 +94,19 @@ class _Request(msgspec.Struct, gc=False):
     may_be_applied: bool = False
 
 
-class _Batch:
+class _Batch(DecodedRequest):
     """The sequence numbers of requests that pass admission control together."""
 
-    __slots__ = ("cost", "route", "seqs")
+    __slots__ = ("_make_run", "cost", "route", "seqs")
 
-    def __init__(self, route: Route) -> None:
+    def __init__(self, route: Route, make_run: Callable[["_Batch"], Request | None]) -> None:
         self.route = route
         self.seqs: list[int] = []
         self.cost = 0
+        self._make_run = make_run
 
-    def __len__(self) -> int:
-        return 0  # Admission control charges by size for decoding, but these requests are already decoded.
+    def make_run(self) -> Request | None:
+        return self._make_run(self)
 
 
 class _Source:
@@ -190,8 +191,8 @@ class _Source:
         batch = self._open_batches.get(request.route)
         # Merging must not make cheap requests expensive, because a throttled node admits only cheap ones.
         if batch is None or batch.cost + request.cost > CHEAP_REQUEST_COST_MAX:
-            batch = self._open_batches[request.route] = _Batch(request.route)
-            self._admission.on_frames(self, iter((batch,)))
+            batch = self._open_batches[request.route] = _Batch(request.route, self._make_run)
+            self._admission.on_decoded(self, batch)
         batch.seqs.append(seq)
         batch.cost += request.cost
 
@@ -208,29 +209,27 @@ class _Source:
         except Exception:  # The driver is on the stack, and would stop the node.
             _log.failure("cannot deliver the result of an etcd request")
 
-    # RequestSource
-
-    def decode(self, payload: _Batch) -> CommandRun | ReadRun | None:
-        if self._open_batches.get(payload.route) is payload:
-            del self._open_batches[payload.route]
-        if payload.route is not None:
+    def _make_run(self, batch: _Batch) -> Request | None:
+        """Build the commands or reads of a batch that is being admitted, without those that have ended meanwhile."""
+        if self._open_batches.get(batch.route) is batch:
+            del self._open_batches[batch.route]
+        if batch.route is not None:
             client, pending = self.session.client, self._reads
-            reads = [ReadRequest(client, seq, pending[seq].op) for seq in payload.seqs if seq in pending]
-            return ReadRun(reads, payload.route, payload.cost) if reads else None
+            reads = [ReadRequest(client, seq, pending[seq].op) for seq in batch.seqs if seq in pending]
+            return ReadRun(reads, batch.route, batch.cost) if reads else None
         ack = next(iter(self._commands), 0)
         commands = []
-        for seq in payload.seqs:
+        for seq in batch.seqs:
             if (request := self._commands.get(seq)) is None:
                 continue
             if seq < ack + LIMITS.session_window:
                 commands.append(Command(request.session.client, request.session.start, seq, ack, request.op))
             else:
                 self._retries.add(seq)
-        payload.seqs = [command.seq for command in commands]  # A batch may be decoded again.
-        return CommandRun(b"".join(map(_encode, commands)), commands, payload.cost) if commands else None
+        batch.seqs = [command.seq for command in commands]  # The batch may have to wait again.
+        return CommandRun(b"".join(map(_encode, commands)), commands, batch.cost) if commands else None
 
-    def split(self, payload: _Batch, request: CommandRun | ReadRun) -> list[tuple[_Batch, int]]:
-        return [(payload, request.cost)]  # A batch is either cheap or a single request.
+    # RequestSource
 
     def set_queued(self, is_queued: bool) -> None:
         """Do nothing, because the budget bounds the queue, and pausing would stall the connection's other streams."""
@@ -278,7 +277,7 @@ class Submitter:
         state: The source of the log position at which new sessions start.
     """
 
-    def __init__(self, clients: ClientPort, state: ReplicatedState) -> None:
+    def __init__(self, clients: ClientPort, state: StateMetadata) -> None:
         self.on_confirmed: Callable[[], None] = lambda: None
         """Hook that runs before the delivery of each result for which a quorum was needed."""
         self._clients = clients
@@ -289,7 +288,7 @@ class Submitter:
         self._idle_session_count = 0
         self._now = 0.0
 
-    def on_epoch_started(self, clients: ClientPort, state: ReplicatedState) -> None:
+    def on_epoch_started(self, clients: ClientPort, state: StateMetadata) -> None:
         """Move the pending requests if the node has replaced its request pipeline."""
         if clients is not self._clients:
             for source in self._sources.values():

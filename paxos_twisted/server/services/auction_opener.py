@@ -53,4 +53,4 @@ class AuctionOpener:
 
 def _is_new(components: NodeComponents) -> bool:
     """Return whether the node has applied no client's command. Every such command leaves a session behind."""
-    return not len(components.driver.state.sessions)
+    return not components.driver.state.session_count

@@ -34,7 +34,9 @@ class HealthMonitor:
         """
         if driver is self._driver:
             return
-        self._driver, metrics, application = driver, self._metrics, driver.state.application
+        self._driver = driver
+        metrics = self._metrics
+        application = driver.access.unchecked_state.application  # Each scrape checks the outlet, below.
         metrics.set_peers(tuple(str(peer) for peer in sorted(driver.addresses) if peer != driver.node))
         groups, refresh_hooks = metrics.collector.groups, metrics.collector.before_scrape
         del groups[1:], refresh_hooks[1:]  # Drop the previous epoch's metric groups.

@@ -133,9 +133,8 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
     metrics.buffered_decisions = engine_status["log"].get("buffered_slots", 0)
     metrics.state_hash_comparisons = driver.divergence.comparisons
     if not state.is_discarded:  # Otherwise, the tables are empty, and the metrics keep their last values.
-        metrics.sessions = len(state.sessions)
-        metrics.idempotency_keys = len(state.idempotency.records)
-        metrics.idempotency_size = state.idempotency.size
+        metrics.sessions = state.session_count
+        metrics.idempotency_keys, metrics.idempotency_size = state.idempotency_usage
     metrics.session_ttl = state.settings.session_ttl_slots
     metrics.state_size = state.measure_size() or 0
     metrics.state_quota = state.settings.state_quota_bytes

@@ -10,7 +10,7 @@ from paxos_twisted.consensus.base.base_replica import LogReplica
 from paxos_twisted.observability.traces.trace_formatter import AnyCommand, describe_command
 from paxos_twisted.protocol.command import split_run
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted.statemachine.state_machine import StateMachine
+from paxos_twisted.statemachine.metadata import ApplicationMetadata
 
 PAGE_ENTRIES_MAX: Final = 1000
 PAGE_BYTES_MAX: Final = 1 << 20
@@ -47,7 +47,7 @@ def _iter_runs(driver: Driver, first: Slot) -> Iterator[Any]:
         yield from driver.tail.get_runs_after(max(first, driver.tail.first_slot) - 1) or ()
 
 
-def _make_entry(application: StateMachine, slot: Slot, command: AnyCommand, checksum: int) -> LogEntry:
+def _make_entry(application: ApplicationMetadata, slot: Slot, command: AnyCommand, checksum: int) -> LogEntry:
     if command is None:
         return LogEntry(slot, describe_command(application, command), checksum)
     if command.client == NO_CLIENT:

@@ -61,6 +61,15 @@ from paxos_twisted.statemachine.failures import (
     QueryTimeoutError,
     reraise_if_nondeterministic,
 )
+from paxos_twisted.statemachine.optional import (
+    Derived,
+    HasDeadlines,
+    Metered,
+    Recoverable,
+    Timestamped,
+    Upgradable,
+    UsesLocalClock,
+)
 from paxos_twisted.statemachine.rules import get_rules
 from paxos_twisted.statemachine.state_machine import Footprint, StateMachine, get_union_members
 from paxos_twisted.statemachine.tables.index import ABSENT, ByteCounter
@@ -130,7 +139,7 @@ class _Handler(NamedTuple):
         return (*keys, *[topic.format_map(arguments) for topic in options.topics]) if options.topics else tuple(keys)
 
 
-class ApplicationAdapter(StateMachine):
+class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped, HasDeadlines, UsesLocalClock):
     """Base class of the state machines that `get_state_machine_class` derives.
 
     Raises:
@@ -139,7 +148,6 @@ class ApplicationAdapter(StateMachine):
 
     definition: ClassVar[type[Application]]
     interface: ClassVar[Interface]
-    uses_time = True
     _handlers: ClassVar[Mapping[type, _Handler]]
     _timer_type: ClassVar[Any]
 

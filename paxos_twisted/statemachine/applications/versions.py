@@ -6,6 +6,7 @@ they were kept, which would not be possible with a condition inside `apply`. See
 """
 
 import inspect
+from collections.abc import Mapping
 from functools import cache
 from itertools import pairwise
 from typing import Any, Final, get_args
@@ -15,6 +16,7 @@ from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter
 from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.applications.fingerprint import is_custom, read_code
 from paxos_twisted.statemachine.applications.methods import list_upgrade_hooks
+from paxos_twisted.statemachine.optional import Derived, Upgradable
 from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
 from paxos_twisted.statemachine.state_machine import StateMachine, get_union_members
 from paxos_twisted.statemachine.tables.table import Table
@@ -37,7 +39,8 @@ class InstalledVersions:
     def __init__(self, newest_class: type[StateMachine]) -> None:
         self._classes = _find_classes(newest_class)
         self._fingerprints = {
-            number: read_code(cls.definition or cls).fingerprint for number, cls in self._classes.items()
+            number: read_code(cls.definition if issubclass(cls, Derived) else cls).fingerprint
+            for number, cls in self._classes.items()
         }
         self._empty = {
             number: cls()
@@ -53,10 +56,14 @@ class InstalledVersions:
             for number, actual in self._fingerprints.items()
             for fingerprint in (
                 actual,
-                *(recorded for recorded, edited in self._classes[number].harmless_edits.items() if edited == actual),
+                *(recorded for recorded, edited in self._get_harmless_edits(number).items() if edited == actual),
             )
         ]
         """All versions that this code can run, including those from before a harmless edit. They have no schema."""
+
+    def _get_harmless_edits(self, number: int) -> Mapping[str, str]:
+        cls = self._classes[number]
+        return cls.harmless_edits if issubclass(cls, Upgradable) else {}
 
     def _get_schema(self, number: int) -> str:
         return self._empty[number].contract.digest if number in self._empty else ""
@@ -98,7 +105,8 @@ class InstalledVersions:
 
     def _describe_mixin(self, number: int) -> str:
         """Return a remark if the class that counts as a version has no state, and may be meant as a mixin."""
-        definition: Any = self._classes[number].definition
+        cls = self._classes[number]
+        definition: Any = cls.definition if issubclass(cls, Derived) else None
         if number == self.newest.number or definition is None or definition.__init__ is not Application.__init__:
             return ""
         return (
@@ -157,8 +165,10 @@ class InstalledVersions:
             return application
         successor = self._classes[version.number]()
         successor.name, successor.format = application.name, application.format
-        successor.get_user_name = application.get_user_name
+        if isinstance(application, Derived) and isinstance(successor, Derived):
+            successor.get_user_name = application.get_user_name
         if version.number > application.version:
+            assert isinstance(successor, Upgradable)
             successor.take_over(application)
             if has_rows:
                 successor.rebuild_indexes()
@@ -180,6 +190,8 @@ def check_version_history(newest_class: type[StateMachine]) -> None:
         ValueError: A version number is invalid, or a version removes or changes something that must be kept.
     """
     for old_class, new_class in pairwise(_find_classes(newest_class).values()):
+        if not issubclass(new_class, Upgradable):
+            raise ValueError(f"{new_class.__name__} has a version, so it must inherit from Upgradable")
         old, new = old_class(), new_class()
         new_tables = {table.name: table for table in new.tables()}
         old_ops = {*get_union_members(old.op_type)}

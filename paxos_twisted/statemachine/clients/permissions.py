@@ -4,6 +4,7 @@ from typing import Any
 
 from paxos_twisted.protocol.command import Rejection
 from paxos_twisted.statemachine.clients.sessions import FORBIDDEN
+from paxos_twisted.statemachine.optional import Redacts
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import UserTable, extract_user_id
 
@@ -13,16 +14,15 @@ class PermissionFilter:
 
     def __init__(self, application: StateMachine, users: UserTable) -> None:
         self._application = application
+        self._redacting = application if isinstance(application, Redacts) else None
         self._users = users
 
     def redact(self, user_id: int, op: Any, result: Any) -> Any:
         """Return the result, redacted unless the user has the operation's `result_permissions`."""
-        application = self._application
-        return (
-            result
-            if self._users.has_permission(user_id, application.result_permissions(op))
-            else application.redact(op, result)
-        )
+        application = self._redacting
+        if application is None or self._users.has_permission(user_id, application.result_permissions(op)):
+            return result
+        return application.redact(op, result)
 
     def make_rejection(self, user_id: int, op: Any) -> Rejection:
         """Build a "forbidden" rejection that lists the permissions that a user lacks for `op`."""

@@ -170,11 +170,12 @@ class Node:
 
     def try_watch(self) -> bool:
         port, subscriber = self.host.port, Mock(user_id=0, is_blocked=False, buffer_space_bytes=1)
+        has_watches = port.application.name == "etcd"
         port.subscriptions.handle_request(
-            subscriber, Watch(0, b"a", b"", (1, 0)) if port.watches else Subscribe("room", 0)
+            subscriber, Watch(0, b"a", b"", (1, 0)) if has_watches else Subscribe("room", 0)
         )
         self.driver.flush()
-        if port.watches:
+        if has_watches:
             is_open = succeeds(lambda: EtcdApi(self.components).open_stream(Mock(caller=Mock(principal=None))))
             assert is_open == subscriber.send_events.called
         return subscriber.send_events.called

@@ -1,6 +1,7 @@
 """Tests for the conditions under which linearizable reads wait, between the drivers of an in-memory cluster."""
 
 from collections.abc import Callable, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 from paxos_twisted.apps.bank.state_machine import BALANCE, BankOp
@@ -82,9 +83,10 @@ def test_reads_at_every_stage_are_redirected_when_the_epoch_ends() -> None:
 def test_unexpectedly_expensive_batch_continues_in_the_next_turn() -> None:
     driver = Follower().driver
     read = driver.state.read
+    metered = driver.state._metered = SimpleNamespace(extra_cost=0)
 
     def expensive_read(*args: Any) -> Any:
-        driver.state.application.extra_cost += LIMITS.apply_cost_per_turn
+        metered.extra_cost += LIMITS.apply_cost_per_turn
         return read(*args)
 
     driver.state.read = expensive_read

@@ -17,6 +17,7 @@ from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.fingerprint import read_code
 from paxos_twisted.statemachine.applications.versions import InstalledVersions, check_version_history
+from paxos_twisted.statemachine.optional import Upgradable
 from tests.versioned_application import EDITED_VERSION_1, VERSION_1, VERSION_2
 
 Install = Callable[..., tuple[InstalledVersions, Any]]
@@ -136,7 +137,7 @@ def test_incompatible_version_is_rejected(install: Install, old: str, new: str, 
 )
 def test_version_must_keep_its_message_types(attribute: str, value: Any, problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
-        check_version_history(type("StoreV2", (KeyValueStore,), {"version": 2, attribute: value}))
+        check_version_history(type("StoreV2", (KeyValueStore, Upgradable), {"version": 2, attribute: value}))
 
 
 def test_unknown_operation_does_not_affect_the_rest_of_its_frame(install: Install) -> None:

@@ -19,6 +19,7 @@ from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.types import Slot
 from paxos_twisted.protocol.command import ApplicationVersion, Command, InternalCommand, KeyedCommand, UserChange
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
+from paxos_twisted.statemachine.optional import Derived, Redacts, Timestamped, Upgradable, get_definition
 from paxos_twisted.statemachine.replicated_state import is_rejection
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
@@ -90,7 +91,7 @@ class ReferenceModel:
 
     def __init__(self, application: StateMachine, version: ApplicationVersion | None = None) -> None:
         """Create a model that has exclusive use of a fresh `application`, or of its earlier `version`."""
-        self._newest = application.definition
+        self._newest = get_definition(application)
         self._installed_versions = get_installed_versions(application)
         if version is not None:
             application = self._installed_versions.switch(application, version)
@@ -112,12 +113,13 @@ class ReferenceModel:
         """The permissions of every user ever created, indexed by user ID."""
         self._user_ids: dict[str, int] = {}
         """The IDs of the current users, by name."""
-        definition = application.definition
+        definition = get_definition(application)
         self.is_custom = definition is not None and not definition.__module__.startswith("paxos_twisted.")
         self.succeeded: set[str] = set()
         """The methods of a custom application that have had a successful call."""
         self._user_names = [OPERATOR]
-        application.get_user_name = self._user_names.__getitem__
+        if isinstance(application, Derived):
+            application.get_user_name = self._user_names.__getitem__
         self._forbidden: set[tuple[int, int]] = set()
         self._journal: list[Step] | None = None  # What `check_replay` repeats.
 
@@ -145,6 +147,7 @@ class ReferenceModel:
             self.application = self._installed_versions.switch(self.application, version)
         is_upgraded = self.application.version > previous_version
         if is_upgraded:
+            assert isinstance(self.application, Upgradable)
             self.application.on_upgrade(previous_version)
         if self._journal is not None:
             rows = encode_rows(self.application) if is_upgraded else b""
@@ -213,7 +216,7 @@ class ReferenceModel:
         if isinstance(command, KeyedCommand) and self.idempotency.check_replay(slot, command, result):
             expected = result
         else:
-            self.application.time_ms = getattr(command, "time_ms", 0)
+            self.set_time(getattr(command, "time_ms", 0))
             expected = self._execute(command.op, command.client)
         if result != expected:
             raise ModelError(
@@ -223,6 +226,11 @@ class ReferenceModel:
             self.rereads.setdefault(key, []).append((slot, result))
         else:
             self.first_executions[key] = (slot, result)
+
+    def set_time(self, time_ms: int) -> None:
+        """Set the time of the next operation."""
+        if isinstance(self.application, Timestamped):
+            self.application.time_ms = time_ms
 
     def _change_users(self, change: UserChange) -> None:
         user_id = self._user_ids.get(change.name)
@@ -242,9 +250,10 @@ class ReferenceModel:
             result = application.apply(op, client)
         else:
             result, use = watch_for_nondeterminism(partial(application.apply, op, client))
-            if use := use or scan_for_nondeterminism(application.definition or type(application)):
+            if use := use or scan_for_nondeterminism(get_definition(application) or type(application)):
                 raise ModelError("determinism", f"{use}; use self.context.now_ms, or pass the value as an argument")
             if self._journal is not None and not application.is_read(op):
+                assert isinstance(application, Timestamped)
                 user = self._user_names[extract_user_id(client)]
                 effects = encode_effects(application, result)
                 slot = len(self.results) - 1
@@ -253,7 +262,7 @@ class ReferenceModel:
                 self.succeeded.add(application.op_name(op))
         return (
             result
-            if self._has_permissions(client, application.result_permissions(op))
+            if not isinstance(application, Redacts) or self._has_permissions(client, application.result_permissions(op))
             else application.redact(op, result)
         )
 

@@ -78,7 +78,7 @@ def encode_rows(application: StateMachine) -> bytes:
 
 def find_difference(newest: type[StateMachine], steps: list[Step]) -> str:
     """Repeat a journal, and describe the first step whose effects differ, or return ""."""
-    application = newest()
+    application: Any = newest()
     application.name = newest.__name__
     installed = get_installed_versions(application)
     versions = {version.number: version for version in installed.supported}
@@ -96,7 +96,7 @@ def find_difference(newest: type[StateMachine], steps: list[Step]) -> str:
                 op = msgspec.msgpack.decode(step.op, type=application.op_type)
                 name = f"the command in slot {step.slot}, {application.describe(op)},"
                 application.time_ms = step.time_ms
-                application.get_user_name = lambda user_id, user=step.user: user  # type: ignore[misc]
+                application.get_user_name = lambda user_id, user=step.user: user
                 effects = encode_effects(application, application.apply(op, step.client))
         except Exception as error:
             return f"{name} raises {error!r} in another process"

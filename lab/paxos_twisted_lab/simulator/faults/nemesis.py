@@ -586,7 +586,7 @@ class Nemesis:
         cluster, host = self.cluster, self.cluster.nodes[self._choose_node()]
         if host.driver is None or host.is_paused or host.driver.state.is_discarded:
             return
-        state = host.driver.state
+        state = host.driver.access.unchecked_state
         expected_digest, restored_state = (
             make_initial_state(state).snapshot.digest,
             cluster.spec.make_empty_state(state.application.format),

@@ -422,7 +422,7 @@ def _removed_node_discards_state(patch: Any) -> None:
     def mutated(self: Reconfigurator) -> Output | None:
         output = next_output(self)
         if isinstance(output, ReplaceLog) and output.metadata.fence_reason:
-            for table in self._driver.state.tables().values():
+            for table in self._driver.access.unchecked_state.tables().values():
                 table.replace_contents(table.make_empty())
         return output
 

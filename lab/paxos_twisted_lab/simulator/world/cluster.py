@@ -22,6 +22,7 @@ from paxos_twisted.observability.traces.trace_types import Transition
 from paxos_twisted.replica.clocks.cluster_clock import SYNC_TIMEOUT_MS
 from paxos_twisted.replica.durability.join_guard import JoinState
 from paxos_twisted.server.peers.faults import FaultLayer, FaultRule
+from paxos_twisted.statemachine.optional import HasDeadlines
 from paxos_twisted.statemachine.tables.table import ShardedTable
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError, Invariants
 from paxos_twisted_lab.simulator.checks.linearizability import check_order
@@ -137,7 +138,8 @@ class SimCluster:
 
     def skip_to_timer(self, limit_ms: int = SKIP_MS_MAX) -> None:
         """Advance an `Application`'s time to its next timer, or by `limit_ms` if that is less. Nodes do not notice."""
-        due = self.model.application.due_operations(self.unix_ms + limit_ms)
+        application = self.model.application
+        due = application.due_operations(self.unix_ms + limit_ms) if isinstance(application, HasDeadlines) else ()
         self.scheduler.skipped_ms += max(due[0].at_ms - self.unix_ms if due else limit_ms, 0)
 
     def _check_event_limit(self) -> None:

@@ -43,11 +43,13 @@ from paxos_twisted.server.clients.availability import DrainCause
 from paxos_twisted.server.clients.port import ClientPort
 from paxos_twisted.server.epoch.epoch_host import EpochHost, EpochResources, pause_clients
 from paxos_twisted.server.epoch.restore import make_stored_state
+from paxos_twisted.server.extensions import find_extension
 from paxos_twisted.server.net.connections import ConnectionRegistry
 from paxos_twisted.server.net.handshake import LocalNode
 from paxos_twisted.server.net.turn import TurnScheduler
 from paxos_twisted.server.services.listener import Listener
 from paxos_twisted.statemachine.failures import ApplicationFailed
+from paxos_twisted.statemachine.optional import Timestamped, has_deadlines
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from paxos_twisted.storage.errors import StoreError
@@ -240,7 +242,7 @@ class SimNode:
             env.recorder.on_started(engine, state, self.epoch)
         time = None
         self.cluster_time = lambda: 0
-        if application.uses_time or application.has_deadlines:
+        if isinstance(application, Timestamped) or has_deadlines(application):
             rng = env.make_rng(f"time {self.node} {self.incarnation}")
             clock, scheduler = self.clock, env.scheduler
             self.cluster_time = self._cluster_clock
@@ -262,6 +264,7 @@ class SimNode:
             engine=engine,
             file_id=self.disk.file_id,
             supports_read_index=self._tuning.uses_read_index,
+            make_event_source=find_extension(state.application.name).make_event_source,
             make_pending=lambda: InstrumentedRequests(
                 self.node,
                 state,
@@ -685,7 +688,7 @@ class SimNode:
         assert driver is not None
         state, names = driver.state, (env.spec.name, env.spec.adapter.name, env.spec.workload.name)
         head = BackupHeader(LATEST_FORMAT, __version__, *names, state.applied, 0, state.epoch, driver.tail.log_id)
-        return stream_backup(head, state.begin_snapshot())
+        return stream_backup(head, driver.access.unchecked_state.begin_snapshot())
 
     def now_ms(self) -> int:
         """Return the virtual time in milliseconds."""

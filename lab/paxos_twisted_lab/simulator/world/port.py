@@ -132,7 +132,7 @@ class InstrumentedRequests(PendingRequests):
     def _on_read(self, read: ReadRequest[Any], arrival_ms: int, max_staleness_ms: int, result: Any) -> None:
         """Check and record a read that was just served from the current state."""
         model, slot = self._state.invariants.model, self._state.applied
-        model.application.time_ms = self._cluster_time()  # The same as in `ReplicatedState.read`.
+        model.set_time(self._cluster_time())  # The same as in `ReplicatedState.read`.
         if self._trace_read is not None:
             self._trace_read(self._node, slot, f"{read.client}/{read.seq}", f"@{arrival_ms}")
         self._state.invariants.on_read(self._node, slot, read.op, read.client, result)

@@ -8,14 +8,14 @@ from collections.abc import Callable
 from typing import Final
 
 import msgspec
-from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.apps.etcd.errors import PERMISSION_DENIED, Code
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.common.limits import SUBSCRIPTION_BUFFER_BYTES
-from paxos_twisted.common.types import NO_NODE, NodeId
+from paxos_twisted.common.types import NO_NODE
 from paxos_twisted.protocol.client import Changes, Unsubscribe, Watch
-from paxos_twisted.server.clients.subscriptions import Subscriber
+from paxos_twisted.server.clients.events import EventContext, Subscriber
+from paxos_twisted.server.etcd.lock_reports import report_expiries
 from paxos_twisted.server.etcd.watches.history import Event, HistoryReader
 from paxos_twisted.server.etcd.watches.hub import (
     EMPTY_RANGE,
@@ -25,7 +25,6 @@ from paxos_twisted.server.etcd.watches.hub import (
     Watcher,
     WatchHub,
 )
-from paxos_twisted.statemachine.replicated_state import ReplicatedState
 
 _REASONS: Final = {PERMISSION_DENIED: "forbidden", EMPTY_RANGE: "invalid", TOO_MANY_WATCHERS: "limit"}
 
@@ -100,22 +99,28 @@ class _NativeStream(BaseWatchStream):
 
 
 class NativeWatches:
-    """The node's watch hub and its native clients. It takes the place of a `SubscriptionManager`.
+    """The node's watch hub and its native clients. Implements `EventSource`."""
 
-    Args:
-        state: The state of the etcd application.
-        clock: The reactor.
-        leader: Returns the known leader, or `NO_NODE`.
-    """
-
-    def __init__(self, state: ReplicatedState, clock: IReactorTime, leader: Callable[[], NodeId]) -> None:
+    def __init__(self, context: EventContext) -> None:
+        state = context.state
         assert isinstance(state.application, Etcd)
-        self.hub = WatchHub(HistoryReader(state.application.store, lambda: 0), state.users, clock)
+        self.store = state.application.store
+        self.hub = WatchHub(HistoryReader(self.store, lambda: 0), state.users, context.clock)
+        self._context = context
         self._users = state.users
-        self._leader = leader
+        self._leader = context.get_leader
         self._streams: dict[Subscriber, _NativeStream] = {}
 
+    def attach(self, may_deliver: Callable[[], bool]) -> None:
+        """Start to serve an epoch."""
+        self.hub.may_deliver = may_deliver
+        report_expiries(self._context.state, lambda: self._leader() == self._context.node)
+
     # Called by connections
+
+    def is_permitted(self, user_id: int, message: Watch | Unsubscribe) -> bool:
+        """Return True. A watch that is denied gets its own reply, and the connection stays open."""
+        return True
 
     def handle_request(self, subscriber: Subscriber, message: Watch | Unsubscribe) -> None:
         """Start, probe or cancel a watch."""

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.command import Command
+from paxos_twisted.statemachine.optional import Timestamped
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted_lab.simulator.checks.model import ModelError, ReferenceModel
@@ -38,7 +39,7 @@ def apply_random_requests(workload: Workload, seed: int, requests: int) -> tuple
             seqs[client] += 1
             now_ms += rng.randrange(-100, 300)
             command = Command(ClientId(client), -1, seqs[client], 1, workload.generate(rng.random, profile, client))
-            command = stamp(command, now_ms) if application.uses_time else command
+            command = stamp(command, now_ms) if isinstance(application, Timestamped) else command
             sent.append(command)
         (result,) = state.apply(slot, [command])
         model.check(slot, command, result)

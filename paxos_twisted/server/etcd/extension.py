@@ -1,0 +1,18 @@
+"""The parts of this package that the server uses."""
+
+from typing import Any
+
+from paxos_twisted.server.etcd.lock_reports import list_contenders
+from paxos_twisted.server.etcd.watches.native import NativeWatches
+from paxos_twisted.server.extension import Extension
+
+
+def _make_front_end(address: Any, network: Any, lifecycle: Any, registry: Any) -> Any:
+    # These need the packages of the `etcd` extra, which a node without an etcd port can do without.
+    from paxos_twisted.server.etcd.api import EtcdApi  # noqa: PLC0415
+    from paxos_twisted.server.etcd.port import EtcdService  # noqa: PLC0415
+
+    return EtcdService(address, EtcdApi, network, lifecycle, registry)
+
+
+ETCD_EXTENSION = Extension(NativeWatches, _make_front_end, list_contenders)
