@@ -51,7 +51,9 @@ def format_type(type_info: msgspec_inspect.Type) -> str:
         case msgspec_inspect.StructType(tag=int()):
             return type_info.cls.__name__
         case msgspec_inspect.StructType():
-            return "[" + ", ".join(f"{field.name}: {format_type(field.type)}" for field in type_info.fields) + "]"
+            return (
+                "[" + ", ".join(f"{field.encode_name}: {format_type(field.type)}" for field in type_info.fields) + "]"
+            )
     return SCALAR_NAMES[type(type_info)]
 
 
@@ -88,7 +90,7 @@ def render_table(messages: list[type[msgspec.Struct]]) -> list[str]:
     for tag in sorted(by_tag):
         message = by_tag[tag]
         fields = "; ".join(
-            f"`{field.name}` {format_type(field.type)}"
+            f"`{field.encode_name}` {format_type(field.type)}"
             for field in msgspec_inspect.type_info(message).fields  # type: ignore[attr-defined]
         )
         summary = inspect.cleandoc(message.__doc__ or "").split("\n\n")[0].replace("\n", " ")

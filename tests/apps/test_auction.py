@@ -131,7 +131,7 @@ def test_stale_close_does_not_end_next_edition() -> None:
     assert (house.status().is_live, house.status().edition) == (True, 2)
 
 
-def test_auction_stays_closed_under_leader_with_slower_clock() -> None:  # [scenario 74]
+def test_auction_stays_closed_under_leader_with_slower_clock() -> None:
     house = AuctionHarness()
     assert house.bid(10, "ann", offset_ms=44_000).outcome == "success"
     assert not house.status(offset_ms=45_001).is_live  # The old leader's clock is two seconds ahead.
@@ -319,7 +319,7 @@ def test_replicas_agree_and_snapshot_restores_state(seed: int) -> None:
     assert batched.apply(60, [bid]) == restored.apply(60, [bid])
 
 
-def test_retried_bid_returns_original_result() -> None:  # [rule 83, scenario 73]
+def test_retried_bid_returns_original_result() -> None:  # [rule 83]
     state = ReplicatedState(make_auction_house(), 10**6)
     bid = Command(ClientId(2), -1, 1, 1, Bid("vase", "ann", 10))
     state.apply(0, [stamp(Command(ClientId(1), -1, 1, 1, Start("vase", 0)), T0)])

@@ -2,7 +2,7 @@
 
 - Peers: after the handshakes, one peer crashes and the other needs node 1's vote for a deposit.
 - Client: with node 1 as the only member, a handshake, a request, a retry, a batch and a read.
-- Learner: requests for status, state and log. Either side can be replayed.
+- NonVoter: requests for status, state and log. Either side can be replayed.
 
 Inbound frames are replayed byte for byte, apart from addresses. Outbound frames must match the recording, except for
 extra trailing fields, which older releases ignore. TLS is disabled.
@@ -36,7 +36,7 @@ from paxos_twisted.protocol.client import RequestBatch
 from paxos_twisted.protocol.command import Command
 from paxos_twisted.protocol.frames import FrameReader, encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, ClientWelcome, PeerHello, PeerWelcome
-from paxos_twisted.replica.membership.non_voter import Learner, ReconfigurationConfig
+from paxos_twisted.replica.membership.non_voter import NonVoter, ReconfigurationConfig
 from paxos_twisted.replica.membership.peer_requests import Peer, QueryPeers
 from paxos_twisted.server.epoch.assemble import peer_message_type
 from paxos_twisted.server.epoch.peer_fetcher import PeerFetcher
@@ -79,7 +79,7 @@ def running_node(config: Config) -> Iterator[NodeService]:
     reactor: Any = EPollReactor()
     with (
         patch("secrets.token_hex", lambda size: "02" * size),
-        patch("paxos_twisted.replica.durability.join_guard.format_incarnation_id", lambda nonce, last_record_no: nonce),
+        patch("paxos_twisted.replica.durability.join_guard.format_boot_id", lambda nonce, last_record_no: nonce),
     ):
         node = make_node(
             config,
@@ -333,7 +333,7 @@ def run_learner(
     config: Config, admin_client: RecordingAdminClient, after_snapshot: Callable[[], object] = lambda: None
 ) -> int:
     """Have a learner load a snapshot and catch up on the log, then return its balance for `ACCOUNT`."""
-    learner = Learner(ReconfigurationConfig(NodeId(4), config.shared.cluster))
+    learner = NonVoter(ReconfigurationConfig(NodeId(4), config.shared.cluster))
     fetcher = PeerFetcher(NodeId(4), config.shared, lambda peer, timeout_s: admin_client)
     reports: Any = fetcher.execute(QueryPeers([Peer(NODE_1)]))
     source = run_exchange(learner.select_source(reports, "a new disk"), fetcher.execute)

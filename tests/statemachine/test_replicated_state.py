@@ -214,7 +214,7 @@ def test_snapshot_is_isolated_from_later_commands(
 
 
 @given(histories, histories)
-def test_restored_replica_behaves_like_original(  # [rule 28, scenario 25]
+def test_restored_replica_behaves_like_original(  # [rule 28]
     before: list[BankCommand | None], after: list[BankCommand | None]
 ) -> None:
     state = make_state()

@@ -1,6 +1,6 @@
 """Tests that file corruption never silently loses or invents an acknowledged record.
 
-[rules 51 to 53; scenarios 42 to 46, 50, 51]
+[rules 51 to 53]
 """
 
 import os

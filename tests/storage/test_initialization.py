@@ -47,8 +47,8 @@ def test_directory_of_a_node_that_has_not_joined_is_kept_unchanged(tmp_path: Pat
 @pytest.mark.parametrize(
     "metadata",
     [
-        pytest.param(NodeMetadata(is_member=True, incarnations=("a@0",)), id="member"),
-        pytest.param(NodeMetadata(epoch=2, incarnations=("a@0",), fence_reason="removed"), id="removed"),
+        pytest.param(NodeMetadata(is_member=True, boots=("a@0",)), id="member"),
+        pytest.param(NodeMetadata(epoch=2, boots=("a@0",), fence_reason="removed"), id="removed"),
         pytest.param(NodeMetadata(is_member=True, epoch=1), id="after force-new-cluster"),
         pytest.param(NodeMetadata(file_id=COPIED_FILE_ID, epoch=1), id="copy"),
     ],
@@ -69,7 +69,7 @@ def test_directory_of_another_node_is_refused(tmp_path: Path, cluster: str, node
 
 
 def test_operator_is_not_told_to_move_the_directory_of_another_member(tmp_path: Path) -> None:
-    create_with(tmp_path, NodeMetadata(is_member=True, incarnations=("a@0",)))
+    create_with(tmp_path, NodeMetadata(is_member=True, boots=("a@0",)))
     with pytest.raises(StoreNotEmptyError, match="belongs to node 1 of cluster 'demo'") as refusal:
         create(tmp_path, "other", NODE)
     assert "move the directory away" not in str(refusal.value)
@@ -111,7 +111,7 @@ def test_member_that_has_lost_the_record_of_joining_is_refused(tmp_path: Path) -
     with closing(make_small_store(path)) as store:
         store.open()
         checkpointed = (path / "node.db").read_bytes()
-        store.write(NodeMetadata(is_member=True, incarnations=("a@0",)))
+        store.write(NodeMetadata(is_member=True, boots=("a@0",)))
     (path / "node.db").write_bytes(checkpointed)
     (path / WAL_FILE).unlink(missing_ok=True)
     with pytest.raises(StoreNotEmptyError, match="may have lost promises"):

@@ -345,9 +345,9 @@ def scenario_command(name: str | None, seeds: int, first_seed: int, show_trace: 
             if outcome.error:
                 failed += 1
                 click.echo("\n".join(outcome.tail))
-                click.echo(f"{selected.number:>3} {selected.name}: seed {seed} FAILED: {outcome.error}")
+                click.echo(f"{selected.name}: seed {seed} FAILED: {outcome.error}")
                 _print_if_roles_are_not_at_fault(partial(scenario.run_scenario, selected, seed))
-        click.echo(f"{selected.number:>3} {selected.name:38} {selected.properties}")
+        click.echo(f"{selected.name:38} {selected.properties}")
     verdict = f"Failed runs: {failed}" if failed else "All runs passed"
     click.echo(f"{verdict}. To record a run: paxossim record --scenario {name or 'NAME'}", err=True)
     sys.exit(EXIT_VIOLATION if failed else 0)

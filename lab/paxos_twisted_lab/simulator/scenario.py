@@ -25,7 +25,6 @@ Script = Callable[["Harness"], None]
 class Scenario(msgspec.Struct, frozen=True):
     """A scripted sequence of faults and the properties that it tests."""
 
-    number: int
     name: str
     properties: str
     """A summary of the properties under test. The general invariants are always checked as well."""
@@ -39,7 +38,6 @@ SCENARIOS: dict[str, Scenario] = {}
 
 
 def scenario(
-    number: int,
     name: str,
     properties: str,
     limits: Limits = REDUCED_LIMITS,
@@ -50,7 +48,7 @@ def scenario(
     """Return a decorator that registers a script as a scenario."""
 
     def register(script: Script) -> Script:
-        SCENARIOS[name] = Scenario(number, name, properties, script, limits, engine, application)
+        SCENARIOS[name] = Scenario(name, properties, script, limits, engine, application)
         return script
 
     return register

@@ -8,12 +8,12 @@ from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.consensus.engine import Batch, ReturnCause, ReturnedBatch
 from paxos_twisted.consensus.epaxos.acceptor import Acceptor
 from paxos_twisted.consensus.epaxos.instance import Instance
+from paxos_twisted.consensus.epaxos.instance_queue import InstanceQueue
 from paxos_twisted.consensus.epaxos.interference import AccessSet
 from paxos_twisted.consensus.epaxos.journal import Journal
 from paxos_twisted.consensus.epaxos.messages import COMMITTED, Accept, AcceptReply, PreAccept, PreAcceptReply
 from paxos_twisted.consensus.epaxos.observer import InstanceObserver
 from paxos_twisted.consensus.epaxos.proposal import Proposal, ProposalStep
-from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
 from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.epaxos.quorums import next_replicas
 from paxos_twisted.consensus.epaxos.settings import Settings
@@ -41,7 +41,7 @@ class CommandLeader:
         *,
         acceptor: Acceptor,
         journal: Journal,
-        queue: ProposalQueue,
+        queue: InstanceQueue,
         quorum_selector: QuorumSelector,
         links: LinkMonitor,
         settings: Settings,
@@ -63,7 +63,7 @@ class CommandLeader:
         self.proposals: dict[Slot, Proposal] = {}
         """Active proposals by slot. The replica removes one as soon as it joins a higher ballot."""
         self.in_flight: dict[Slot, tuple[int, bytes, AccessSet]] = {}
-        """The `(count, body, access)` of each unexecuted instance started in this incarnation."""
+        """The `(count, body, access)` of each unexecuted instance started in this boot."""
         self._in_flight_commands = 0
 
     @property

@@ -26,7 +26,7 @@ from paxos_twisted.consensus.records import (
 from paxos_twisted.consensus.runs import RangeSet, RunMap
 
 
-class RecoveredState(msgspec.Struct):
+class RecoveredPaxosLog(msgspec.Struct):
     """The state recovered from a node's log."""
 
     acceptor: Acceptor
@@ -37,7 +37,7 @@ class RecoveredState(msgspec.Struct):
 
 def restore(
     node: NodeId, entries: Sequence[LogRecord], lost: Sequence[RecordHeader], snapshot: Slot, applied: Slot
-) -> RecoveredState:
+) -> RecoveredPaxosLog:
     """Rebuild a node's state from its log.
 
     Args:
@@ -92,4 +92,4 @@ def restore(
             adu = decided[-1].slot + decided[-1].count - 1
     if adu > NO_SLOT:
         acceptor.mark_repaired(0, adu + 1)
-    return RecoveredState(acceptor, decided, adu)
+    return RecoveredPaxosLog(acceptor, decided, adu)

@@ -125,7 +125,7 @@ class PrimaryBackup(LogReplica):
         self.quorum_size = self.view_service.quorum_size
         self.voters.quorum_size = self.quorum_size
         self.nonce = rng.getrandbits(62) or 1
-        """The ID of this incarnation in the views that it requests."""
+        """The ID of this boot in the views that it requests."""
         self.entered_view: View = restored.entered_view or NO_VIEW
         """The view whose updates this node accepts. Its number never decreases, even across restarts."""
         self.is_diverged = False
@@ -486,7 +486,7 @@ class PrimaryBackup(LogReplica):
         self._finish_view_change(previous, view)
         self.view_changes += 1
         self.outbox.output.events.append(ViewChanged(view.number, view.primary, view.backups))
-        # Only the incarnation that requested a view may serve in it. Suppose that a primary sends x for slot 5 and
+        # Only the boot that requested a view may serve in it. Suppose that a primary sends x for slot 5 and
         # crashes before its own copy is durable. If it resumed the view after the restart, it would assign slot 5 to y.
         # An Ack names only a slot and a view, so a backup's Ack for x would count for y.
         is_requested_locally = view.primary == self.node and view.nonce == self.nonce
@@ -767,7 +767,7 @@ class PrimaryBackup(LogReplica):
     # Primary: starting a view
 
     def _start_view(self, view: View) -> None:
-        """Become or remain the primary, in a view that this incarnation requested or was designated for.
+        """Become or remain the primary, in a view that this boot requested or was designated for.
 
         As a member of the previous view, this node stores every committed slot, but it may not know which entries after
         `adu` were committed. It therefore replicates all of them again in the new view before any new command.

@@ -28,7 +28,7 @@ from paxos_twisted.consensus.records import (
 from paxos_twisted.consensus.runs import RangeSet, RunMap
 
 
-class RecoveredState(msgspec.Struct):
+class RecoveredBackupLog(msgspec.Struct):
     """The state recovered from a node's log."""
 
     log: ReplicaLog
@@ -44,7 +44,7 @@ class RecoveredState(msgspec.Struct):
     """The records from which the embedded Multi-Paxos instance is restored."""
 
 
-def restore(entries: Sequence[LogRecord], snapshot: Slot) -> RecoveredState:
+def restore(entries: Sequence[LogRecord], snapshot: Slot) -> RecoveredBackupLog:
     """Rebuild a node's state from its log. See `StoredState` for the arguments."""
     appended: RunMap[LogEntry] = RunMap()
     chosen: RunMap[DecidedRun] = RunMap()
@@ -87,7 +87,7 @@ def restore(entries: Sequence[LogRecord], snapshot: Slot) -> RecoveredState:
     if appended.stop > log.adu + 1:
         for entry in appended.slice(log.adu + 1, appended.stop):
             log.entries.put(entry)
-    return RecoveredState(log, decided, entered_view, lineage, view_snapshot, view_records)
+    return RecoveredBackupLog(log, decided, entered_view, lineage, view_snapshot, view_records)
 
 
 def _unpack_view_snapshot(snapshot: ViewSnapshotRecord) -> list[LogRecord]:

@@ -45,7 +45,7 @@ class View(msgspec.Struct, array_like=True, frozen=True, gc=False):
     members: Members
     """The primary, then its backups in order of succession. Each stores all slots committed in earlier views."""
     nonce: Nonce = 0
-    """The incarnation of the primary that requested the view.
+    """The boot of the primary that requested the view.
 
     A restarted node does not know which view changes it has requested, so it must obtain a new view before serving.
     """

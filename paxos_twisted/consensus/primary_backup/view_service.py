@@ -37,7 +37,7 @@ from paxos_twisted.consensus.primary_backup.messages import (
     ViewSnapshot,
 )
 from paxos_twisted.consensus.primary_backup.primary_tracker import PrimaryTracker
-from paxos_twisted.consensus.primary_backup.restore import RecoveredState
+from paxos_twisted.consensus.primary_backup.restore import RecoveredBackupLog
 from paxos_twisted.consensus.primary_backup.settings import Settings
 from paxos_twisted.consensus.primary_backup.view import (
     FIRST_VIEW_NUMBER,
@@ -196,7 +196,7 @@ class PaxosViewService(ViewService):
         settings: Settings,
         rng: Random,
         outbox: Outbox,
-        restored: RecoveredState,
+        restored: RecoveredBackupLog,
         member_order: Sequence[NodeId] = (),
     ) -> None:
         self.node = node
@@ -431,7 +431,7 @@ class LocalViewService(ViewService):
         self,
         node: NodeId,
         first_primary: NodeId,
-        restored: RecoveredState,
+        restored: RecoveredBackupLog,
         failure_detector: FailureDetector,
         primary_tracker: PrimaryTracker,
     ) -> None:

@@ -11,7 +11,7 @@ A node is in one of three states::
        │      lacks nothing they have seen from it. New nodes first persist the storage IDs of all initial
        │      members. A node that did so but missed the bootstrap needs only one member's confirmation.
        ▼
-    MEMBER    The node exchanges messages with a peer once each has durably recorded the other's incarnation.
+    MEMBER    The node exchanges messages with a peer once each has durably recorded the other's boot.
        │
        │      A peer has seen more of this node's history than its data directory contains.
        ▼
@@ -20,12 +20,12 @@ A node is in one of three states::
 Bootstrapping needs all nodes, because nodes that lost their disks also look new and could form a majority. A surviving
 node has recorded their old storage IDs and never accepts different ones.
 
-Each start has a random incarnation ID, because log length is not enough to detect a stale copy: after running for a
-while, its log is no longer shorter. However, it lacks the original's later incarnations. The ID also records the length
-of the log at that start, which reveals records that were lost within the previous incarnation.
+Each start has a random boot ID, because log length is not enough to detect a stale copy: after running for a
+while, its log is no longer shorter. However, it lacks the original's later boots. The ID also records the length
+of the log at that start, which reveals records that were lost within the previous boot.
 
 An epoch transition is not a restart, so it need not wait for peer records to become durable. Records of the remaining
-peers carry over to the new log, and those peers stay accepted. Each epoch still gets its own incarnation ID, so that an
+peers carry over to the new log, and those peers stay accepted. Each epoch still gets its own boot ID, so that an
 earlier copy cannot enter it a second time undetected. A node with no peer records and no writes need not wait for its
 first record either: with that peer alone, it decides nothing without its own vote, and the record is written with the
 vote.
@@ -44,15 +44,15 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.engine import DiskState, LinkState
 from paxos_twisted.consensus.events import Joined, JoinPending, NodeFenced, PeerRejected
 from paxos_twisted.consensus.node_metadata import (
+    BOOT_HISTORY_MAX,
     BOOTSTRAP_WAIT_REASON,
-    INCARNATION_HISTORY_MAX,
     JoinHandshake,
     NodeMetadata,
     PeerWatermark,
     detect_state_loss,
     extract_backup_digest,
     extract_process_nonce,
-    format_incarnation_id,
+    format_boot_id,
 )
 from paxos_twisted.replica.config import RecoveredState, ReplicaConfig
 from paxos_twisted.replica.durability.write_barrier import WriteBarrier
@@ -83,7 +83,7 @@ class PeerJoinState:
     """In-memory state of the join handshake with one peer."""
 
     __slots__ = (
-        "accepted_incarnation",
+        "accepted_boot",
         "fence_reason",
         "is_connected",
         "is_established",
@@ -100,10 +100,10 @@ class PeerJoinState:
         """The peer's latest handshake, or None if none has arrived since the link was last lost."""
         self.last_received_id = ("", 0)
         """Process nonce and sequence number of the peer's latest handshake, kept across reconnects."""
-        self.accepted_incarnation = ""
-        """The peer's incarnation ID that this node has accepted."""
+        self.accepted_boot = ""
+        """The peer's boot ID that this node has accepted."""
         self.recorded_version = 0
-        """The metadata version that records the accepted incarnation."""
+        """The metadata version that records the accepted boot."""
         self.problem = ""
         """The reason the peer is not accepted, or "" if there is none."""
         self.fence_reason = ""
@@ -123,7 +123,7 @@ class JoinGuard:
         writes: Queue through which the metadata is persisted.
         network: The underlying transport.
         host: Receives events, and stops the process if it is fenced after it has participated.
-        make_nonce: Returns a random hex string for use in incarnation IDs.
+        make_nonce: Returns a random hex string for use in boot IDs.
         bootstrap_blocker: Returns the reason a new cluster cannot bootstrap yet, or "" if it can.
         on_joined: Receives the cluster incarnation just before the node starts to participate.
     """
@@ -176,7 +176,7 @@ class JoinGuard:
         self._durable_metadata = metadata
         self._metadata_version = 0
         self._safe_version = 0  # Versions up to this one reach the disk before any write that depends on them.
-        self._incarnation_version = 0  # The version that adds this process's incarnation.
+        self._boot_version = 0  # The version that adds this process's boot.
         self._is_disk_full = False
         self._has_unsaved_progress = False
         self._now_ms = 0
@@ -196,7 +196,7 @@ class JoinGuard:
             self.is_participating = True
             on_joined(metadata.cluster_incarnation)  # The state may have been rebuilt for this epoch.
             for record in metadata.peers:
-                self._peers[record.node].accepted_incarnation = record.incarnation_id
+                self._peers[record.node].accepted_boot = record.boot_id
         else:
             self._join()
 
@@ -206,9 +206,7 @@ class JoinGuard:
         Only records of established peers carry over, because a fenced node may rejoin in the new epoch.
         """
         old = self.metadata
-        metadata = msgspec.structs.replace(
-            metadata, incarnations=old.incarnations, incarnation_number=old.incarnation_number
-        )
+        metadata = msgspec.structs.replace(metadata, boots=old.boots, boot_number=old.boot_number)
         if not metadata.is_member:
             return metadata
         remaining = {node for node, _ in {*old.initial_members} & {*metadata.initial_members}}
@@ -217,12 +215,12 @@ class JoinGuard:
             for node in sorted(remaining & self._peers.keys())
             if self._peers[node].is_established
         ]
-        incarnation = (
-            f"{extract_process_nonce(old.incarnations[-1])}.{self._make_nonce()}"
+        boot = (
+            f"{extract_process_nonce(old.boots[-1])}.{self._make_nonce()}"
             if self.is_participating
             else self._make_nonce()
         )
-        return msgspec.structs.replace(_append_incarnation(metadata, incarnation), peers=tuple(peer_records))
+        return msgspec.structs.replace(_append_boot(metadata, boot), peers=tuple(peer_records))
 
     # Outbound messages
 
@@ -294,7 +292,7 @@ class JoinGuard:
         """Record that a peer's log is durable up to `last_record`."""
         record = self.peer_records.get(node)
         peer = self._peers[node]
-        if record is None or record.incarnation_id != peer.accepted_incarnation or not peer.last_received_id[0]:
+        if record is None or record.boot_id != peer.accepted_boot or not peer.last_received_id[0]:
             # A handshake that reports less progress may still be in flight. If the record were raised now, that
             # handshake would look like a loss of records, and a healthy peer would be fenced.
             return
@@ -404,14 +402,14 @@ class JoinGuard:
         elif lost_state and handshake.recipient_nonce != self.process_nonce:
             # The handshake may predate this process, and so be older than the record that it seems to contradict.
             # Rejecting it could fence a peer that has lost nothing, so wait for a reply to this process.
-            peer.accepted_incarnation = ""
+            peer.accepted_boot = ""
         elif lost_state:
             # The peer has been rolled back, as by a restored disk image. Refusing it here is not enough, because it
             # could still form a quorum with a node that has not seen its lost votes. It must fence itself.
             peer.problem = f"node {node} has a stale data directory: {lost_state}, so it may have lost promises"
             peer.fence_reason = peer.problem
         elif not handshake.is_participating:
-            peer.accepted_incarnation = handshake.incarnation_id
+            peer.accepted_boot = handshake.boot_id
             peer.recorded_version = 0
         elif self.is_participating:
             self._accept(peer, handshake)
@@ -425,28 +423,27 @@ class JoinGuard:
         )
 
     def _accept(self, peer: PeerJoinState, handshake: JoinHandshake) -> None:
-        """Accept a member's incarnation, and persist it if it is new."""
+        """Accept a member's boot, and persist it if it is new."""
         record = self.peer_records.get(handshake.sender)
-        if record is None or record.incarnation_id != handshake.incarnation_id:
+        if record is None or record.boot_id != handshake.boot_id:
             self.peer_records[handshake.sender] = PeerWatermark(
-                handshake.sender, handshake.incarnation_number, handshake.incarnation_id, handshake.last_record_no
+                handshake.sender, handshake.boot_number, handshake.boot_id, handshake.last_record_no
             )
             is_first_record = (
                 self._is_epoch_transition and len(self.peer_records) == 1 and not self._writes.last_write_no
             )
             self.awaits_first_peer = False
             if is_first_record or (
-                record is not None
-                and extract_process_nonce(record.incarnation_id) == extract_process_nonce(handshake.incarnation_id)
+                record is not None and extract_process_nonce(record.boot_id) == extract_process_nonce(handshake.boot_id)
             ):
                 self._writes.piggyback(self._with_peer_records(self.metadata))
                 self._has_unsaved_progress = True  # Ensures a write even if there is none to piggyback on.
             else:
                 # The peer is not established until this write is durable. Otherwise, this node could count the peer's
                 # votes, lose the record in a power failure, and then accept a copy of the peer's data directory from
-                # before this incarnation, which lacks those votes.
+                # before this boot, which lacks those votes.
                 peer.recorded_version = self._save(self.metadata)
-        peer.accepted_incarnation = handshake.incarnation_id
+        peer.accepted_boot = handshake.boot_id
         self.on_progress(handshake.sender, handshake.last_record_no)
 
     def _advance(self) -> None:
@@ -469,34 +466,30 @@ class JoinGuard:
             self._send_handshake(node, peer)
 
     def _has_accepted(self, peer: PeerJoinState) -> bool:
-        """Return whether this node has accepted and safely recorded the peer's current incarnation."""
+        """Return whether this node has accepted and safely recorded the peer's current boot."""
         handshake = peer.last_received
         if handshake is None or not handshake.is_participating or peer.problem:
             return False
-        return handshake.incarnation_id == peer.accepted_incarnation and peer.recorded_version <= self._safe_version
+        return handshake.boot_id == peer.accepted_boot and peer.recorded_version <= self._safe_version
 
     def _is_accepted_by(self, peer: PeerJoinState) -> bool:
-        """Return whether the peer has accepted this node's current incarnation."""
+        """Return whether the peer has accepted this node's current boot."""
         return peer.last_received is not None and extract_process_nonce(
-            peer.last_received.accepted_incarnation
-        ) == extract_process_nonce(self._incarnation)
+            peer.last_received.accepted_boot
+        ) == extract_process_nonce(self._boot)
 
     @property
     def _can_send(self) -> bool:
-        """Whether this node participates with a durable incarnation.
+        """Whether this node participates with a durable boot.
 
-        While a full disk keeps the new incarnation from being written, the node uses its previous incarnation.
+        While a full disk keeps the new boot from being written, the node uses its previous boot.
         """
-        return (
-            self.is_participating
-            and self._incarnation_version <= self._safe_version
-            and bool(self._durable_metadata.incarnations)
-        )
+        return self.is_participating and self._boot_version <= self._safe_version and bool(self._durable_metadata.boots)
 
     @property
-    def _incarnation(self) -> str:
-        """The ID under which peers accept this node: its incarnation ID once durable, and otherwise its nonce."""
-        return self._durable_metadata.incarnations[-1] if self._can_send else self.process_nonce
+    def _boot(self) -> str:
+        """The ID under which peers accept this node: its boot ID once durable, and otherwise its nonce."""
+        return self._durable_metadata.boots[-1] if self._can_send else self.process_nonce
 
     def _try_join(self) -> None:
         """Join once all peers have confirmed, or once one member has if this node only missed the bootstrap."""
@@ -557,8 +550,8 @@ class JoinGuard:
         self._on_joined(metadata.cluster_incarnation)
         # Suppose that the disk is rolled back in place, and that this node then writes enough new records to regain its
         # old length before it reaches a peer. Only the length at this start still shows that votes were lost.
-        incarnation = format_incarnation_id(self._make_nonce(), self._writes.durable_record_no)
-        self._incarnation_version = self._save(_append_incarnation(metadata, incarnation))
+        boot = format_boot_id(self._make_nonce(), self._writes.durable_record_no)
+        self._boot_version = self._save(_append_boot(metadata, boot))
 
     def _fence(self, reason: str, *, is_diverged: bool = False) -> None:
         """Persist the fenced state, and stop the process if it has already participated."""
@@ -606,7 +599,7 @@ class JoinGuard:
         # After a long wait, keep requesting replies in case a peer's rejection of this node was lost.
         is_join_overdue = self.state is JoinState.JOINING and bool(self._logged_problem)
         # The handshake reports only durable history, because the peer will hold this node to it. If it included a
-        # record or an incarnation that a power failure then erased, the peer would fence this node for losing it.
+        # record or a boot that a power failure then erased, the peer would fence this node for losing it.
         message = JoinHandshake(
             sender=self._node,
             storage_id=self.storage_id,
@@ -614,11 +607,11 @@ class JoinGuard:
             is_member=durable.is_member,
             process_nonce=self.process_nonce,
             seq=self._handshakes_sent + 1,
-            incarnations=durable.incarnations,
-            incarnation_number=durable.incarnation_number,
+            boots=durable.boots,
+            boot_number=durable.boot_number,
             last_record_no=self._writes.durable_record_no,
             is_participating=self.is_participating,
-            accepted_incarnation=peer.accepted_incarnation
+            accepted_boot=peer.accepted_boot
             if peer.recorded_version <= self._safe_version and not peer.problem
             else "",
             recipient_nonce="" if handshake is None else handshake.process_nonce,
@@ -645,11 +638,11 @@ class JoinGuard:
             self._on_event(JoinPending(problem))
 
 
-def _append_incarnation(metadata: NodeMetadata, incarnation: str) -> NodeMetadata:
+def _append_boot(metadata: NodeMetadata, boot: str) -> NodeMetadata:
     return msgspec.structs.replace(
         metadata,
-        incarnations=(*metadata.incarnations, incarnation)[-INCARNATION_HISTORY_MAX:],
-        incarnation_number=metadata.incarnation_number + 1,
+        boots=(*metadata.boots, boot)[-BOOT_HISTORY_MAX:],
+        boot_number=metadata.boot_number + 1,
     )
 
 

@@ -120,7 +120,7 @@ class StagedSnapshot:
         return chunks
 
 
-class Learner:
+class NonVoter:
     """A non-voting replica of the cluster state. At most one of its exchanges may be in progress."""
 
     def __init__(self, config: ReconfigurationConfig) -> None:

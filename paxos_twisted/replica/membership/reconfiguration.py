@@ -31,7 +31,7 @@ from paxos_twisted.replica.catch_up.log_tail import ClosedLog, LogPosition, LogT
 from paxos_twisted.replica.catch_up.snapshots import TRANSITION_PREPARATION_TTL_MS
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.membership.epoch_transition import start_epoch, switch_epoch, switch_epoch_as_learner
-from paxos_twisted.replica.membership.non_voter import Learner, ReconfigurationConfig, StagedSnapshot, check_epoch
+from paxos_twisted.replica.membership.non_voter import NonVoter, ReconfigurationConfig, StagedSnapshot, check_epoch
 from paxos_twisted.replica.membership.peer_requests import (
     EpochInfo,
     Exchange,
@@ -162,7 +162,7 @@ class Reconfigurator:
         last_known: NodeMetadata,
         now_ms: int,
     ) -> None:
-        self.learner = Learner(config)
+        self.learner = NonVoter(config)
         self._config = config
         self._driver = driver
         self._peers = peers

@@ -105,7 +105,7 @@ class ReadCoordinator:
         knows_time: Returns whether that time is known, or the application does not need it.
         read_status: Returns the status from which redirects are built.
         last_request_id: Initial value of the request counter. It must be random, so that replies to an earlier
-            incarnation do not match.
+            boot do not match.
     """
 
     def __init__(  # noqa: PLR0913 - one parameter per collaborator

@@ -14,12 +14,12 @@ from paxos_twisted.consensus.epaxos.command_leader import CommandLeader
 from paxos_twisted.consensus.epaxos.conflicts import ConflictIndex
 from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import Instance, InstanceSpace
+from paxos_twisted.consensus.epaxos.instance_queue import InstanceQueue
 from paxos_twisted.consensus.epaxos.interference import make_footprint_decoder
 from paxos_twisted.consensus.epaxos.journal import Journal
 from paxos_twisted.consensus.epaxos.messages import Accept, Commit, PreAccept
 from paxos_twisted.consensus.epaxos.outbox import EPaxosOutbox
 from paxos_twisted.consensus.epaxos.overdue import OverdueTracker
-from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
 from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.epaxos.recovery_manager import RecoveryManager
 from paxos_twisted.consensus.epaxos.settings import Settings
@@ -47,7 +47,7 @@ class Harness:
             MEMBERS,
             acceptor=self.acceptor,
             journal=journal,
-            queue=ProposalQueue(FOOTPRINTS, SETTINGS.limits),
+            queue=InstanceQueue(FOOTPRINTS, SETTINGS.limits),
             quorum_selector=QuorumSelector(MEMBERS, 0, make_voters(1, MEMBERS), {2, 3}, is_thrifty=True),
             links=links,
             settings=SETTINGS,

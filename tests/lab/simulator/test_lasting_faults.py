@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.simulation, pytest.mark.stage("checks")]
 CASES = list_cases()
 
 KNOWN_OUTAGES = (
-    # A leader with a hung disk cannot record the incarnation of a restarted follower, but its heartbeats continue.
+    # A leader with a hung disk cannot record the boot of a restarted follower, but its heartbeats continue.
     "3-nodes/hung-*/no-cuts/no-slow-link/restart-*",
     # A leader with a hung disk has lost a link, and so cannot see that the others could do without it.
     "3-nodes/hung-*/cut-?to?/no-slow-link/no-restart",

@@ -341,18 +341,11 @@ def test_memory_stays_bounded() -> None:
     cluster.finish()
 
 
-@pytest.mark.parametrize(
-    "scenario", SCENARIOS.values(), ids=lambda scenario: f"{scenario.number} {scenario.name}: {scenario.properties}"
-)
+@pytest.mark.parametrize("scenario", SCENARIOS.values(), ids=lambda scenario: f"{scenario.name}: {scenario.properties}")
 @pytest.mark.stage("checks")
 def test_scenario_passes(scenario: Scenario) -> None:
     """Run a single seed. `paxossim scenario` runs more."""
     assert not run_scenario(scenario, 0).error
-
-
-def test_all_scenario_numbers_are_registered() -> None:
-    unused = {37, 39, 40}  # See the docstring of the scenarios package.
-    assert {scenario.number for scenario in SCENARIOS.values()} == set(range(1, 81)) - unused
 
 
 @pytest.mark.stage("checks")

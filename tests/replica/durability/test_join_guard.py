@@ -301,7 +301,7 @@ def test_copy_made_before_bootstrap_needs_all_confirmations() -> None:
     cluster.stop(*MEMBERS)
     cluster.directories[THREE] = copy
     directory2 = cluster.directories[TWO]
-    # Node 2 stopped before it recorded node 3's incarnation.
+    # Node 2 stopped before it recorded node 3's boot.
     directory2.metadata = msgspec.structs.replace(directory2.metadata, peers=())
     cluster.start(TWO, THREE)
     cluster.wait()
@@ -547,8 +547,8 @@ def test_node_fenced_after_participating_stops() -> None:
     cluster.stop(THREE)
     cluster.start(THREE)
     cluster.start(ONE)
-    assert cluster.members() == [ONE, TWO], "its log is longer, but its incarnations differ"
-    assert "is missing incarnation 2" in cluster.nodes[THREE].stop_reason
+    assert cluster.members() == [ONE, TWO], "its log is longer, but its boots differ"
+    assert "is missing boot 2" in cluster.nodes[THREE].stop_reason
 
 
 def test_node_fenced_on_a_full_disk_stops_without_waiting_for_the_write() -> None:
@@ -608,7 +608,7 @@ def test_delayed_handshake_of_fenced_process_does_not_block_successor() -> None:
 
 
 def test_progress_report_overtaking_handshake_does_not_fence_sender() -> None:
-    """Node 1 accepts node 3's incarnation on a full disk, so the record is lost in a crash."""
+    """Node 1 accepts node 3's boot on a full disk, so the record is lost in a crash."""
     cluster = FakeCluster(*MEMBERS)
     cluster.stop(THREE)
     cluster.nodes[ONE].is_disk_stalled = True
@@ -663,8 +663,8 @@ def test_handshake_completes_on_full_disks() -> None:
     assert [cluster.reachable_peers(node) for node in MEMBERS] == [[TWO, THREE], [ONE, THREE], [ONE, TWO]]
 
 
-def make_handshake(incarnations: Iterable[str], progress: int) -> JoinHandshake:
-    incarnations = tuple(incarnations)
+def make_handshake(boots: Iterable[str], progress: int) -> JoinHandshake:
+    boots = tuple(boots)
     return JoinHandshake(
         sender=TWO,
         storage_id="disk",
@@ -672,28 +672,28 @@ def make_handshake(incarnations: Iterable[str], progress: int) -> JoinHandshake:
         is_member=True,
         process_nonce="p",
         seq=1,
-        incarnations=incarnations,
-        incarnation_number=len(incarnations),
+        boots=boots,
+        boot_number=len(boots),
         last_record_no=progress,
         is_participating=True,
     )
 
 
 @pytest.mark.parametrize(
-    ("incarnations", "progress", "expected"),
+    ("boots", "progress", "expected"),
     [
         pytest.param("abc", 100, "", id="unchanged"),
         pytest.param("abcde", 170, "", id="advanced"),
-        pytest.param("abc", 99, "", id="delayed handshake of the same incarnation"),
+        pytest.param("abc", 99, "", id="delayed handshake of the same boot"),
         pytest.param("abcde", 99, "it had written 100 records", id="fewer records"),
         pytest.param(["a@0", "b@7", "c", "d@100", "d@100.x"], 170, "", id="restarted with all records"),
         pytest.param([*"abc", "d@99", "e@170"], 170, "it had written 100 records", id="restarted with fewer records"),
-        pytest.param("ab", 170, "its incarnation number has dropped from 3", id="rolled back"),
-        pytest.param("abxyz", 170, "its history is missing incarnation 3", id="rolled back and restarted"),
+        pytest.param("ab", 170, "its boot number has dropped from 3", id="rolled back"),
+        pytest.param("abxyz", 170, "its history is missing boot 3", id="rolled back and restarted"),
     ],
 )
-def test_state_loss_detection(incarnations: Iterable[str], progress: int, expected: str) -> None:
-    reason = detect_state_loss(PeerWatermark(TWO, 3, "c", 100), make_handshake(incarnations, progress))
+def test_state_loss_detection(boots: Iterable[str], progress: int, expected: str) -> None:
+    reason = detect_state_loss(PeerWatermark(TWO, 3, "c", 100), make_handshake(boots, progress))
     assert reason.startswith(expected)
     assert bool(reason) == bool(expected)
 

@@ -21,7 +21,7 @@ from paxos_twisted.replica.membership.epoch_transition import switch_epoch
 from paxos_twisted.replica.membership.non_voter import (
     LOG_BUDGET_FACTOR,
     MIN_CHUNKS_PER_BATCH,
-    Learner,
+    NonVoter,
     ReconfigurationConfig,
     StagedSnapshot,
 )
@@ -160,7 +160,7 @@ def test_member_installs_backup_only_from_reported_epoch(backup_epoch: int) -> N
 
 @pytest.mark.parametrize("backup_epoch", [1, 2, 3])
 def test_learner_installs_backup_only_from_reported_epoch(backup_epoch: int) -> None:
-    learner, report = Learner(CONFIG), make_report(1, 20, epoch=2)
+    learner, report = NonVoter(CONFIG), make_report(1, 20, epoch=2)
     run_exchange(learner.fetch_state(report, PEERS), serve([report], epoch=backup_epoch))
     assert (learner.state is not None) == (backup_epoch == 2)
 
@@ -172,7 +172,7 @@ def test_snapshot_that_cannot_be_loaded_does_not_replace_the_log() -> None:
 
 
 def test_learner_frees_the_state_that_it_gives_up() -> None:
-    learner, report = Learner(CONFIG), make_report(1, 20)
+    learner, report = NonVoter(CONFIG), make_report(1, 20)
     run_exchange(learner.fetch_state(report, PEERS), serve([report]))
     state = learner.state
     list(learner.discard_state())
@@ -391,7 +391,7 @@ def test_learner_whose_replay_differs_is_not_promoted() -> None:
 
 
 def test_learner_rejects_source_with_different_settings() -> None:
-    learner, report = Learner(CONFIG), make_report(1, 20, is_ready=True, settings_mismatch="the engines differ")
+    learner, report = NonVoter(CONFIG), make_report(1, 20, is_ready=True, settings_mismatch="the engines differ")
     assert run_exchange(learner.select_source([report], "disk 4"), serve([report])) is None
     assert learner.status.error == "the engines differ"
 
@@ -416,7 +416,7 @@ def test_learner_timeout_grows_only_when_all_sources_fail(
             return RequestError("timed out")
         return LogSegment(*request.position, 0, [], True, None)
 
-    learner, report, peers = Learner(CONFIG), make_report(1, 20), PEERS[: len(latencies_s)]
+    learner, report, peers = NonVoter(CONFIG), make_report(1, 20), PEERS[: len(latencies_s)]
     run_exchange(learner.fetch_state(report, peers), serve([report]))
     while learner.state is not None and not learner.status.is_caught_up:
         run_exchange(learner.catch_up(peers), fetch_log)
@@ -501,7 +501,7 @@ def test_only_a_participating_member_prepares_a_snapshot() -> None:
 
 
 def test_learner_rejects_snapshot_in_unknown_format() -> None:
-    learner, report = Learner(CONFIG), make_report(1, 20)
+    learner, report = NonVoter(CONFIG), make_report(1, 20)
     run_exchange(learner.fetch_state(report, PEERS), serve([report], format=LATEST_FORMAT + 1))
     assert learner.state is None
     assert "format" in learner.status.error
@@ -646,7 +646,7 @@ def test_learner_fetches_segments_until_it_has_caught_up() -> None:
 
 
 def test_large_snapshot_is_staged_in_batches() -> None:
-    learner = Learner(CONFIG)
+    learner = NonVoter(CONFIG)
     learner.state = ReplicatedState(Bank(), 10**6, limits=Limits(chunk_bytes=1, shard_rows=8))
     deposits = [Command(ClientId(7), 0, seq, seq, BankOp(DEPOSIT, seq, 1)) for seq in range(1, 200)]
     learner.state.apply(Slot(0), deposits)

@@ -202,7 +202,7 @@ def test_only_initial_multipaxos_leader_may_skip_slots() -> None:
     assert parse_slots("1, 2,7") == {1, 2, 7}
 
 
-def test_proposer_skips_slots_until_deposed() -> None:  # [scenario 4]
+def test_proposer_skips_slots_until_deposed() -> None:
     proposer = Proposer(NodeId(3), 3, alpha=16)
     proposer.skipped_slots = frozenset({0, 3, 4})  # type: ignore[arg-type]
     proposer.prepare()

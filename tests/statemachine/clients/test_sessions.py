@@ -175,7 +175,7 @@ class TestAfterExpiry:
         assert len(sessions) == 0
         return sessions
 
-    def test_late_retry_is_always_rejected(self, sessions: SessionManager) -> None:  # [scenario 26 expired-session]
+    def test_late_retry_is_always_rejected(self, sessions: SessionManager) -> None:  # [scenario expired-session]
         slot = 2 * LIMITS.shards * LIMITS.shards
         for _ in range(3):
             assert classify(apply(sessions, slot, make_command(5, 1, session_start=99))) == "expired"
@@ -402,7 +402,7 @@ class SessionSimulation:
         for _ in range(self.random.randint(1, 2 * self.TTL_SLOTS)):
             self.next_slot()
 
-    def restore_from_snapshot(self) -> None:  # [scenario 25 session-in-snapshot]
+    def restore_from_snapshot(self) -> None:  # [scenario session-in-snapshot]
         """Replace the replica with one restored from its snapshot."""
         view, horizons = self.sessions.table.freeze(), self.sessions.horizons
         self.sessions = SessionManager(str, self.TTL_SLOTS, limits=self.LIMITS)

@@ -1,7 +1,7 @@
 """The simulator adapter and invariant checker for Multi-Paxos.
 
 * Agreement: at most one value per slot gets a durable quorum of votes in a round, and only that value is applied.
-* Unique proposals: each `(slot, round)` has one value, and each round is used by one incarnation of its owner.
+* Unique proposals: each `(slot, round)` has one value, and each round is used by one boot of its owner.
 * Promise integrity: a durable round never decreases, messages report only durable state, and promises omit no vote.
 """
 
@@ -84,8 +84,8 @@ class MultiPaxosInvariants(LogInvariants):
         """For each `(slot, round)`, a bitmask of the nodes with a durable vote."""
         self.chosen: dict[Slot, tuple[Round, bytes]] = {}
         """For each chosen slot, the lowest round with a durable quorum and its value."""
-        self.round_incarnations: dict[Round, int] = {}
-        """The incarnation that used each round."""
+        self.round_boots: dict[Round, int] = {}
+        """The boot that used each round."""
         self.leader_rounds: set[Round] = set()
         """The rounds in which a node has announced itself as the leader."""
         self.prepare_slots: dict[Round, Slot] = {}
@@ -124,8 +124,8 @@ class MultiPaxosInvariants(LogInvariants):
             raise InvariantError(
                 "uniqueness", f"node {node} uses round {rnd}, which belongs to another node", rounds=[rnd]
             )
-        incarnation = self.views[node].incarnation
-        if self.round_incarnations.setdefault(rnd, incarnation) != incarnation:
+        boot = self.views[node].boot
+        if self.round_boots.setdefault(rnd, boot) != boot:
             self.report_rule_breach("uniqueness", f"node {node} reuses round {rnd} after a restart", rounds=[rnd])
 
     def _on_prepare(self, node: NodeId, prepare: Prepare) -> None:

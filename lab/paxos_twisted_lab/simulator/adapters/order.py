@@ -102,10 +102,10 @@ class PartialOrderInvariants(Invariants):
         total = len(self.outcomes)
         return all(self.views[node].count == total for node in nodes)
 
-    def on_started(self, node: NodeId, incarnation: int) -> None:
+    def on_started(self, node: NodeId, boot: int) -> None:
         """Reset the execution state of a restarted node."""
         self.views[node].copy_from(ReplicaView())
-        super().on_started(node, incarnation)
+        super().on_started(node, boot)
 
     # Execution
 

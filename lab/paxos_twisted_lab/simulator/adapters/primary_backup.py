@@ -1,7 +1,7 @@
 """The simulator adapter and invariant checker for primary-backup replication.
 
 * Agreement: a slot is applied only when it is durable on all members of a view, and later primaries preserve it.
-* Unique proposals: each view number has one view and one primary incarnation, which assigns one command per slot.
+* Unique proposals: each view number has one view and one primary boot, which assigns one command per slot.
 * Promise integrity: Ack and NewView reflect durable state, a node's durable view number never decreases, and it stores
   no entries from older views.
 
@@ -119,8 +119,8 @@ class PrimaryBackupInvariants(LogInvariants):
         """Every view seen in a message or record, by number."""
         self.active_primaries: dict[ViewNumber, NodeId] = {}
         """The node that announced itself as the active primary of each view."""
-        self.primary_incarnations: dict[ViewNumber, int] = {}
-        """The incarnation of each view's primary."""
+        self.primary_boots: dict[ViewNumber, int] = {}
+        """The boot of each view's primary."""
         self.assigned: dict[tuple[Slot, ViewNumber], bytes] = {}
         """The command assigned to each `(slot, view number)`."""
         self.stored: dict[NodeId, set[tuple[Slot, ViewNumber]]] = {node: set() for node in nodes}
@@ -167,10 +167,10 @@ class PrimaryBackupInvariants(LogInvariants):
         active_views = [view_number for view_number in self.active_primaries if view_number in self.known_views]
         return self.known_views[max(active_views)] if active_views else View(0, ())
 
-    def on_started(self, node: NodeId, incarnation: int) -> None:
-        """Record a new incarnation in both this checker and the view log's."""
-        super().on_started(node, incarnation)
-        self.view_log.on_started(node, incarnation)
+    def on_started(self, node: NodeId, boot: int) -> None:
+        """Record a new boot in both this checker and the view log's."""
+        super().on_started(node, boot)
+        self.view_log.on_started(node, boot)
 
     # Messages
 
@@ -261,8 +261,8 @@ class PrimaryBackupInvariants(LogInvariants):
             raise InvariantError(
                 "uniqueness", f"node {node} wrongly acts as the primary of view {view_number} [that view is {view!r}]"
             )
-        incarnation = self.views[node].incarnation
-        if self.primary_incarnations.setdefault(view_number, incarnation) != incarnation:
+        boot = self.views[node].boot
+        if self.primary_boots.setdefault(view_number, boot) != boot:
             raise InvariantError("uniqueness", f"node {node} serves in view {view_number} again after a restart")
 
     def _record_assignment(self, node: NodeId, slot: Slot, view_number: ViewNumber, body: bytes, count: int) -> None:

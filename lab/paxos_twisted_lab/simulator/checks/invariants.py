@@ -162,7 +162,7 @@ class NodeView:
     """The externally observed state of one node."""
 
     def __init__(self) -> None:
-        self.incarnation = 0
+        self.boot = 0
         self.applied: Slot = NO_SLOT
         self.snapshot: Slot = NO_SLOT
         """Slot of the durable snapshot."""
@@ -379,10 +379,10 @@ class Invariants:
 
     # Process lifecycle
 
-    def on_started(self, node: NodeId, incarnation: int) -> None:
+    def on_started(self, node: NodeId, boot: int) -> None:
         """Observe a process start. Its state is empty until `on_installed` or `on_applied` is called."""
         view = self.view(node)
-        view.incarnation = incarnation
+        view.boot = boot
         view.applied = NO_SLOT
 
     # Final checks

@@ -425,8 +425,8 @@ class SimDisk:
         metadata = NodeMetadata(
             initial_members=((self.node, storage_id),),
             is_member=True,
-            incarnations=("foreign",),
-            incarnation_number=1,
+            boots=("foreign",),
+            boot_number=1,
             file_id=self.file_id,
         )
         self.image.metadata = ChecksumCodec(CLUSTER, self.node, storage_id).encode_metadata(metadata)

@@ -517,13 +517,13 @@ class Nemesis:
         self._lose_state(self._roll_back_disk)
 
     def _roll_back_disk(self, node: NodeId) -> None:
-        """Restore an old copy if a peer knows of a later incarnation. Otherwise take a copy and restart the node."""
+        """Restore an old copy if a peer knows of a later boot. Otherwise take a copy and restart the node."""
         cluster, disk = self.cluster, self.cluster.disk(node)
         copies = self._copies.setdefault(node, [])
         healthy = [cluster.disk(other) for other in cluster.ids if other not in cluster.banned]
         peers = [peer for other in healthy for peer in other.read_metadata().peers if peer.node == node]
-        latest_incarnation = max((peer.incarnation_number for peer in peers), default=0)
-        outdated = [copy for copy in copies if disk.decode_metadata(copy).incarnation_number < latest_incarnation]
+        latest_boot = max((peer.boot_number for peer in peers), default=0)
+        outdated = [copy for copy in copies if disk.decode_metadata(copy).boot_number < latest_boot]
         if outdated:
             cluster.cut_power(node)
             cluster.ban(node)

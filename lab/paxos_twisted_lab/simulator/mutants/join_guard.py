@@ -33,7 +33,7 @@ def _replaced_disk_admitted(patch: Any) -> None:
         if handshake.is_participating and self.is_participating:
             self._accept(peer, handshake)
         else:
-            peer.accepted_incarnation = handshake.incarnation_id
+            peer.accepted_boot = handshake.boot_id
 
     patch(JoinGuard, "_check_peer", mutated)
 
@@ -128,13 +128,13 @@ def _fence_not_persisted(patch: Any) -> None:
 
 @mutant(
     "incarnations-unchecked",
-    "A returning peer must have its full incarnation history, not just enough records.",
+    "A returning peer must have its full boot history, not just enough records.",
     scenario="recent-copy",
     consequence="The outdated copy is admitted and participates, although it has lost its latest votes.",
     caught_by={"agreement", "liveness", "promise-integrity", "uniqueness"},
 )
-def _incarnations_unchecked(patch: Any) -> None:
-    """Check a returning node's record count but not its incarnation history."""
+def _boots_unchecked(patch: Any) -> None:
+    """Check a returning node's record count but not its boot history."""
 
     def mutated(watermark: PeerWatermark | None, peer: JoinHandshake) -> str:
         return "" if watermark is None or peer.last_record_no >= watermark.last_record_no else "it has fewer records"
@@ -168,7 +168,7 @@ def _unconfirmed_peer_heard(patch: Any) -> None:
 )
 def _starting_length_unchecked(patch: Any) -> None:
     """Compare only the current length of a returning node's log, which has grown since it lost records."""
-    patch(join_guard, "format_incarnation_id", lambda nonce, last_record_no: nonce)
+    patch(join_guard, "format_boot_id", lambda nonce, last_record_no: nonce)
 
 
 @mutant(
@@ -190,11 +190,11 @@ def _copied_learner_admitted(patch: Any) -> None:
 
 @mutant(
     "peer-accepted-before-durable",
-    "A node accepts a peer only after persisting the peer's incarnation.",
+    "A node accepts a peer only after persisting the peer's boot.",
     caught_by={"promise-integrity"},
 )
 def _peer_accepted_before_durable(patch: Any) -> None:
-    """Accept a peer before its incarnation is on disk."""
+    """Accept a peer before its boot is on disk."""
     accept = JoinGuard._accept
 
     def mutated(self: JoinGuard, peer: PeerJoinState, handshake: JoinHandshake) -> None:

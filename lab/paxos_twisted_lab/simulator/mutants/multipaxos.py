@@ -156,7 +156,7 @@ def _round_reused(patch: Any) -> None:
     increase, prepare = Proposer.increase_crnd, Acceptor.handle_prepare
 
     def mutated_increase(self: Proposer, above: int = NO_ROUND) -> None:
-        is_first = self.crnd == self.node  # The first round of this incarnation.
+        is_first = self.crnd == self.node  # The first round of this boot.
         increase(self, above)
         if is_first and above % ROUND_STRIDE == self.node:
             self.crnd = above

@@ -11,7 +11,7 @@ YEAR_MS = 365 * 24 * 3600 * 1000
 BIDDERS = WorkloadProfile(requests=100_000, think_ms=40, accounts=2, transfer_share=0.05)
 
 
-@scenario(74, "wrong-year", "timestamps stay close to the true time", application="auction")
+@scenario("wrong-year", "timestamps stay close to the true time", application="auction")
 def wrong_year(harness: Harness) -> None:
     """Step all clocks to another year and back, then let a node that started with a wrong clock run for leader."""
     cluster = harness.start_cluster(3)

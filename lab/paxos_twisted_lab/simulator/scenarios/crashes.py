@@ -1,4 +1,4 @@
-"""Scenarios with process crashes, pauses and restarts (1 to 6, 41, 52 and 53)."""
+"""Scenarios with process crashes, pauses and restarts."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from paxos_twisted_lab.simulator.world.inspection import get_multipaxos_invariants
 
 
-@scenario(1, "failover", "liveness, durability")
+@scenario("failover", "liveness, durability")
 def failover(harness: Harness) -> None:
     """Kill the leader under load, then restart it."""
     cluster = harness.start_cluster(3, latency_ms=(2, 6))
@@ -25,7 +25,7 @@ def failover(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(1, "leader-crash-idle", "liveness, one leader change")
+@scenario("leader-crash-idle", "liveness, one leader change")
 def leader_crash_idle(harness: Harness) -> None:
     """Kill the leader of an idle cluster."""
     cluster = harness.start_cluster(3)
@@ -41,7 +41,7 @@ def leader_crash_idle(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(2, "leader-crash-one-vote", "agreement, exactly-once")
+@scenario("leader-crash-one-vote", "agreement, exactly-once")
 def leader_crash_one_vote(harness: Harness) -> None:
     """Kill the leader after its last proposals have reached only one follower."""
     cluster = harness.start_cluster(5)
@@ -66,7 +66,7 @@ def leader_crash_one_vote(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(3, "crash-before-reply", "exactly-once, the retry returns the original result")
+@scenario("crash-before-reply", "exactly-once, the retry returns the original result")
 def crash_before_reply(harness: Harness) -> None:
     """Lose the reply to an applied request and kill the leader, so that the client retries."""
     cluster = harness.start_cluster(3)
@@ -113,7 +113,7 @@ def _create_gap(harness: Harness, cluster: SimCluster, gap_size: int, later_coun
     return missing, sorted(proposed_slots)
 
 
-@scenario(4, "pipelined-gap", "the gap becomes a no-op and later slots are preserved")
+@scenario("pipelined-gap", "the gap becomes a no-op and later slots are preserved")
 def pipelined_gap(harness: Harness) -> None:
     """Kill the leader after one Accept in its pipeline was lost."""
     cluster = harness.start_cluster(5, overrides={"alpha": 8})
@@ -123,7 +123,7 @@ def pipelined_gap(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(5, "leading-gap", "no-ops from adu + 1 on, liveness")
+@scenario("leading-gap", "no-ops from adu + 1 on, liveness")
 def leading_gap(harness: Harness) -> None:
     """Kill the leader when the first slots after adu have no follower votes but a later slot does."""
     cluster = harness.start_cluster(3)
@@ -149,10 +149,10 @@ def _check_gap(harness: Harness, cluster: SimCluster, gap_slots: list[int], late
 
 
 def _get_first_round(cluster: SimCluster) -> list[int]:
-    return sorted(get_multipaxos_invariants(cluster).round_incarnations)[:1]
+    return sorted(get_multipaxos_invariants(cluster).round_boots)[:1]
 
 
-@scenario(6, "f-crashes-in-a-row", "liveness, durability")
+@scenario("f-crashes-in-a-row", "liveness, durability")
 def f_crashes_in_a_row(harness: Harness) -> None:
     """Kill two successive leaders of a five-node cluster."""
     cluster = harness.start_cluster(5)
@@ -165,7 +165,7 @@ def f_crashes_in_a_row(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(41, "event-loop-stall", "linearizability, stale messages are ignored")
+@scenario("event-loop-stall", "linearizability, stale messages are ignored")
 def event_loop_stall(harness: Harness) -> None:
     """Pause the leader for ten failure timeouts, then resume it with a backlog of messages."""
     cluster = harness.start_cluster(3)
@@ -180,7 +180,7 @@ def event_loop_stall(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(52, "rolling-restart", "liveness, durability")
+@scenario("rolling-restart", "liveness, durability")
 def rolling_restart(harness: Harness) -> None:
     """Restart each node in turn under load."""
     cluster = harness.start_cluster(5)
@@ -198,7 +198,7 @@ def rolling_restart(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(53, "reused-round", "uniqueness")
+@scenario("reused-round", "uniqueness")
 def reused_round(harness: Harness) -> None:
     """Kill proposers just after they send a Prepare or Accept, and restart them quickly."""
     cluster = harness.start_cluster(3)

@@ -1,4 +1,4 @@
-"""Scenarios with power loss and with corrupt, full, slow or lost disks (42 to 51)."""
+"""Scenarios with power loss and with corrupt, full, slow or lost disks."""
 
 import msgspec
 
@@ -12,7 +12,7 @@ from paxos_twisted_lab.simulator.scenarios.steps import corrupt, take_snapshot, 
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
 
-@scenario(42, "power-cut-all", "durability, agreement")
+@scenario("power-cut-all", "durability, agreement")
 def power_cut_all(harness: Harness) -> None:
     """Cut power to all nodes after a random disk commit."""
     cluster = harness.start_cluster(5)
@@ -34,7 +34,7 @@ def power_cut_all(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(43, "lost-suffix", "promise-integrity, durability")
+@scenario("lost-suffix", "promise-integrity, durability")
 def lost_suffix(harness: Harness) -> None:
     """Cut power to random nodes repeatedly, losing arbitrary subsets of their unsynced rows."""
     cluster = harness.start_cluster(3)
@@ -49,7 +49,7 @@ def lost_suffix(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(44, "torn-last", "recovery truncates the torn record")
+@scenario("torn-last", "recovery truncates the torn record")
 def torn_last(harness: Harness) -> None:
     """Cut power during writes until an unacknowledged final record is torn."""
     cluster = harness.start_cluster(3)
@@ -73,7 +73,7 @@ def _read_votes(cluster: SimCluster, node: NodeId) -> list[tuple[int, Slot]]:
     return [(seq, record.slot) for seq, record in cluster.disk(node).read_log() if isinstance(record, VoteRecord)]
 
 
-@scenario(45, "corruption", "no vote is lost or fabricated; peers repair the log")
+@scenario("corruption", "no vote is lost or fabricated; peers repair the log")
 def corruption(harness: Harness) -> None:
     """Corrupt older votes in different slots on two nodes, and then the last acknowledged vote."""
     cluster = harness.start_cluster(3)
@@ -113,8 +113,8 @@ def _readmit_damaged(harness: Harness, cluster: SimCluster, node: NodeId) -> Non
     wait_for_epoch(cluster, epoch + 1)
 
 
-@scenario(45, "epaxos-damage", "a damaged node does not vote until it is readmitted", engine="epaxos")
-@scenario(45, "pb-damage", "a damaged node does not vote until it is readmitted", engine="primary-backup")
+@scenario("epaxos-damage", "a damaged node does not vote until it is readmitted", engine="epaxos")
+@scenario("pb-damage", "a damaged node does not vote until it is readmitted", engine="primary-backup")
 def damage(harness: Harness) -> None:
     """Corrupt a log record, a snapshot and an epoch transition record, on one node after another."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=10**9)
@@ -144,7 +144,7 @@ def damage(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(46, "corruption-all", "the cluster stalls instead of deciding a wrong value")
+@scenario("corruption-all", "the cluster stalls instead of deciding a wrong value")
 def corruption_all(harness: Harness) -> None:
     """Corrupt every node's vote for one slot. The lost value must not be replaced by another."""
     cluster = harness.start_cluster(3)
@@ -169,7 +169,7 @@ def corruption_all(harness: Harness) -> None:
         harness.check(slot in lost_slots, f"node {node} reports the lost vote")
 
 
-@scenario(47, "fsync-error-once", "the node stops; promise-integrity")
+@scenario("fsync-error-once", "the node stops; promise-integrity")
 def fsync_error_once(harness: Harness) -> None:
     """Fail a single fsync. The node must stop, because the page cache can no longer be trusted."""
     cluster = harness.start_cluster(3)
@@ -190,8 +190,8 @@ def fsync_error_once(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(48, "disk-full", "no false acknowledgment; liveness once space is freed")
-@scenario(48, "pb-disk-full", "no false acknowledgment; liveness once space is freed", engine="primary-backup")
+@scenario("disk-full", "no false acknowledgment; liveness once space is freed")
+@scenario("pb-disk-full", "no false acknowledgment; liveness once space is freed", engine="primary-backup")
 def disk_full(harness: Harness) -> None:
     """Fill the leader's disk, then a follower's, then all disks."""
     cluster = harness.start_cluster(3)
@@ -222,7 +222,7 @@ def disk_full(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(49, "slow-disk-leader", "leadership moves, liveness")
+@scenario("slow-disk-leader", "leadership moves, liveness")
 def slow_disk_leader(harness: Harness) -> None:
     """Make the leader's disk 400 times slower."""
     cluster = harness.start_cluster(3)
@@ -241,7 +241,7 @@ def slow_disk_leader(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(49, "hung-leader-and-restart", "liveness")
+@scenario("hung-leader-and-restart", "liveness")
 def hung_leader_and_restart(harness: Harness) -> None:
     """Make the leader's disk hang, and restart a follower, which the leader then cannot record and accept."""
     cluster = harness.start_cluster(3)
@@ -256,7 +256,7 @@ def hung_leader_and_restart(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(49, "only-voter-is-slow", "liveness")
+@scenario("only-voter-is-slow", "liveness")
 def only_voter_is_slow(harness: Harness) -> None:
     """Let a queue build up on the links of one follower, and then fill the disk of the other."""
     cluster = harness.start_cluster(3, overrides={"delay_ms": 800})
@@ -271,7 +271,7 @@ def only_voter_is_slow(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(50, "lost-disk", "the node is rejected, agreement")
+@scenario("lost-disk", "the node is rejected, agreement")
 def lost_disk(harness: Harness) -> None:
     """Restart a node with its old ID and an empty disk."""
     cluster = harness.start_cluster(3)
@@ -291,7 +291,7 @@ def lost_disk(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(51, "old-disk", "the node is rejected, agreement")
+@scenario("old-disk", "the node is rejected, agreement")
 def old_disk(harness: Harness) -> None:
     """Restart a node from an old copy of its disk."""
     cluster = harness.start_cluster(3)

@@ -1,4 +1,4 @@
-"""EPaxos scenarios: fast and slow paths, command leader crashes and concurrent recoveries (mainly 54 to 68)."""
+"""EPaxos scenarios: fast and slow paths, command leader crashes and concurrent recoveries."""
 
 from typing import Any
 
@@ -60,7 +60,7 @@ def _check_linearizable(cluster: SimCluster) -> None:
 
 
 @scenario(
-    42, "epaxos-divergent-snapshots", "liveness with mutually incomparable snapshots", COMPACTING_LIMITS, engine=EPAXOS
+    "epaxos-divergent-snapshots", "liveness with mutually incomparable snapshots", COMPACTING_LIMITS, engine=EPAXOS
 )
 def divergent_snapshots(harness: Harness) -> None:
     """Cut all power when each replica's snapshot contains an instance that no other replica has executed."""
@@ -98,7 +98,7 @@ def divergent_snapshots(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(54, "fast-and-slow", "execution-order, linearizability", engine=EPAXOS)
+@scenario("fast-and-slow", "execution-order, linearizability", engine=EPAXOS)
 def fast_and_slow(harness: Harness) -> None:
     """Send interfering and independent writes to all replicas."""
     cluster = harness.start_cluster(5)
@@ -111,7 +111,7 @@ def fast_and_slow(harness: Harness) -> None:
     _check_linearizable(cluster)
 
 
-@scenario(54, "command-leader-slow-disk", "a commit waits for the command leader's own vote", engine=EPAXOS)
+@scenario("command-leader-slow-disk", "a commit waits for the command leader's own vote", engine=EPAXOS)
 def command_leader_slow_disk(harness: Harness) -> None:
     """Send interfering writes to two of three replicas, one of which persists its votes long after its peer."""
     cluster = harness.start_cluster(3)
@@ -152,7 +152,7 @@ def _crash_command_leader(
     return command_leader
 
 
-@scenario(55, "command-leader-crash-early", "instance-agreement, exactly-once", engine=EPAXOS)
+@scenario("command-leader-crash-early", "instance-agreement, exactly-once", engine=EPAXOS)
 def command_leader_crash_early(harness: Harness) -> None:
     """Kill a command leader after at most one peer has pre-accepted its last instances."""
     cluster = harness.start_cluster(5, overrides={"thrifty": harness.rng.random() < 0.5})
@@ -178,7 +178,7 @@ def command_leader_crash_early(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(56, "command-leader-crash-after-commit", "recovery preserves the command leader's value", engine=EPAXOS)
+@scenario("command-leader-crash-after-commit", "recovery preserves the command leader's value", engine=EPAXOS)
 def command_leader_crash_after_commit(harness: Harness) -> None:
     """Kill a command leader after it has committed, but before any Commit is delivered."""
     cluster = harness.start_cluster(5, overrides={"thrifty": harness.rng.random() < 0.5})
@@ -209,7 +209,7 @@ def command_leader_crash_after_commit(harness: Harness) -> None:
     )
 
 
-@scenario(57, "two-recoverers", "instance-agreement: the value accepted in the highest ballot wins", engine=EPAXOS)
+@scenario("two-recoverers", "instance-agreement: the value accepted in the highest ballot wins", engine=EPAXOS)
 def two_recoverers(harness: Harness) -> None:
     """Delay and drop messages while several replicas recover a crashed command leader's instances."""
     cluster = harness.start_cluster(5, overrides={"recovery_timeout_ms": 60, "retransmit_timeout_ms": 60})
@@ -265,7 +265,7 @@ class _AcceptorGroup:
         return Accept(recoverer, 0, 0, ballot, value.deps, value.seq, value.body, value.count)
 
 
-@scenario(57, "sutra", "instance-agreement: the published counterexample to a single ballot variable")
+@scenario("sutra", "instance-agreement: the published counterexample to a single ballot variable")
 def sutra(harness: Harness) -> None:
     """Replay Sutra's counterexample directly on the acceptors [Sutra 2020].
 
@@ -315,7 +315,7 @@ def sutra(harness: Harness) -> None:
     )
 
 
-@scenario(58, "late-preaccept", "instance-agreement: a replica that promised a higher ballot rejects a late PreAccept")
+@scenario("late-preaccept", "instance-agreement: a replica that promised a higher ballot rejects a late PreAccept")
 def late_preaccept(harness: Harness) -> None:
     """Deliver a PreAccept after recovery chose a no-op. Late votes could let the command leader commit as well."""
     acceptors = _AcceptorGroup()
@@ -328,7 +328,7 @@ def late_preaccept(harness: Harness) -> None:
     harness.check(isinstance(reply, Preempted), "replica 4 rejects the PreAccept after promising ballot 1002")
 
 
-@scenario(61, "recovery-waits", "dependency-visibility: recovery waits for an undecided conflicting instance")
+@scenario("recovery-waits", "dependency-visibility: recovery waits for an undecided conflicting instance")
 def recovery_waits(harness: Harness) -> None:
     """Recover a deposit that replicas 3 and 4 pre-accepted while replica 2 started an interfering instance."""
     acceptors = _AcceptorGroup()
@@ -340,7 +340,7 @@ def recovery_waits(harness: Harness) -> None:
     harness.check(accept is None, "recovery waits, because either instance may be committed")
 
 
-@scenario(58, "slow-command-leader", "instance-agreement, exactly-once", engine=EPAXOS)
+@scenario("slow-command-leader", "instance-agreement, exactly-once", engine=EPAXOS)
 def slow_command_leader(harness: Harness) -> None:
     """Delay a command leader's messages, so that recovery starts while it is still running."""
     cluster = harness.start_cluster(5, overrides={"recovery_timeout_ms": 80, "retransmit_timeout_ms": 60})
@@ -356,7 +356,7 @@ def slow_command_leader(harness: Harness) -> None:
     cluster.network.filter = delay_messages
     cluster.run(3000)
     harness.check(
-        any(ballot for _, _, ballot in get_epaxos_invariants(cluster).ballot_incarnations),
+        any(ballot for _, _, ballot in get_epaxos_invariants(cluster).ballot_boots),
         "a replica starts a recovery",
     )
     cluster.network.filter = None
@@ -380,19 +380,19 @@ def _thrifty_peer_down(harness: Harness, nodes: int) -> None:
     cluster.finish()
 
 
-@scenario(59, "thrifty-peer-down", "liveness", engine=EPAXOS)
+@scenario("thrifty-peer-down", "liveness", engine=EPAXOS)
 def thrifty_peer_down(harness: Harness) -> None:
     """Power off or pause a member of the thrifty quorum in a five-replica cluster."""
     _thrifty_peer_down(harness, 5)
 
 
-@scenario(59, "thrifty-peer-down-7", "liveness", engine=EPAXOS)
+@scenario("thrifty-peer-down-7", "liveness", engine=EPAXOS)
 def thrifty_peer_down_7(harness: Harness) -> None:
     """Power off or pause a member of the thrifty quorum in a seven-replica cluster."""
     _thrifty_peer_down(harness, 7)
 
 
-@scenario(60, "recovered-as-noop", "exactly-once after a reproposal", engine=EPAXOS)
+@scenario("recovered-as-noop", "exactly-once after a reproposal", engine=EPAXOS)
 def recovered_as_noop(harness: Harness) -> None:
     """Resume a command leader whose instance was recovered as a no-op, so that it must repropose the command."""
     cluster = harness.start_cluster(5, overrides={"recovery_timeout_ms": 80, "thrifty": False})
@@ -430,7 +430,7 @@ def recovered_as_noop(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(61, "recovery-cycle", "liveness", engine=EPAXOS)
+@scenario("recovery-cycle", "liveness", engine=EPAXOS)
 def recovery_cycle(harness: Harness) -> None:
     """Kill two command leaders whose interfering instances do not depend on each other."""
     cluster = harness.start_cluster(5, overrides={"thrifty": False})
@@ -458,7 +458,7 @@ def recovery_cycle(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(62, "endless-chain", "continuous progress, bounded-memory", COMPACTING_LIMITS, engine=EPAXOS)
+@scenario("endless-chain", "continuous progress, bounded-memory", COMPACTING_LIMITS, engine=EPAXOS)
 def endless_chain(harness: Harness) -> None:
     """Saturate all replicas with writes to one key, which builds a continuous dependency chain."""
     cluster = harness.start_cluster(5, snapshot_interval_slots=100)
@@ -473,7 +473,7 @@ def endless_chain(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(63, "tie-in-component", "execution-order", engine=EPAXOS)
+@scenario("tie-in-component", "execution-order", engine=EPAXOS)
 def tie_in_component(harness: Harness) -> None:
     """Reorder messages until mutually dependent instances have the same seq."""
     cluster = harness.start_cluster(5, overrides={"thrifty": False})
@@ -506,7 +506,7 @@ def _has_tie(invariants: EPaxosInvariants) -> bool:
     )
 
 
-@scenario(64, "read-held-commits", "linearizability", engine=EPAXOS)
+@scenario("read-held-commits", "linearizability", engine=EPAXOS)
 def read_held_commits(harness: Harness) -> None:
     """Delay one replica's Commits by ten seconds while clients of the other replicas read its writes."""
     cluster = harness.start_cluster(3)
@@ -528,7 +528,7 @@ def read_held_commits(harness: Harness) -> None:
     _check_linearizable(cluster)
 
 
-@scenario(65, "command-leader-restart", "no instance is used twice", engine=EPAXOS)
+@scenario("command-leader-restart", "no instance is used twice", engine=EPAXOS)
 def command_leader_restart(harness: Harness) -> None:
     """Crash command leaders just after they send a PreAccept, and restart them quickly."""
     cluster = harness.start_cluster(3)
@@ -558,7 +558,7 @@ def command_leader_restart(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(66, "forgotten-preaccept", "dependency-visibility", engine=EPAXOS)
+@scenario("forgotten-preaccept", "dependency-visibility", engine=EPAXOS)
 def unsynced_preaccept(harness: Harness) -> None:
     """Cut power to replicas between receiving a PreAccept and persisting it."""
     cluster = harness.start_cluster(5, overrides={"thrifty": harness.rng.random() < 0.5})
@@ -588,7 +588,7 @@ def unsynced_preaccept(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(67, "n7-fast-quorum", "four of seven replicas are not a fast quorum; instance-agreement", engine=EPAXOS)
+@scenario("n7-fast-quorum", "four of seven replicas are not a fast quorum; instance-agreement", engine=EPAXOS)
 def n7_fast_quorum(harness: Harness) -> None:
     """Give a command leader four matching pre-accepts out of seven, including its own, and then kill it."""
     cluster = harness.start_cluster(7, overrides={"thrifty": False, "retransmit_timeout_ms": 400})
@@ -621,7 +621,7 @@ def n7_fast_quorum(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(68, "compacted-instance", "instance-agreement, a snapshot is installed", COMPACTING_LIMITS, engine=EPAXOS)
+@scenario("compacted-instance", "instance-agreement, a snapshot is installed", COMPACTING_LIMITS, engine=EPAXOS)
 def compacted_instance(harness: Harness) -> None:
     """Reconnect a replica after its peers have compacted the instances that it missed."""
     cluster = harness.start_cluster(5, snapshot_interval_slots=30)

@@ -153,7 +153,7 @@ class _Schedule:
 # Compaction
 
 
-@scenario(42, "epaxos-disjoint-compaction", "liveness with a bare majority", NO_RETENTION, engine=EPAXOS)
+@scenario("epaxos-disjoint-compaction", "liveness with a bare majority", NO_RETENTION, engine=EPAXOS)
 def disjoint_compaction(harness: Harness) -> None:
     """Let two replicas each snapshot a command that the other lacks, and kill the third, which has both."""
     schedule = _Schedule(harness, 3)
@@ -170,7 +170,7 @@ def disjoint_compaction(harness: Harness) -> None:
     schedule.cluster.finish()
 
 
-@scenario(42, "epaxos-disjoint-installs", "liveness with a bare majority", engine=EPAXOS)
+@scenario("epaxos-disjoint-installs", "liveness with a bare majority", engine=EPAXOS)
 def disjoint_installs(harness: Harness) -> None:
     """Let two replicas install snapshots that each have a command that the other lacks, and kill both senders."""
     schedule = _Schedule(harness, 5)
@@ -187,7 +187,7 @@ def disjoint_installs(harness: Harness) -> None:
     schedule.cluster.finish()
 
 
-@scenario(68, "epaxos-full-index", "liveness with a bare majority", FULL_INDEX, engine=EPAXOS)
+@scenario("epaxos-full-index", "liveness with a bare majority", FULL_INDEX, engine=EPAXOS)
 def full_index(harness: Harness) -> None:
     """Fill the conflict index before recovering an instance for which only one live replica has voted."""
     schedule = _Schedule(harness, 5)
@@ -204,7 +204,7 @@ def full_index(harness: Harness) -> None:
     schedule.cluster.finish()
 
 
-@scenario(68, "epaxos-compacted-recovery", "liveness with a bare majority", NO_RETENTION, engine=EPAXOS)
+@scenario("epaxos-compacted-recovery", "liveness with a bare majority", NO_RETENTION, engine=EPAXOS)
 def compacted_recovery(harness: Harness) -> None:
     """Interrupt a recovery in its Accept phase, until the only peer that has not voted has compacted the instance."""
     schedule = _Schedule(harness, 5)
@@ -236,7 +236,7 @@ def compacted_recovery(harness: Harness) -> None:
 # Snapshot installation
 
 
-@scenario(68, "epaxos-install-during-commit", "instance-agreement", NO_RETENTION, engine=EPAXOS)
+@scenario("epaxos-install-during-commit", "instance-agreement", NO_RETENTION, engine=EPAXOS)
 def install_during_commit(harness: Harness) -> None:
     """Complete a fast quorum while a replica stores a peer's snapshot, and then restart it."""
     schedule = _Schedule(harness, 3)
@@ -255,7 +255,7 @@ def install_during_commit(harness: Harness) -> None:
     schedule.cluster.finish()
 
 
-@scenario(68, "epaxos-execute-during-install", "instance-agreement", NO_RETENTION, engine=EPAXOS)
+@scenario("epaxos-execute-during-install", "instance-agreement", NO_RETENTION, engine=EPAXOS)
 def execute_during_install(harness: Harness) -> None:
     """Deliver a Commit while a replica stores a peer's snapshot, and then offer it a smaller one with that command."""
     schedule = _Schedule(harness, 3)
@@ -277,7 +277,6 @@ def execute_during_install(harness: Harness) -> None:
 
 
 @scenario(
-    68,
     "epaxos-snapshot-source-fails",
     "liveness with a bare majority",
     make_reduced_limits(log_retention_slots=0, window_bytes=1),
@@ -301,7 +300,7 @@ def snapshot_source_fails(harness: Harness) -> None:
     schedule.cluster.finish()
 
 
-@scenario(68, "epaxos-snapshot-sources-full", "liveness with a bare majority", NO_RETENTION, engine=EPAXOS)
+@scenario("epaxos-snapshot-sources-full", "liveness with a bare majority", NO_RETENTION, engine=EPAXOS)
 def snapshot_sources_full(harness: Harness) -> None:
     """Fill the disks of the two peers that a replica prefers, so that their snapshots cannot include its last write."""
     schedule = _Schedule(harness, 5)
@@ -322,7 +321,6 @@ def snapshot_sources_full(harness: Harness) -> None:
 
 
 @scenario(
-    68,
     "epaxos-snapshot-needs-vote",
     "liveness with a bare majority",
     make_reduced_limits(log_retention_slots=0, window_bytes=100),
@@ -352,7 +350,7 @@ def snapshot_needs_vote(harness: Harness) -> None:
     schedule.cluster.finish()
 
 
-@scenario(68, "epaxos-installed-promise", "a promise respects the local votes", FULL_INDEX, engine=EPAXOS)
+@scenario("epaxos-installed-promise", "a promise respects the local votes", FULL_INDEX, engine=EPAXOS)
 def installed_promise(harness: Harness) -> None:
     """Restart a replica from a peer's snapshot, whose dependency promise exceeds a vote of that replica."""
     schedule = _Schedule(harness, 3)

@@ -36,10 +36,10 @@ def load_balancer(harness: Harness) -> None:
 
 
 for engine in ("multipaxos", "epaxos", "primary-backup"):
-    scenario(35, f"load-balancer-{engine}", "exactly-once, liveness", engine=engine)(load_balancer)
+    scenario(f"load-balancer-{engine}", "exactly-once, liveness", engine=engine)(load_balancer)
 
 
-@scenario(35, "forwarder-isolated", "exactly-once, linearizability")
+@scenario("forwarder-isolated", "exactly-once, linearizability")
 def forwarder_isolated(harness: Harness) -> None:
     """Cut off a follower after it has forwarded a write, until the client of that write gives up."""
     cluster = harness.start_cluster(3)

@@ -43,4 +43,4 @@ def idempotency_keys(harness: Harness) -> None:
 
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     limits = make_reduced_limits(log_retention_slots=0, idempotency_keys=RETAINED_KEYS)
-    scenario(3, f"idempotency-keys-{engine}", "exactly-once, state-equality", limits, engine=engine)(idempotency_keys)
+    scenario(f"idempotency-keys-{engine}", "exactly-once, state-equality", limits, engine=engine)(idempotency_keys)

@@ -1,4 +1,4 @@
-"""Measurements of how an EPaxos replica's crash affects the other replicas' clients (scenario 59).
+"""Measurements of how an EPaxos replica's crash affects the other replicas' clients.
 
 Message latency is constant and timeouts have their production values. Request latency therefore varies only by a few
 milliseconds of disk and client link delay, and bounds can be stated in round trips.
@@ -103,7 +103,7 @@ def _watch_recovery(cluster: SimCluster, failed_node: NodeId) -> int:
     return last_decision_ms
 
 
-@scenario(59, "crash-elsewhere", "at most one extra round trip", engine="epaxos")
+@scenario("crash-elsewhere", "at most one extra round trip", engine="epaxos")
 def crash_elsewhere(harness: Harness) -> None:
     """Kill a replica under a conflict-free load. Only requests in flight to it take an extra round trip."""
     crash = _measure_crash(harness, DISJOINT_KEYS, resets_connections=True)
@@ -124,7 +124,7 @@ def crash_elsewhere(harness: Harness) -> None:
     harness.check(steady_ms <= crash.baseline_ms + SLACK_MS, f"later requests are as fast as before: {steady_ms} ms")
 
 
-@scenario(59, "crash-elsewhere-hot", "at most one round trip after recovery", engine="epaxos")
+@scenario("crash-elsewhere-hot", "at most one round trip after recovery", engine="epaxos")
 def crash_elsewhere_hot(harness: Harness) -> None:
     """Kill a replica under a contended load. Requests wait for its recovery plus at most one round trip."""
     crash = _measure_crash(harness, ONE_KEY, resets_connections=True)
@@ -148,7 +148,7 @@ def crash_elsewhere_hot(harness: Harness) -> None:
     )
 
 
-@scenario(59, "power-cut-elsewhere", "at most one timeout", engine="epaxos")
+@scenario("power-cut-elsewhere", "at most one timeout", engine="epaxos")
 def power_cut_elsewhere(harness: Harness) -> None:
     """Power off a replica without closing its connections. Only the first requests wait for a timeout."""
     crash = _measure_crash(harness, DISJOINT_KEYS, resets_connections=False)

@@ -203,7 +203,7 @@ def maintenance(harness: Harness) -> None:
     harness.add_note(f"membership changes: {cluster.membership.epoch}, backups verified: {nemesis.backups_verified}")
 
 
-@scenario(32, "shrink-and-grow", "agreement, durability, liveness")
+@scenario("shrink-and-grow", "agreement, durability, liveness")
 def shrink_and_grow(harness: Harness) -> None:
     """Shrink from five members to three and grow back. After each step, cut power and restart a bare majority."""
     cluster = harness.start_cluster(5)
@@ -224,7 +224,7 @@ def shrink_and_grow(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(33, "initial-leader-crash", "agreement, uniqueness")
+@scenario("initial-leader-crash", "agreement, uniqueness")
 def initial_leader_crash(harness: Harness) -> None:
     """Cut power to a new epoch's initial leader before its first proposal is durable."""
     cluster = harness.start_cluster(3)
@@ -243,7 +243,7 @@ def initial_leader_crash(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(36, "same-id-other-disk", "agreement, durability")
+@scenario("same-id-other-disk", "agreement, durability")
 def same_id_other_disk(harness: Harness) -> None:
     """Replace a member's disk in a new epoch. The reconfiguration names its node ID, but not the new storage ID."""
     cluster = harness.start_cluster(3)
@@ -259,7 +259,7 @@ def same_id_other_disk(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(34, "command-after-reconfiguration", "apply-order")
+@scenario("command-after-reconfiguration", "apply-order")
 def command_after_reconfiguration(harness: Harness) -> None:
     """Decide a run in which another command follows the reconfiguration."""
     cluster = harness.start_cluster(3)
@@ -277,8 +277,8 @@ def command_after_reconfiguration(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(34, "reconfiguration-rejected", "liveness of reads")
-@scenario(34, "reconfiguration-rejected-primary-backup", "liveness of reads", engine="primary-backup")
+@scenario("reconfiguration-rejected", "liveness of reads")
+@scenario("reconfiguration-rejected-primary-backup", "liveness of reads", engine="primary-backup")
 def reconfiguration_rejected(harness: Harness) -> None:
     """Request a membership change once while all disks are full, and read after the leader has recovered."""
     cluster = harness.start_cluster(3)
@@ -303,7 +303,7 @@ def reconfiguration_rejected(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(35, "request-pending-in-missed-epoch", "reply-integrity", engine="epaxos")
+@scenario("request-pending-in-missed-epoch", "reply-integrity", engine="epaxos")
 def request_pending_in_missed_epoch(harness: Harness) -> None:
     """Execute a request and a membership change without the knowledge of the node at which the client waits."""
     cluster = harness.start_cluster(3, overrides={"thrifty": False})
@@ -359,7 +359,7 @@ def removed_member_needed(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(35, "best-source-fenced", "liveness")
+@scenario("best-source-fenced", "liveness")
 def best_source_fenced(harness: Harness) -> None:
     """Fence one of the two members that have entered an epoch, and then start the third."""
     cluster = harness.start_cluster(3)
@@ -380,7 +380,7 @@ def best_source_fenced(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(35, "source-lost-snapshot", "durability")
+@scenario("source-lost-snapshot", "durability")
 def source_lost_snapshot(harness: Harness) -> None:
     """Leave a member that missed a change with a peer that has lost its snapshot."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=10**9)
@@ -403,7 +403,7 @@ def source_lost_snapshot(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(35, "older-incarnation-lists-node", "durability")
+@scenario("older-incarnation-lists-node", "durability")
 def older_incarnation_lists_node(harness: Harness) -> None:
     """Let a node that belongs to a newer incarnation meet an old cluster that is in a later epoch and still lists it.
 
@@ -470,23 +470,22 @@ def promotion_missed(harness: Harness) -> None:
 
 
 for engine in ("multipaxos", "epaxos", "primary-backup"):
-    scenario(35, f"promotion-missed-{engine}", "liveness", engine=engine)(promotion_missed)
-    scenario(35, f"removed-member-needed-{engine}", "liveness", engine=engine)(removed_member_needed)
-    scenario(35, f"only-new-member-reachable-{engine}", "liveness", engine=engine)(only_new_member_reachable)
-    scenario(33, f"lost-disk-replaced-{engine}", "agreement, durability", engine=engine)(lost_disk_replaced)
-    scenario(33, f"learner-joins-{engine}", "agreement, state-equality", engine=engine)(learner_joins)
-    scenario(34, f"two-operators-{engine}", "agreement", engine=engine)(two_operators)
-    scenario(34, f"members-change-{engine}", "agreement, durability", engine=engine)(members_change_under_faults)
-    scenario(34, f"power-loss-during-change-{engine}", "agreement, durability", engine=engine)(power_loss_during_change)
-    scenario(35, f"removed-members-erased-{engine}", "durability, liveness", engine=engine)(removed_members_erased)
-    scenario(34, f"versions-change-{engine}", "agreement, durability, state-equality", engine=engine)(
+    scenario(f"promotion-missed-{engine}", "liveness", engine=engine)(promotion_missed)
+    scenario(f"removed-member-needed-{engine}", "liveness", engine=engine)(removed_member_needed)
+    scenario(f"only-new-member-reachable-{engine}", "liveness", engine=engine)(only_new_member_reachable)
+    scenario(f"lost-disk-replaced-{engine}", "agreement, durability", engine=engine)(lost_disk_replaced)
+    scenario(f"learner-joins-{engine}", "agreement, state-equality", engine=engine)(learner_joins)
+    scenario(f"two-operators-{engine}", "agreement", engine=engine)(two_operators)
+    scenario(f"members-change-{engine}", "agreement, durability", engine=engine)(members_change_under_faults)
+    scenario(f"power-loss-during-change-{engine}", "agreement, durability", engine=engine)(power_loss_during_change)
+    scenario(f"removed-members-erased-{engine}", "durability, liveness", engine=engine)(removed_members_erased)
+    scenario(f"versions-change-{engine}", "agreement, durability, state-equality", engine=engine)(
         versions_change_under_faults
     )
     scenario(
-        34,
         f"application-upgraded-{engine}",
         "agreement, state-equality",
         engine=engine,
         application=VersionedStoreWorkload(),
     )(application_upgraded)
-    scenario(34, f"maintenance-{engine}", "agreement, durability, state-equality", engine=engine)(maintenance)
+    scenario(f"maintenance-{engine}", "agreement, durability, state-equality", engine=engine)(maintenance)

@@ -1,4 +1,4 @@
-"""Scenarios with duplicated, delayed, lost and reordered messages (17 to 24)."""
+"""Scenarios with duplicated, delayed, lost and reordered messages."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.world.inspection import get_multipaxos_engine, get_multipaxos_invariants
 
 
-@scenario(17, "duplicates", "exactly-once, agreement")
+@scenario("duplicates", "exactly-once, agreement")
 def duplicates(harness: Harness) -> None:
     """Duplicate every message, delaying the copy by up to 1.5 seconds."""
     cluster = harness.start_cluster(3)
@@ -26,7 +26,7 @@ def duplicates(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(18, "reorder", "agreement")
+@scenario("reorder", "agreement")
 def reorder(harness: Harness) -> None:
     """Delay Accepts so that later messages overtake them, and Promises until after their round has ended."""
     cluster = harness.start_cluster(3)
@@ -42,7 +42,7 @@ def reorder(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(19, "loss-20", "liveness under loss")
+@scenario("loss-20", "liveness under loss")
 def loss_20(harness: Harness) -> None:
     """Drop 20% of all messages."""
     cluster = harness.start_cluster(5)
@@ -52,7 +52,7 @@ def loss_20(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(20, "late-old-accept", "agreement")
+@scenario("late-old-accept", "agreement")
 def late_old_accept(harness: Harness) -> None:
     """Deliver a deposed leader's Accepts after other values were decided in their slots."""
     cluster = harness.start_cluster(5)
@@ -79,7 +79,7 @@ def late_old_accept(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(21, "mixed-round-learns", "votes from different rounds do not form a quorum")
+@scenario("mixed-round-learns", "votes from different rounds do not form a quorum")
 def mixed_round_learns(harness: Harness) -> None:
     """Give the leader of five nodes three votes for one slot, but not all in the same round.
 
@@ -114,7 +114,7 @@ def mixed_round_learns(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(22, "decided-again", "apply-order, exactly-once")
+@scenario("decided-again", "apply-order, exactly-once")
 def decided_again(harness: Harness) -> None:
     """Hide decisions from the followers, so that the next leader decides the same slots again."""
     cluster = harness.start_cluster(3)
@@ -141,7 +141,7 @@ def decided_again(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(23, "same-command-two-slots", "exactly-once")
+@scenario("same-command-two-slots", "exactly-once")
 def same_command_two_slots(harness: Harness) -> None:
     """Make clients retry at a leader that cannot decide their proposals, so that its successor recovers both."""
     cluster = harness.start_cluster(3)
@@ -170,7 +170,7 @@ def same_command_two_slots(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(24, "redirect-loop", "clients are served after a bounded number of redirects")
+@scenario("redirect-loop", "clients are served after a bounded number of redirects")
 def redirect_loop(harness: Harness) -> None:
     """Power off the leader, so that followers keep redirecting to it until they suspect it."""
     cluster = harness.start_cluster(3)

@@ -31,7 +31,7 @@ def _get_vote_round(cluster: SimCluster, node: NodeId) -> int:
     return max((record.header.rnd for _, record in find_records(cluster, node, VoteRecord)), default=NO_ROUND)
 
 
-@scenario(20, "deposed-leader-catches-up", "agreement after a restart")
+@scenario("deposed-leader-catches-up", "agreement after a restart")
 def deposed_leader_catches_up(harness: Harness) -> None:
     """Let a deposed leader fetch its own proposal, decided two rounds later, before the round in between arrives."""
     cluster = harness.start_cluster(7)
@@ -77,7 +77,7 @@ def _decide_unannounced(cluster: SimCluster, leader: NodeId, voter: NodeId) -> N
     execute(cluster, DEPOSIT_100, leader)
 
 
-@scenario(5, "gap-at-vote-limit", "liveness with a bare majority", make_reduced_limits(**SMALL_FRAMES))
+@scenario("gap-at-vote-limit", "liveness with a bare majority", make_reduced_limits(**SMALL_FRAMES))
 def gap_at_vote_limit(harness: Harness) -> None:
     """Kill the leader when one follower has reached its limit of unapplied votes, and nobody else can fill its gap."""
     cluster = harness.start_cluster(3)
@@ -97,7 +97,7 @@ def gap_at_vote_limit(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(29, "truncated-promise-of-suspect", "liveness with a bare majority")
+@scenario("truncated-promise-of-suspect", "liveness with a bare majority")
 def truncated_promise_of_suspect(harness: Harness) -> None:
     """Let both candidates learn from a suspected node that it has compacted a slot, and then kill that node."""
     cluster = harness.start_cluster(3)
@@ -124,7 +124,7 @@ def truncated_promise_of_suspect(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(48, "monarch-abstains", "liveness")
+@scenario("monarch-abstains", "liveness")
 def monarch_abstains(harness: Harness) -> None:
     """Under monarchical election, give the node with the highest ID a corrupt vote, and later a full disk."""
     cluster = harness.start_cluster(3, overrides={"policy": "monarchical"})

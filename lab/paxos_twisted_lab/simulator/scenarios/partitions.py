@@ -1,4 +1,4 @@
-"""Scenarios with full, partial and asymmetric network partitions (7 to 16), and reads during them (38)."""
+"""Scenarios with full, partial and asymmetric network partitions, and reads during them."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ from paxos_twisted_lab.simulator.world.cluster import SimCluster
 from paxos_twisted_lab.simulator.world.inspection import highest_round_counter
 
 
-@scenario(7, "duel", "agreement, liveness through backoff")
+@scenario("duel", "agreement, liveness through backoff")
 def duel(harness: Harness) -> None:
     """Provoke dueling proposers under monarchical election. The default sticky election avoids such duels."""
     cluster = harness.start_cluster(3, overrides={"policy": "monarchical"})
@@ -38,7 +38,7 @@ def _restrict_clients(cluster: SimCluster, clients: list[SimClient], side: list[
         client.prefer_node(side[0])
 
 
-@scenario(8, "isolated-leader", "no decision on the leader's side; linearizability")
+@scenario("isolated-leader", "no decision on the leader's side; linearizability")
 def isolated_leader(harness: Harness) -> None:
     """Isolate the leader together with some of the clients."""
     cluster = harness.start_cluster(5)
@@ -60,8 +60,8 @@ def isolated_leader(harness: Harness) -> None:
     search_order(cluster.history, BankModel())
 
 
-@scenario(38, "old-leader-read", "linearizability")
-@scenario(38, "old-primary-read", "linearizability", engine="primary-backup")
+@scenario("old-leader-read", "linearizability")
+@scenario("old-primary-read", "linearizability", engine="primary-backup")
 def old_leader_read(harness: Harness) -> None:
     """Send reads to a deposed leader that has not noticed its replacement.
 
@@ -105,7 +105,7 @@ def old_leader_read(harness: Harness) -> None:
     search_order(cluster.history, BankModel())
 
 
-@scenario(38, "new-leader-read", "linearizability")
+@scenario("new-leader-read", "linearizability")
 def new_leader_read(harness: Harness) -> None:
     """Send reads while a new leader is still recovering slots that its predecessor acknowledged."""
     cluster = harness.start_cluster(5)
@@ -123,8 +123,8 @@ def new_leader_read(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(38, "far-reads", "liveness, linearizability")
-@scenario(38, "pb-far-reads", "liveness, linearizability", engine="primary-backup")
+@scenario("far-reads", "liveness, linearizability")
+@scenario("pb-far-reads", "liveness, linearizability", engine="primary-backup")
 def high_latency_reads(harness: Harness) -> None:
     """Send reads over links whose latency exceeds the ReadIndex retry interval."""
     cluster = harness.start_cluster(5, latency_ms=(30, 35))
@@ -137,7 +137,7 @@ def high_latency_reads(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(9, "isolated-node-rejoins", "stable leader, rounds bounded")
+@scenario("isolated-node-rejoins", "stable leader, rounds bounded")
 def isolated_node_rejoins(harness: Harness) -> None:
     """Isolate a follower for 200 failure timeouts, then reconnect it."""
     cluster = harness.start_cluster(5)
@@ -155,7 +155,7 @@ def isolated_node_rejoins(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(10, "inbound-partition", "stable leader, liveness")
+@scenario("inbound-partition", "stable leader, liveness")
 def inbound_partition(harness: Harness) -> None:
     """Drop all inbound traffic of the node with the highest ID, whose own messages still get through."""
     cluster = harness.start_cluster(3)
@@ -172,7 +172,7 @@ def inbound_partition(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(11, "leader-outbound-partition", "liveness")
+@scenario("leader-outbound-partition", "liveness")
 def leader_outbound_partition(harness: Harness) -> None:
     """Drop all of the leader's outbound traffic."""
     cluster = harness.start_cluster(3)
@@ -193,7 +193,7 @@ def _form_star(cluster: SimCluster, hub: NodeId) -> None:
     cluster.keep_links([(hub, node) for node in cluster.ids if node != hub])
 
 
-@scenario(12, "star", "liveness, the hub leads")
+@scenario("star", "liveness, the hub leads")
 def star(harness: Harness) -> None:
     """Cut all links except those of one follower."""
     cluster = harness.start_cluster(5)
@@ -209,7 +209,7 @@ def star(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(13, "constrained", "liveness, the hub catches up")
+@scenario("constrained", "liveness, the hub catches up")
 def constrained(harness: Harness) -> None:
     """Form a star around a lagging follower. Election must depend on connectivity, not on log length."""
     cluster = harness.start_cluster(5)
@@ -225,7 +225,7 @@ def constrained(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(14, "chain", "few leader changes")
+@scenario("chain", "few leader changes")
 def chain(harness: Harness) -> None:
     """Cut one link of a three-node cluster."""
     cluster = harness.start_cluster(3)
@@ -241,7 +241,7 @@ def chain(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(15, "half-switch", "stable leader, liveness")
+@scenario("half-switch", "stable leader, liveness")
 def half_switch(harness: Harness) -> None:
     """Keep nodes 1, 2 and 3 fully connected, and connect node 4 only to 2 and node 5 only to 3."""
     cluster = harness.start_cluster(5)
@@ -258,7 +258,7 @@ def half_switch(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(16, "flapping-link", "throughput > 0, few leader changes")
+@scenario("flapping-link", "throughput > 0, few leader changes")
 def flapping_link(harness: Harness) -> None:
     """Toggle one of the leader's links every half failure timeout."""
     cluster = harness.start_cluster(5)

@@ -63,8 +63,6 @@ def quota_exceeded(harness: Harness) -> None:
 
 for engine in ("multipaxos", "epaxos", "primary-backup"):
     limits = make_reduced_limits(log_retention_slots=0, chunk_bytes=100, truncate_rows=4)
-    scenario(35, f"permissions-change-{engine}", "exactly-once, state-equality", limits, engine=engine)(
-        permissions_change
-    )
+    scenario(f"permissions-change-{engine}", "exactly-once, state-equality", limits, engine=engine)(permissions_change)
     if engine == "epaxos":  # With a totally ordered log, quota accounting does not depend on faults.
-        scenario(35, "quota-exceeded", "state-equality", limits, engine=engine)(quota_exceeded)
+        scenario("quota-exceeded", "state-equality", limits, engine=engine)(quota_exceeded)

@@ -1,4 +1,4 @@
-"""Primary-backup scenarios with crashed, partitioned and falsely suspected primaries (mainly 69 to 74)."""
+"""Primary-backup scenarios with crashed, partitioned and falsely suspected primaries."""
 
 from types import UnionType
 from typing import Any
@@ -65,7 +65,7 @@ def _wait_for_full_view(cluster: SimCluster) -> NodeId:
     return cluster.wait_for_leader()
 
 
-@scenario(69, "primary-dies-acked", "durability, linearizability", engine=PRIMARY_BACKUP, application="auction")
+@scenario("primary-dies-acked", "durability, linearizability", engine=PRIMARY_BACKUP, application="auction")
 def primary_dies_acked(harness: Harness) -> None:
     """Repeatedly crash the primary just after it replies to a client."""
     cluster = harness.start_cluster(3)
@@ -82,7 +82,7 @@ def primary_dies_acked(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(33, "initial-primary-crash", "agreement, uniqueness", engine=PRIMARY_BACKUP)
+@scenario("initial-primary-crash", "agreement, uniqueness", engine=PRIMARY_BACKUP)
 def initial_primary_crash(harness: Harness) -> None:
     """Cut power to a new epoch's initial primary, and restart a node that missed the reconfiguration."""
     cluster = harness.start_cluster(3)
@@ -106,7 +106,7 @@ def initial_primary_crash(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(33, "first-view-outsider", "agreement, only a member of the view takes over", engine=PRIMARY_BACKUP)
+@scenario("first-view-outsider", "agreement, only a member of the view takes over", engine=PRIMARY_BACKUP)
 def first_view_outsider(harness: Harness) -> None:
     """Kill the primary of an epoch's first view, and allow only a lagging node outside that view to campaign."""
     cluster = harness.start_cluster(3)
@@ -139,7 +139,7 @@ def first_view_outsider(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(70, "primary-dies-sending", "one primary, state-equality afterwards", engine=PRIMARY_BACKUP)
+@scenario("primary-dies-sending", "one primary, state-equality afterwards", engine=PRIMARY_BACKUP)
 def primary_dies_sending(harness: Harness) -> None:
     """Kill the primary when only one of its two backups has its latest updates."""
     cluster = harness.start_cluster(3)
@@ -172,7 +172,7 @@ def _drop_updates(cluster: SimCluster, primary: NodeId, backup: NodeId) -> None:
     cluster.run_until(lambda: sent_count >= 4, 3000, "the primary sends updates")
 
 
-@scenario(70, "primary-dies-queueing", "one primary, state-equality afterwards", engine=PRIMARY_BACKUP)
+@scenario("primary-dies-queueing", "one primary, state-equality afterwards", engine=PRIMARY_BACKUP)
 def primary_dies_queueing(harness: Harness) -> None:
     """Kill a new primary when only one peer has received its view, which includes the order of succession."""
     cluster = harness.start_cluster(5)
@@ -207,7 +207,7 @@ def _deliver_view_to(cluster: SimCluster, receiver: NodeId) -> NodeId:
     return senders[0]
 
 
-@scenario(70, "pb-competing-takeovers", "uniqueness, a pre-vote does not decide a view", engine=PRIMARY_BACKUP)
+@scenario("pb-competing-takeovers", "uniqueness, a pre-vote does not decide a view", engine=PRIMARY_BACKUP)
 def pb_competing_takeovers(harness: Harness) -> None:
     """Block heartbeats and view decisions in a new cluster, so that several nodes win a pre-vote for one view."""
     cluster = harness.start_cluster(5, wait=False)
@@ -232,7 +232,7 @@ def _partition_primary(harness: Harness, cluster: SimCluster) -> NodeId:
     return primary
 
 
-@scenario(71, "pb-partition", "a single history of bids", engine=PRIMARY_BACKUP, application="auction")
+@scenario("pb-partition", "a single history of bids", engine=PRIMARY_BACKUP, application="auction")
 def pb_partition(harness: Harness) -> None:
     """Isolate a running primary together with some of the clients."""
     cluster = harness.start_cluster(3)
@@ -248,9 +248,7 @@ def pb_partition(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(
-    71, "pb-split", "demonstrates split brain in no-partitions mode", engine=PRIMARY_BACKUP, application="auction"
-)
+@scenario("pb-split", "demonstrates split brain in no-partitions mode", engine=PRIMARY_BACKUP, application="auction")
 def pb_split(harness: Harness) -> None:
     """Isolate the primary in no-partitions mode. Split brain is expected: both primaries acknowledge bids."""
     cluster = harness.start_cluster(3, overrides={"mode": Mode.NO_PARTITIONS})
@@ -289,7 +287,7 @@ def pb_split(harness: Harness) -> None:
     harness.add_note("the logs conflict: " + str(split)[:300])
 
 
-@scenario(70, "primary-dies-joining", "the new view member has all committed slots", engine=PRIMARY_BACKUP)
+@scenario("primary-dies-joining", "the new view member has all committed slots", engine=PRIMARY_BACKUP)
 def primary_dies_joining(harness: Harness) -> None:
     """Kill the primary while it adds a node to the view. That node must have every committed slot."""
     cluster = harness.start_cluster(3)
@@ -323,9 +321,7 @@ def primary_dies_joining(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(
-    70, "primary-dies-before-catch-up", "a node that lacks committed slots cannot take over", engine=PRIMARY_BACKUP
-)
+@scenario("primary-dies-before-catch-up", "a node that lacks committed slots cannot take over", engine=PRIMARY_BACKUP)
 def primary_dies_before_catch_up(harness: Harness) -> None:
     """Let a lagging node reconnect but receive no entries, and then kill the primary."""
     cluster = harness.start_cluster(3)
@@ -345,7 +341,7 @@ def primary_dies_before_catch_up(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "primary-loses-disk", "durability, liveness", engine=PRIMARY_BACKUP)
+@scenario("primary-loses-disk", "durability, liveness", engine=PRIMARY_BACKUP)
 def primary_loses_disk(harness: Harness) -> None:
     """Kill the only backup while the third node is catching up, then erase the primary's disk."""
     cluster = harness.start_cluster(3)
@@ -367,7 +363,7 @@ def primary_loses_disk(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(72, "pb-false-suspicion", "the view number fences the old primary", engine=PRIMARY_BACKUP)
+@scenario("pb-false-suspicion", "the view number fences the old primary", engine=PRIMARY_BACKUP)
 def pb_false_suspicion(harness: Harness) -> None:
     """Make the backups suspect a primary that is still running."""
     cluster = harness.start_cluster(3, overrides=TOLERATE_STALLS)
@@ -401,7 +397,7 @@ def pb_false_suspicion(harness: Harness) -> None:
 
 
 @scenario(
-    73, "bid-retry", "exactly-once, the retry returns the original result", engine=PRIMARY_BACKUP, application="auction"
+    "bid-retry", "exactly-once, the retry returns the original result", engine=PRIMARY_BACKUP, application="auction"
 )
 def bid_retry(harness: Harness) -> None:
     """Lose the reply to an applied request and kill the primary, so that the client retries."""
@@ -424,7 +420,7 @@ def bid_retry(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(74, "close-race", "no bid after the end, one winner", engine=PRIMARY_BACKUP, application="auction")
+@scenario("close-race", "no bid after the end, one winner", engine=PRIMARY_BACKUP, application="auction")
 def close_race(harness: Harness) -> None:
     """Race bids against auction deadlines across failovers, with clocks that are two seconds apart."""
     cluster = harness.start_cluster(3)
@@ -464,7 +460,7 @@ def _wait_for_view(cluster: SimCluster, *members: NodeId) -> None:
     )
 
 
-@scenario(69, "primary-dies-announcing", "durability", engine=PRIMARY_BACKUP)
+@scenario("primary-dies-announcing", "durability", engine=PRIMARY_BACKUP)
 def primary_dies_announcing(harness: Harness) -> None:
     """Kill a new primary just after it sends NewView, and let the old primary resume with a pending deposit."""
     cluster, (primary, successor, backup) = _start_full_view(harness, latency_ms=(1, 1), disk_ms=(5, 5))
@@ -493,7 +489,7 @@ def primary_dies_announcing(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(72, "superseded-primary", "agreement", engine=PRIMARY_BACKUP)
+@scenario("superseded-primary", "agreement", engine=PRIMARY_BACKUP)
 def superseded_primary(harness: Harness) -> None:
     """Let a node fetch a slot of a later view before it learns that its own view was decided."""
     cluster, (primary, late, *others) = _start_full_view(harness, 5)
@@ -528,7 +524,7 @@ def superseded_primary(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(72, "superseded-primary-streams", "agreement after a restart", engine=PRIMARY_BACKUP)
+@scenario("superseded-primary-streams", "agreement after a restart", engine=PRIMARY_BACKUP)
 def superseded_primary_streams(harness: Harness) -> None:
     """Let a superseded primary stream a slot of a later view to a backup, before the view in between reaches it."""
     cluster, (victim, late, middle, *others) = _start_full_view(harness, 5)
@@ -594,7 +590,7 @@ def superseded_primary_streams(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(70, "joining-node-restarts", "liveness with a bare majority", engine=PRIMARY_BACKUP)
+@scenario("joining-node-restarts", "liveness with a bare majority", engine=PRIMARY_BACKUP)
 def joining_node_restarts(harness: Harness) -> None:
     """Restart a joining node after it has acknowledged a slot that only it knew to be committed."""
     cluster, (primary, backup, outsider) = _start_full_view(harness)
@@ -626,7 +622,7 @@ def joining_node_restarts(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(70, "joining-node-loses-fetched-slot", "reads with a bare majority", engine=PRIMARY_BACKUP)
+@scenario("joining-node-loses-fetched-slot", "reads with a bare majority", engine=PRIMARY_BACKUP)
 def joining_node_loses_fetched_slot(harness: Harness) -> None:
     """Cut power to a joining node after it has reported a fetched slot that the new primary has yet to commit."""
     cluster, (primary, backup, outsider) = _start_full_view(harness)
@@ -658,7 +654,7 @@ def joining_node_loses_fetched_slot(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(14, "pb-chain", "liveness", engine=PRIMARY_BACKUP)
+@scenario("pb-chain", "liveness", engine=PRIMARY_BACKUP)
 def pb_chain(harness: Harness) -> None:
     """Cut only the link between the primary and the view log's leader, which is one of its backups."""
     cluster, (primary, *_) = _start_full_view(harness, overrides=TOLERATE_STALLS)
@@ -671,7 +667,7 @@ def pb_chain(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "no-partitions-stale-backup", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+@scenario("no-partitions-stale-backup", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_stale_backup(harness: Harness) -> None:
     """Kill the primary when a restarted backup has heard from it, but has not learned of its own removal."""
     cluster, (primary, backup) = _start_full_view(harness, 2, overrides={"mode": Mode.NO_PARTITIONS})
@@ -689,7 +685,7 @@ def no_partitions_stale_backup(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "no-partitions-unannounced-view", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+@scenario("no-partitions-unannounced-view", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_unannounced_view(harness: Harness) -> None:
     """Kill a primary that has stored a view without announcing it, and restart it after a lower ID has taken over."""
     cluster, (survivor, *_) = _start_full_view(harness, overrides={"mode": Mode.NO_PARTITIONS})
@@ -714,7 +710,7 @@ def no_partitions_unannounced_view(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "no-partitions-total-failure", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+@scenario("no-partitions-total-failure", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_total_failure(harness: Harness) -> None:
     """Restart the primary while the backup waits for it, and lose the first heartbeat replies and announcements."""
     cluster, (primary, backup) = _start_full_view(harness, 2, overrides={"mode": Mode.NO_PARTITIONS})
@@ -733,7 +729,7 @@ def no_partitions_total_failure(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "no-partitions-early-catch-up", "liveness in no-partitions mode", engine=PRIMARY_BACKUP)
+@scenario("no-partitions-early-catch-up", "liveness in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_early_catch_up(harness: Harness) -> None:
     """After a total failure, restart a removed backup while its former primary waits for the other backup."""
     cluster, (primary, backup, removed) = _start_full_view(harness, overrides={"mode": Mode.NO_PARTITIONS})
@@ -751,7 +747,7 @@ def no_partitions_early_catch_up(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "no-partitions-full-disk", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
+@scenario("no-partitions-full-disk", "durability in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_full_disk(harness: Harness) -> None:
     """Remove a backup whose disk is full, delay the announcement, and kill the primary before space is freed."""
     cluster, (primary, backup) = _start_full_view(harness, 2, overrides={"mode": Mode.NO_PARTITIONS})
@@ -772,7 +768,7 @@ def no_partitions_full_disk(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "no-partitions-missed-epoch", "liveness in no-partitions mode", engine=PRIMARY_BACKUP)
+@scenario("no-partitions-missed-epoch", "liveness in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_missed_epoch(harness: Harness) -> None:
     """Restart a node that has missed a reconfiguration and a deposit, so that it starts from a peer's state."""
     cluster, (primary, _, absent) = _start_full_view(harness, overrides={"mode": Mode.NO_PARTITIONS})
@@ -785,7 +781,7 @@ def no_partitions_missed_epoch(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(69, "no-partitions-first-primary", "liveness in no-partitions mode", engine=PRIMARY_BACKUP)
+@scenario("no-partitions-first-primary", "liveness in no-partitions mode", engine=PRIMARY_BACKUP)
 def no_partitions_first_primary(harness: Harness) -> None:
     """Reconfigure while the lowest ID is down. When it returns, it must agree on the epoch's first primary."""
     cluster, (lowest, *_) = _start_full_view(harness, overrides={"mode": Mode.NO_PARTITIONS})

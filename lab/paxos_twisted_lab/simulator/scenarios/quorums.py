@@ -1,4 +1,4 @@
-"""Scenarios in which thrifty quorums follow changing round-trip times (scenario 59)."""
+"""Scenarios in which thrifty quorums follow changing round-trip times."""
 
 from collections.abc import Collection
 from typing import Any
@@ -23,7 +23,7 @@ def _delay_other_peers(cluster: SimCluster, node: NodeId, near_peers: Collection
     cluster.set_rules([FaultRule(src=node, dst=peer, both=True, delay_ms=8) for peer in far_peers])
 
 
-@scenario(59, "epaxos-changing-quorums", "recovery preserves a commit of any fast quorum", engine="epaxos")
+@scenario("epaxos-changing-quorums", "recovery preserves a commit of any fast quorum", engine="epaxos")
 def epaxos_changing_quorums(harness: Harness) -> None:
     """Move a command leader's fast quorum twice, then kill the leader and F - 1 voters after an unannounced commit."""
     n = harness.rng.choice((3, 5, 7))
@@ -63,7 +63,7 @@ def epaxos_changing_quorums(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(59, "multipaxos-changing-quorums", "agreement, the nearest peers form the thrifty quorum")
+@scenario("multipaxos-changing-quorums", "agreement, the nearest peers form the thrifty quorum")
 def multipaxos_changing_quorums(harness: Harness) -> None:
     """Move the leader's thrifty quorum twice, then kill the leader and one member of that quorum."""
     cluster = harness.start_cluster(5, latency_ms=(1, 2))

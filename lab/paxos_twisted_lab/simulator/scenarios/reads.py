@@ -1,4 +1,4 @@
-"""Scenarios in which a read index includes slots that are lost, undecided or the last of their epoch (38)."""
+"""Scenarios in which a read index includes slots that are lost, undecided or the last of their epoch."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -42,7 +42,7 @@ def _propose_members(cluster: SimCluster, nodes: Sequence[NodeId]) -> None:
     cluster.nodes[cluster.wait_for_leader()].run_admin_request(lambda driver: driver.propose_reconfiguration(members))
 
 
-@scenario(38, "lost-read-index", "liveness of reads")
+@scenario("lost-read-index", "liveness of reads")
 def lost_read_index(harness: Harness) -> None:
     """Give the followers a read index with a slot that only the leader has, then kill it and send only reads."""
     cluster = harness.start_cluster(3, overrides=TOLERATE_STALLS)
@@ -73,7 +73,7 @@ def _forward_write(cluster: SimCluster, follower: NodeId) -> None:
     client.send_now()
 
 
-@scenario(38, "follower-acknowledges-first", "linearizability")
+@scenario("follower-acknowledges-first", "linearizability")
 def follower_acknowledges_first(harness: Harness) -> None:
     """Read at the leader after a follower has acknowledged a write whose votes never reached the leader."""
     cluster = harness.start_cluster(3)
@@ -92,7 +92,7 @@ def follower_acknowledges_first(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(38, "read-at-other-follower", "linearizability")
+@scenario("read-at-other-follower", "linearizability")
 def read_at_other_follower(harness: Harness) -> None:
     """Read at one follower after the other has acknowledged a write, whose decision only that one knows."""
     cluster = harness.start_cluster(3)
@@ -109,7 +109,7 @@ def read_at_other_follower(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(38, "read-after-follower-loses-interest", "linearizability")
+@scenario("read-after-follower-loses-interest", "linearizability")
 def read_after_follower_loses_interest(harness: Harness) -> None:
     """Read a write at a follower that has the leader's vote, and at the leader once that follower wants no more."""
     cluster = harness.start_cluster(3, overrides=TOLERATE_STALLS)
@@ -135,7 +135,7 @@ def read_after_follower_loses_interest(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(38, "read-during-confirmation", "linearizability")
+@scenario("read-during-confirmation", "linearizability")
 def read_during_confirmation(harness: Harness) -> None:
     """Read at a lagging follower after a write, while the leader is still confirming a read index from before it.
 
@@ -165,7 +165,7 @@ def read_during_confirmation(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(38, "overlapping-reads", "linearizability")
+@scenario("overlapping-reads", "linearizability")
 def overlapping_reads(harness: Harness) -> None:
     """Read at a lagging follower after a write, while the reply to a request from before the write is in transit."""
     cluster = harness.start_cluster(3)
@@ -211,11 +211,11 @@ def one_of_two_votes_is_lost(harness: Harness, *, is_leader_slow: bool) -> None:
     cluster.finish()
 
 
-scenario(38, "leader-vote-lost", "agreement")(partial(one_of_two_votes_is_lost, is_leader_slow=True))
-scenario(38, "follower-vote-lost", "agreement")(partial(one_of_two_votes_is_lost, is_leader_slow=False))
+scenario("leader-vote-lost", "agreement")(partial(one_of_two_votes_is_lost, is_leader_slow=True))
+scenario("follower-vote-lost", "agreement")(partial(one_of_two_votes_is_lost, is_leader_slow=False))
 
 
-@scenario(38, "leader-skips-a-vote", "agreement")
+@scenario("leader-skips-a-vote", "agreement")
 def leader_skips_a_vote(harness: Harness) -> None:
     """Let the leader reach its limit on unapplied votes for one slot, and vote for the slots before and after it."""
     cluster = harness.start_cluster(3)
@@ -281,5 +281,5 @@ def read_during_undecided_change(harness: Harness) -> None:
 
 
 for engine in ("multipaxos", "primary-backup"):
-    scenario(38, f"read-after-epoch-end-{engine}", "linearizability", engine=engine)(read_after_epoch_end)
-    scenario(38, f"undecided-change-{engine}", "liveness of reads", engine=engine)(read_during_undecided_change)
+    scenario(f"read-after-epoch-end-{engine}", "linearizability", engine=engine)(read_after_epoch_end)
+    scenario(f"undecided-change-{engine}", "liveness of reads", engine=engine)(read_during_undecided_change)

@@ -1,4 +1,4 @@
-"""Scenarios in which a node rejoins from far behind under write load (79), for every engine."""
+"""Scenarios in which a node rejoins from far behind under write load, for every engine."""
 
 from collections import deque
 from functools import partial
@@ -107,7 +107,5 @@ def _catch_up_for_quorum(harness: Harness) -> None:
 
 
 for name in ADAPTERS:
-    scenario(79, f"{name}-catch-up", "liveness, bounded-memory", TIGHT_LIMITS, engine=name)(_catch_up_under_load)
-    scenario(79, f"{name}-catch-up-for-quorum", "liveness, bounded-memory", TIGHT_LIMITS, engine=name)(
-        _catch_up_for_quorum
-    )
+    scenario(f"{name}-catch-up", "liveness, bounded-memory", TIGHT_LIMITS, engine=name)(_catch_up_under_load)
+    scenario(f"{name}-catch-up-for-quorum", "liveness, bounded-memory", TIGHT_LIMITS, engine=name)(_catch_up_for_quorum)

@@ -1,4 +1,4 @@
-"""Scenarios with lagging nodes, log compaction, state transfer and sessions (25 to 31)."""
+"""Scenarios with lagging nodes, log compaction, state transfer and sessions."""
 
 from typing import Any
 
@@ -43,7 +43,7 @@ def _count_installs(cluster: SimCluster, node: NodeId) -> int:
     return cluster.invariants.view(node).installs
 
 
-@scenario(25, "session-in-snapshot", "exactly-once", COMPACTING_LIMITS)
+@scenario("session-in-snapshot", "exactly-once", COMPACTING_LIMITS)
 def session_in_snapshot(harness: Harness) -> None:
     """Retry a request on a node that received its session table in a snapshot."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=10)
@@ -69,7 +69,7 @@ def session_in_snapshot(harness: Harness) -> None:
     harness.check(client.is_done and client.reply_count == 1, "the client's request succeeds")
 
 
-@scenario(26, "expired-session", "all replicas reject the retry", make_reduced_limits(shards=2))
+@scenario("expired-session", "all replicas reject the retry", make_reduced_limits(shards=2))
 def expired_session(harness: Harness) -> None:
     """Retry a request after its session has expired."""
     cluster = harness.start_cluster(3, session_ttl_slots=30)
@@ -99,7 +99,7 @@ def expired_session(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(27, "laggard-log", "liveness")
+@scenario("laggard-log", "liveness")
 def catch_up_from_log(harness: Harness) -> None:
     """Isolate a follower for 500 requests while its peers retain their logs."""
     cluster = harness.start_cluster(5)
@@ -111,7 +111,7 @@ def catch_up_from_log(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(28, "laggard-snapshot", "state-equality, liveness", COMPACTING_LIMITS)
+@scenario("laggard-snapshot", "state-equality, liveness", COMPACTING_LIMITS)
 def catch_up_from_snapshot(harness: Harness) -> None:
     """Isolate a follower until the slots that it missed are compacted."""
     cluster = harness.start_cluster(5, snapshot_interval_slots=40)
@@ -123,7 +123,7 @@ def catch_up_from_snapshot(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(29, "truncated-promise", "agreement, the candidate catches up first", COMPACTING_LIMITS)
+@scenario("truncated-promise", "agreement, the candidate catches up first", COMPACTING_LIMITS)
 def truncated_promise(harness: Harness) -> None:
     """Allow only a lagging node to campaign, after its peers have compacted the slots that it missed."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=20)
@@ -143,7 +143,7 @@ def truncated_promise(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(29, "truncated-promise-starved", "agreement, a lagging candidate is not elected", COMPACTING_LIMITS)
+@scenario("truncated-promise-starved", "agreement, a lagging candidate is not elected", COMPACTING_LIMITS)
 def truncated_promise_starved(harness: Harness) -> None:
     """Block catch-up for the only candidate. Promises from compacted logs alone must not elect it."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=20)
@@ -166,7 +166,6 @@ def truncated_promise_starved(harness: Harness) -> None:
 
 
 @scenario(
-    29,
     "truncated-after-pre-vote",
     "agreement, the promise reports the compaction",
     make_reduced_limits(log_retention_slots=0),
@@ -204,7 +203,7 @@ def truncated_after_pre_vote(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(30, "snapshot-cut", "state-equality, installation is atomic", COMPACTING_LIMITS)
+@scenario("snapshot-cut", "state-equality, installation is atomic", COMPACTING_LIMITS)
 def snapshot_cut(harness: Harness) -> None:
     """Drop some snapshot chunks, corrupt one, and interrupt the transfer."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=30)
@@ -236,8 +235,8 @@ def snapshot_cut(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(30, "snapshot-unreadable", "liveness", COMPACTING_LIMITS)
-@scenario(30, "snapshot-unreadable-primary-backup", "liveness", COMPACTING_LIMITS, engine="primary-backup")
+@scenario("snapshot-unreadable", "liveness", COMPACTING_LIMITS)
+@scenario("snapshot-unreadable-primary-backup", "liveness", COMPACTING_LIMITS, engine="primary-backup")
 def snapshot_unreadable(harness: Harness) -> None:
     """Leave a lagging node with one peer, whose snapshot includes its last slot and has become corrupt on the disk."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=10**9)
@@ -259,7 +258,7 @@ def snapshot_unreadable(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(30, "snapshot-source-crash", "liveness", COMPACTING_LIMITS)
+@scenario("snapshot-source-crash", "liveness", COMPACTING_LIMITS)
 def snapshot_source_crash(harness: Harness) -> None:
     """Kill the source of a snapshot transfer. The receiver must switch promptly to another peer."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=30)
@@ -282,7 +281,7 @@ def snapshot_source_crash(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(31, "crash-in-install", "promise-integrity, apply-order", COMPACTING_LIMITS)
+@scenario("crash-in-install", "promise-integrity, apply-order", COMPACTING_LIMITS)
 def crash_in_install(harness: Harness) -> None:
     """Cut power at random points during a snapshot installation."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=20)
@@ -312,7 +311,7 @@ def crash_in_install(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(31, "backlog-during-install", "every request gets a reply", make_reduced_limits(apply_cost_per_turn=1))
+@scenario("backlog-during-install", "every request gets a reply", make_reduced_limits(apply_cost_per_turn=1))
 def backlog_during_install(harness: Harness) -> None:
     """Let a deposed leader install a snapshot before it has applied the decided commands of its clients."""
     cluster = harness.start_cluster(3, overrides={"alpha": 256})

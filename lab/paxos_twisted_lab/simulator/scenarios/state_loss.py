@@ -1,4 +1,4 @@
-"""Scenarios that check that a node with lost durable state cannot vote, whichever peers are up (75 to 80)."""
+"""Scenarios that check that a node with lost durable state cannot vote, whichever peers are up."""
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.multipaxos.messages import HeartbeatReply
@@ -17,7 +17,7 @@ def _check_no_progress(harness: Harness, cluster: SimCluster, text: str) -> None
     harness.check(cluster.count_replies() == reply_count, text)
 
 
-@scenario(75, "two-lost-disks", "no request succeeds, agreement")
+@scenario("two-lost-disks", "no request succeeds, agreement")
 def two_lost_disks(harness: Harness) -> None:
     """Reinitialize two of three nodes with empty disks, and run them without and then with the third node."""
     cluster = harness.start_cluster(3)
@@ -57,7 +57,7 @@ def _roll_back_disk(harness: Harness, *, keep_file_id: bool) -> tuple[SimCluster
     return cluster, isolated, witness, rolled_back
 
 
-@scenario(76, "stale-copy-without-witness", "no progress until the up-to-date peer returns, agreement")
+@scenario("stale-copy-without-witness", "no progress until the up-to-date peer returns, agreement")
 def stale_copy_without_witness(harness: Harness) -> None:
     """Start a node from an old copy while the only running peer is unable to detect the rollback."""
     cluster, isolated, witness, rolled_back = _roll_back_disk(harness, keep_file_id=False)
@@ -71,7 +71,7 @@ def stale_copy_without_witness(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(77, "fencing-survives-restart", "no progress until the up-to-date peer returns, agreement")
+@scenario("fencing-survives-restart", "no progress until the up-to-date peer returns, agreement")
 def fencing_survives_restart(harness: Harness) -> None:
     """Fence a node after a block-level rollback, then restart it while the witness is down."""
     cluster, isolated, witness, rolled_back = _roll_back_disk(harness, keep_file_id=True)
@@ -88,7 +88,7 @@ def fencing_survives_restart(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(78, "disk-loss-during-bootstrap", "agreement")
+@scenario("disk-loss-during-bootstrap", "agreement")
 def disk_loss_during_bootstrap(harness: Harness) -> None:
     """Lose disks during bootstrap. The cluster may fail to bootstrap, but must not do so twice."""
     cluster = harness.start_cluster(3, wait=False)
@@ -108,7 +108,7 @@ def disk_loss_during_bootstrap(harness: Harness) -> None:
         cluster.rejoin(isolated)
 
 
-@scenario(78, "disk-loss-splits-bootstrap", "no request succeeds, agreement")
+@scenario("disk-loss-splits-bootstrap", "no request succeeds, agreement")
 def disk_loss_splits_bootstrap(harness: Harness) -> None:
     """Let one node see only the old disk of a peer during bootstrap, and another node only its replacement."""
     cluster = harness.start_cluster(3, wait=False)
@@ -124,7 +124,7 @@ def disk_loss_splits_bootstrap(harness: Harness) -> None:
     harness.check(not cluster.count_replies(), "the nodes do not bootstrap with different initial members")
 
 
-@scenario(79, "recent-copy", "the copy is rejected, agreement")
+@scenario("recent-copy", "the copy is rejected, agreement")
 def recent_copy(harness: Harness) -> None:
     """Restore a copy from just before a total power loss, when no peer has persisted the node's later progress."""
     cluster = harness.start_cluster(3)
@@ -148,7 +148,7 @@ def recent_copy(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(79, "foreign-disk-gets-late-messages", "the node never becomes ready, liveness", engine="epaxos")
+@scenario("foreign-disk-gets-late-messages", "the node never becomes ready, liveness", engine="epaxos")
 def foreign_disk_gets_late_messages(harness: Harness) -> None:
     """Restart a node on another cluster's disk while messages for its previous process are in flight."""
     cluster = harness.start_cluster(3)
@@ -169,7 +169,7 @@ def foreign_disk_gets_late_messages(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(79, "foreign-disk-readmitted", "clients that connect meanwhile are served")
+@scenario("foreign-disk-readmitted", "clients that connect meanwhile are served")
 def foreign_disk_readmitted(harness: Harness) -> None:
     """Readmit a node that has another cluster's disk, and let clients connect while it is paused for the transition."""
     cluster = harness.start_cluster(3)
@@ -185,7 +185,7 @@ def foreign_disk_readmitted(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(79, "copied-learner", "the copy is rejected, agreement")
+@scenario("copied-learner", "the copy is rejected, agreement")
 def copied_learner(harness: Harness) -> None:
     """Restore a copy of a member's directory from before it joined, while the only peer that has met it is down."""
     cluster = harness.start_cluster(3)
@@ -210,7 +210,7 @@ def copied_learner(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(80, "lost-after-change", "the nodes are fenced and readmitted, liveness")
+@scenario("lost-after-change", "the nodes are fenced and readmitted, liveness")
 def disk_loss_after_reconfiguration(harness: Harness) -> None:
     """Lose two disks after a membership change.
 
@@ -233,9 +233,9 @@ def disk_loss_after_reconfiguration(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(79, "rollback-outgrown", "the rolled-back node is fenced")
+@scenario("rollback-outgrown", "the rolled-back node is fenced")
 def rollback_outgrown(harness: Harness) -> None:
-    """Roll a volume back within one incarnation, and let its log regain its length before it reaches a peer."""
+    """Roll a volume back within one boot, and let its log regain its length before it reaches a peer."""
     cluster = harness.start_cluster(3, overrides={"policy": "monarchical"})
     node = cluster.wait_for_leader()
     copy = cluster.disk(node).backup()
@@ -259,7 +259,7 @@ def rollback_outgrown(harness: Harness) -> None:
     cluster.finish()
 
 
-@scenario(75, "wrong-state", "only the wrong node stops")
+@scenario("wrong-state", "only the wrong node stops")
 def wrong_state(harness: Harness) -> None:
     """Corrupt a row in the leader's memory while the cluster is idle."""
     cluster = harness.start_cluster(3)
@@ -278,7 +278,7 @@ def wrong_state(harness: Harness) -> None:
     harness.check(wrong.driver is not None and not wrong.driver.status.is_participating, "the node stays fenced")
 
 
-@scenario(75, "wrong-state-reported", "the peers learn of the mismatch")
+@scenario("wrong-state-reported", "the peers learn of the mismatch")
 def wrong_state_reported(harness: Harness) -> None:
     """Let a node be outvoted before any of its periodic reports has carried its wrong digest to a peer."""
     cluster = harness.start_cluster(3)

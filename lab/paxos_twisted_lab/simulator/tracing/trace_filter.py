@@ -262,7 +262,7 @@ def _merge_link_changes(lines: Iterable[TraceLine]) -> Iterator[TraceLine]:
 
 
 def _drop_repeats(lines: Iterable[TraceLine], *, by_round: bool) -> Iterator[TraceLine]:
-    """Drop lines that a node repeats within an incarnation. With `by_round`, keep one Accept and Learn per round."""
+    """Drop lines that a node repeats within a boot. With `by_round`, keep one Accept and Learn per round."""
     seen: dict[int, set[object]] = defaultdict(set)
     last_text: dict[int, str] = {}
     for line in lines:

@@ -225,11 +225,11 @@ class SimCluster:
         if not host.is_running or host.is_paused:
             return
         self.tracer.on_fault(node, "is asked to stop")
-        incarnation = host.incarnation
+        boot = host.boot
         host.drain()
 
         def terminate() -> None:
-            if host.is_running and host.incarnation == incarnation:
+            if host.is_running and host.boot == boot:
                 host.kill()
                 if self.is_healed:
                     self.restart(node)

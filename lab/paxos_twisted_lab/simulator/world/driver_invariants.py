@@ -32,20 +32,20 @@ def _check_handshake(checker: Invariants, handshake: JoinHandshake, disk: SimDis
     if (
         handshake.initial_members not in ((), metadata.initial_members)
         or handshake.is_member > metadata.is_member
-        or handshake.incarnation_number > metadata.incarnation_number
+        or handshake.boot_number > metadata.boot_number
     ):
         checker.report_rule_breach(
             "promise-integrity", f"node {disk.node} announces a history that is not durable [{handshake!r}]"
         )
-    accepted = handshake.accepted_incarnation
-    recorded = {peer.node: extract_process_nonce(peer.incarnation_id) for peer in metadata.peers}
+    accepted = handshake.accepted_boot
+    recorded = {peer.node: extract_process_nonce(peer.boot_id) for peer in metadata.peers}
     if recorded.pop(peer_disk.node, None) == extract_process_nonce(accepted):
         return
     # On a full disk, and for the first peer of an epoch, it is enough that the record precedes the next vote.
     may_defer = disk.has_been_full or (metadata.epoch and not recorded and not disk.read_end_marker().count)
-    if not may_defer and accepted in peer_disk.read_metadata().incarnations:
+    if not may_defer and accepted in peer_disk.read_metadata().boots:
         checker.report_rule_breach(
-            "promise-integrity", f"node {disk.node} accepts node {peer_disk.node} before persisting its incarnation"
+            "promise-integrity", f"node {disk.node} accepts node {peer_disk.node} before persisting its boot"
         )
 
 

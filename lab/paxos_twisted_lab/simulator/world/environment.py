@@ -69,11 +69,11 @@ class SimEnvironment:
         """Create a random generator that depends only on the seed and `name`."""
         return make_rng(self.seed, name)
 
-    def get_tuning(self, node: NodeId, incarnation: int) -> Tuning:
+    def get_tuning(self, node: NodeId, boot: int) -> Tuning:
         """Return a node's tuning values. With mixed tuning, every restart changes them."""
         spec = self.spec
         tuning = Tuning(spec.engine_settings, spec.snapshot_interval_slots, spec.uses_read_index)
-        return tuning.vary(self.make_rng(f"tuning {node} {incarnation}")) if spec.has_mixed_tuning else tuning
+        return tuning.vary(self.make_rng(f"tuning {node} {boot}")) if spec.has_mixed_tuning else tuning
 
     def add_hosts(self, hosts: Mapping[NodeId, Host]) -> None:
         """Connect all hosts to the network. Call this only once."""

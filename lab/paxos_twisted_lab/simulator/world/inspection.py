@@ -27,7 +27,7 @@ def get_multipaxos_engine(cluster: SimCluster, node: NodeId) -> MultiPaxos:
 
 def highest_round_counter(cluster: SimCluster) -> int:
     """Return the counter part of the highest round that any node has used."""
-    return max(get_multipaxos_invariants(cluster).round_incarnations, default=0) // ROUND_STRIDE
+    return max(get_multipaxos_invariants(cluster).round_boots, default=0) // ROUND_STRIDE
 
 
 def get_epaxos_invariants(cluster: SimCluster) -> EPaxosInvariants:

@@ -55,7 +55,7 @@ class Host(Protocol):
     is_paused: bool
     is_powered: bool
     """Whether the host is powered on, so that its kernel responds."""
-    incarnation: int
+    boot: int
     """A counter that increases with each process start."""
 
     def receive(self, src: NodeId, payload: bytes) -> None:
@@ -80,7 +80,7 @@ class Link:
         "cut",
         "dial_generation",
         "dst",
-        "dst_incarnation",
+        "dst_boot",
         "held",
         "is_up",
         "last_arrival_ms",
@@ -100,7 +100,7 @@ class Link:
         self.is_up = False
         self.reported_state: LinkState | None = None
         """The last state that `src` was notified of in its current epoch."""
-        self.dst_incarnation = 0
+        self.dst_boot = 0
         self.last_arrival_ms = 0
         """The arrival time of the last message that was sent in order."""
         self.cut: str | None = None
@@ -227,7 +227,7 @@ class SimNetwork:
     def _propagate(self, link: Link, size: int, payload: bytes | None) -> None:
         """Schedule the arrival of `size` bytes, which complete `payload` unless it is None."""
         link.last_arrival_ms = max(self.scheduler.now_ms + self._choose_latency(link), link.last_arrival_ms)
-        self.scheduler.at(link.last_arrival_ms, partial(self._deliver, link, size, payload, link.dst_incarnation))
+        self.scheduler.at(link.last_arrival_ms, partial(self._deliver, link, size, payload, link.dst_boot))
 
     def _send_with_faults(self, link: Link, delays: tuple[int, ...], payload: bytes) -> None:
         if not delays:
@@ -236,30 +236,30 @@ class SimNetwork:
                 self.on_trace(f"{link.src.node}->{link.dst.node} dropped the message above")
         for delay_ms in delays:
             if delay_ms:
-                self.scheduler.after(delay_ms, partial(self._send_delayed, link, payload, link.src.incarnation))
+                self.scheduler.after(delay_ms, partial(self._send_delayed, link, payload, link.src.boot))
             else:
                 self._send_in_order(link, payload)
 
-    def _send_delayed(self, link: Link, payload: bytes, incarnation: int) -> None:
+    def _send_delayed(self, link: Link, payload: bytes, boot: int) -> None:
         """Send a message that the fault layer delayed, unless the link or the sending process has gone down."""
-        if link.is_up and link.src.is_running and link.src.incarnation == incarnation:
+        if link.is_up and link.src.is_running and link.src.boot == boot:
             self._send_in_order(link, payload)
         else:
             self.dropped += 1
 
-    def _deliver(self, link: Link, size: int, payload: bytes | None, incarnation: int) -> None:
-        """Deliver a message to the given incarnation. A filter-delayed message uses 0, which matches any."""
+    def _deliver(self, link: Link, size: int, payload: bytes | None, boot: int) -> None:
+        """Deliver a message to the given boot. A filter-delayed message uses 0, which matches any."""
         dst = link.dst
         if payload is None:
-            link.bytes_received += size if link.cut is None and incarnation == dst.incarnation else 0
+            link.bytes_received += size if link.cut is None and boot == dst.boot else 0
         elif link.cut is not None:
             if link.cut == "hold":
                 link.held.append(payload)
             else:
                 self.dropped += 1
-        elif not dst.is_running or (incarnation and incarnation != dst.incarnation):
+        elif not dst.is_running or (boot and boot != dst.boot):
             self.dropped += 1
-            if link.is_up and dst.is_running and link.dst_incarnation != dst.incarnation:
+            if link.is_up and dst.is_running and link.dst_boot != dst.boot:
                 self._reset_soon(link)
         else:
             link.bytes_received += size
@@ -352,7 +352,7 @@ class SimNetwork:
     def _on_timeout(self, link: Link, generation: int) -> None:
         if generation != link.timer_generation or not link.src.is_running:
             return
-        if self._is_path_open(link) and link.dst.is_running and link.dst.incarnation == link.dst_incarnation:
+        if self._is_path_open(link) and link.dst.is_running and link.dst.boot == link.dst_boot:
             return  # The link healed before the timeout, so the connection survives.
         if link.is_up:
             link.close()
@@ -374,7 +374,7 @@ class SimNetwork:
                     self._notify(link, LinkState.REFUSED)
             elif not link.dst.is_paused and link.dst.accepts_peer(link.src):
                 link.is_up = True
-                link.dst_incarnation, link.backoff_ms = link.dst.incarnation, RECONNECT_MS
+                link.dst_boot, link.backoff_ms = link.dst.boot, RECONNECT_MS
                 reverse = self.links[link.dst.node, link.src.node]
                 if not reverse.is_up and reverse.dial_generation != reverse.timer_generation:
                     self._set_timer(reverse, self.latency_ms, self._connect)

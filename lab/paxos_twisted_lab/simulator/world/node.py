@@ -117,7 +117,7 @@ class SimNode:
         self.is_running = False
         self.is_powered = True
         self.is_paused = False
-        self.incarnation = 0
+        self.boot = 0
         """A counter that increases with each process start and each epoch transition."""
         self.started_ms = 0
         self.driver: Driver | None = None
@@ -178,7 +178,7 @@ class SimNode:
         self.stop_reason = ""
         env = self._env
         self.version = max(self.version, self.disk.format_version)  # An older release would refuse to start.
-        self._tuning = env.get_tuning(self.node, self.incarnation + 1)
+        self._tuning = env.get_tuning(self.node, self.boot + 1)
         self._process_clock = ProcessClock(self._scheduler, self.dispatch)
         self._cluster_clock = SkippingClusterClock(self._scheduler, self.clock.wall_ms, self.monotonic_ms)
         clock = cast("IReactorTime", self._process_clock)
@@ -228,14 +228,14 @@ class SimNode:
         self.invariants = [
             checker for checker in env.membership.epochs[: self.epoch + 1] if self.node in checker.nodes
         ][-1]
-        self.invariants.on_started(self.node, self.incarnation + 1)
+        self.invariants.on_started(self.node, self.boot + 1)
         state.start_reporting(self.invariants, recovered.current_snapshot)
         members = self.configured_nodes
         if any(member.node == self.node for member in self.members):
             members = tuple(sorted(member.node for member in self.members))
         rng, stored = random.Random(self._rng.getrandbits(64)), make_stored_state(recovered, state)
         engine = ENGINES[spec.adapter.name].factory(self.node, members, self._tuning.settings, rng, stored, application)
-        self.incarnation += 1
+        self.boot += 1
         self.state, self.engine = state, engine
         self._trace_start(recovered)
         if env.recorder is not None:
@@ -243,7 +243,7 @@ class SimNode:
         time = None
         self.cluster_time = lambda: 0
         if isinstance(application, Timestamped) or has_deadlines(application):
-            rng = env.make_rng(f"time {self.node} {self.incarnation}")
+            rng = env.make_rng(f"time {self.node} {self.boot}")
             clock, scheduler = self.clock, env.scheduler
             self.cluster_time = self._cluster_clock
             time = InstrumentedProposerTime(

@@ -362,12 +362,12 @@ def send(message: Any) -> Callable[[Any], None]:
     return lambda cluster: cluster.nodes[1].driver.join_guard._network.send((2,), message)
 
 
-def accept_unrecorded_incarnation(cluster: SimCluster) -> None:
+def accept_unrecorded_boot(cluster: SimCluster) -> None:
     cluster.kill(2)
     cluster.cut_both(1, 2)
     cluster.restart(2)
     cluster.run(100)
-    send(replace(HANDSHAKE, accepted_incarnation=cluster.disk(2).read_metadata().incarnations[-1]))(cluster)
+    send(replace(HANDSHAKE, accepted_boot=cluster.disk(2).read_metadata().boots[-1]))(cluster)
 
 
 HANDSHAKE = JoinHandshake(
@@ -377,16 +377,16 @@ HANDSHAKE = JoinHandshake(
     is_member=False,
     process_nonce="",
     seq=1,
-    incarnations=(),
-    incarnation_number=0,
+    boots=(),
+    boot_number=0,
     last_record_no=0,
     is_participating=False,
 )
 
 CLUSTER: Triggers = {
     "promise-integrity: .* reports 100 records": [send(ProgressReport(1, 100))],
-    "promise-integrity: .* announces a history": [send(HANDSHAKE), send(replace(HANDSHAKE, incarnation_number=2))],
-    "promise-integrity: .* accepts node 2": [accept_unrecorded_incarnation],
+    "promise-integrity: .* announces a history": [send(HANDSHAKE), send(replace(HANDSHAKE, boot_number=2))],
+    "promise-integrity: .* accepts node 2": [accept_unrecorded_boot],
     "promise-integrity: .* offers a snapshot": [send(SnapshotOffer(1, 0, 1, ""))],
     "liveness: timed out": [call("run_until", lambda: False, 1, "a false condition holds")],
     "liveness: more than": [lambda cluster: setattr(cluster.scheduler, "events", EVENTS_MAX), call("run", 1)],

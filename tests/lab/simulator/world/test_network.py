@@ -25,7 +25,7 @@ class FakeHost:
     is_running: bool = True
     is_paused: bool = False
     is_powered: bool = True
-    incarnation: int = 1
+    boot: int = 1
     is_rejected: bool = False
     received: list[tuple[NodeId, int]] = field(default_factory=list)
     links: list[tuple[NodeId, str]] = field(default_factory=list)
@@ -74,7 +74,7 @@ class NetworkHarness:
     def restart(self, node: NodeId) -> None:
         host = self.hosts[node]
         host.is_running = host.is_powered = True
-        host.incarnation += 1
+        host.boot += 1
         self.network.on_started(node)
 
 
@@ -176,7 +176,7 @@ def test_one_way_cut_leaves_reverse_direction_intact() -> None:
     assert (harness.received(NODE_2), harness.received(NODE_1)) == ([], [0, 1, 2])
 
 
-def test_messages_do_not_reach_later_incarnation() -> None:
+def test_messages_do_not_reach_later_boot() -> None:
     harness = NetworkHarness()
     harness.network.send(NODE_1, (NODE_2,), Learn(NODE_1, 1, 1))
     harness.crash(NODE_2)

@@ -9,8 +9,8 @@ from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, Ba
 from paxos_twisted.common.limits import EPAXOS_INFLIGHT_MAX, EPAXOS_INFLIGHT_PER_KEY_MAX, LIMITS, Limits
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.consensus.engine import Batch
+from paxos_twisted.consensus.epaxos.instance_queue import InstanceQueue
 from paxos_twisted.consensus.epaxos.interference import AccessSet, make_footprint_decoder
-from paxos_twisted.consensus.epaxos.proposal_queue import ProposalQueue
 from paxos_twisted.protocol.command import Barrier, Command, KeyedCommand, split_run
 
 
@@ -26,7 +26,7 @@ class FakeReplica:
     """A driver that starts the instances that the queue releases and executes them in order."""
 
     def __init__(self, **limits: int) -> None:
-        self.queue = ProposalQueue(make_footprint_decoder(Bank()), Limits(**limits))
+        self.queue = InstanceQueue(make_footprint_decoder(Bank()), Limits(**limits))
         self.in_flight: list[tuple[Batch, AccessSet]] = []
         self.started: list[bytes] = []
 

@@ -32,7 +32,7 @@ class QueueEntry(NamedTuple):
     access: AccessSet
 
 
-class ProposalQueue:
+class InstanceQueue:
     """Queue of commands waiting to be proposed in local instances."""
 
     def __init__(self, footprints: FootprintDecoder, limits: Limits = LIMITS) -> None:
