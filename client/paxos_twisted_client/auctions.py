@@ -101,7 +101,8 @@ class AuctionClient(BaseClient[Runner]):
         Raises:
             UnavailableError: No reply arrived in time.
         """
-        after, is_last_page = "", False
+        after = ""
+        is_last_page = False
         while not is_last_page:
             page: AuctionList = await self._execute(ListAuctions(after))
             for auction in page.auctions:

@@ -61,7 +61,8 @@ class ChatClient(BaseClient[Runner]):
         Raises:
             UnavailableError: No reply arrived in time.
         """
-        after, is_last_page = "", False
+        after = ""
+        is_last_page = False
         while not is_last_page:
             page: RoomList = await self._execute(Rooms(after))
             for summary in page.rooms:

@@ -122,7 +122,8 @@ class KVClient(BaseClient[Runner]):
         Raises:
             UnavailableError: No reply arrived in time.
         """
-        after, more = "", True
+        after = ""
+        more = True
         while more:
             page: Page = await self._execute(List(prefix, after))
             for key, value in page.pairs:

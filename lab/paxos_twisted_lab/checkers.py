@@ -182,9 +182,12 @@ def check_leader_changes(changes: int | None, minimum: int, maximum: int) -> Che
     """
     expected = f"expected {minimum}" if minimum == maximum else f"expected {minimum} to {maximum}"
     if changes is None:
-        verdict, text = Verdict.UNKNOWN, "not counted, because every node was faulted or restarted"
+        verdict = Verdict.UNKNOWN
+        text = "not counted, because every node was faulted or restarted"
     elif changes < minimum:
-        verdict, text = Verdict.UNKNOWN, f"{changes}, {expected}: the fault did not have its intended effect"
+        verdict = Verdict.UNKNOWN
+        text = f"{changes}, {expected}: the fault did not have its intended effect"
     else:
-        verdict, text = Verdict.OK if changes <= maximum else Verdict.OVER_LIMIT, f"{changes}, {expected}"
+        verdict = Verdict.OK if changes <= maximum else Verdict.OVER_LIMIT
+        text = f"{changes}, {expected}"
     return CheckResult("leader changes", verdict, text, is_timing=verdict is not Verdict.UNKNOWN)

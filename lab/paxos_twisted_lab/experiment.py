@@ -287,7 +287,8 @@ class Experiment:
         Raises:
             ClusterError: The cluster did not recover in time.
         """
-        reply_counts, start_ns = self.load.count_replies(), self.backend.now_ns()
+        reply_counts = self.load.count_replies()
+        start_ns = self.backend.now_ns()
         nodes = ", ".join(map(str, impact.injected.fault.nodes))
         with self.reporter.track_step(f"Recovering node {nodes} ..."):
             await self.backend.heal(impact.injected)
@@ -307,7 +308,8 @@ class Experiment:
 
     async def record_load(self) -> None:
         """Record how busy the hosts have been since the start, and the reactor lag of the nodes that kept running."""
-        scenario, backend = self.scenario, self.backend
+        scenario = self.scenario
+        backend = self.backend
         scenario.hosts = measure_load(self._initial_host_samples, await backend.sample_hosts())
         injected = [impact.injected.fault for impact in scenario.faults]
         stopped = {node for fault in injected if fault.kind in faults.UNRESPONSIVE_FAULTS for node in fault.nodes}
@@ -495,7 +497,8 @@ class Experiment:
         scenario = self.scenario
         if self.is_started:
             load = self.load
-            scenario.clients, scenario.reconnects = load.statistics(), load.reconnects()
+            scenario.clients = load.statistics()
+            scenario.reconnects = load.reconnects()
             scenario.counts = {
                 "completed": load.completed,
                 "rejected": load.rejected,

@@ -106,5 +106,6 @@ def find_longest_lag_s(histograms: Iterable[tuple[Mapping[float, float], Mapping
             growth = after[bound_s] - before.get(bound_s, 0)
             if growth > counted:
                 lags_s.append(lower_s)
-            lower_s, counted = bound_s, growth
+            lower_s = bound_s
+            counted = growth
     return max(lags_s, default=None)

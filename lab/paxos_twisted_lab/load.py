@@ -112,7 +112,8 @@ class Load:
         """Callbacks for each completed request."""
         self.read_types = app.state_machine().read_types
         timeouts = Timeouts(request_s=REQUEST_TIMEOUT_S, read_s=link.read_timeout_s or Timeouts().read_s)
-        shared, addresses = backend.config.shared, [node.address for node in backend.config.nodes]
+        shared = backend.config.shared
+        addresses = [node.address for node in backend.config.nodes]
         # With a leaderless engine, spread the clients across the nodes.
         address_lists = make_address_orders(ROUND_ROBIN if shared.engine in LEADERLESS_ENGINES else FIRST, addresses)
         self.clients = [
@@ -387,7 +388,8 @@ class _Client:
 
     def _record(self, request: Request) -> None:
         """Record a completion in the history."""
-        history, now_ns = self._load.history, request.finished_ns
+        history = self._load.history
+        now_ns = request.finished_ns
         key = (self._process, request.client, request.seq)
         if request.outcome == OK:
             history.ok(*key, request.result, now_ns)
@@ -397,7 +399,9 @@ class _Client:
             history.unknown(*key, request.reason, now_ns)
 
     def _record_timing(self, request: Request) -> None:
-        key, now_ns, is_ok = (request.client, request.seq), request.finished_ns, request.outcome == OK
+        key = (request.client, request.seq)
+        now_ns = request.finished_ns
+        is_ok = request.outcome == OK
         steps = self.pool.steps_since(request.started_ns)
         waited_ns = self.timeline.on_complete(key, now_ns, is_ok=is_ok, sent_ns=request.sent_ns, steps=steps)
         if is_ok:

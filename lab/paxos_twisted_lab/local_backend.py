@@ -136,7 +136,8 @@ class LocalBackend(LiveBackend):
 
     async def back_up_and_restore(self) -> tuple[str, str]:
         with TemporaryDirectory(prefix="second-", dir=self.directory) as name:
-            file, versions_ahead = Path(name) / "first.backup", self._upgrades
+            file = Path(name) / "first.backup"
+            versions_ahead = self._upgrades
             digest = await self._run_admin_command(
                 "backup", partial(maintenance.back_up, self.config.path, file, versions_ahead=versions_ahead)
             )
@@ -198,7 +199,9 @@ class LocalBackend(LiveBackend):
 
         Learners and removed nodes never become ready, so a restarted node only has to respond.
         """
-        fault, (node,), kind = overlap.fault, overlap.fault.nodes, overlap.fault.kind
+        fault = overlap.fault
+        (node,) = overlap.fault.nodes
+        kind = overlap.fault.kind
         await deferLater(self.clock, overlap.delay_s)
         if kind == PARTITION:
             try:

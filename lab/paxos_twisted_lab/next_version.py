@@ -37,7 +37,9 @@ def emulate_future_version(versions_ahead: int = 1) -> None:
     from paxos_twisted.apps.bank.state_machine import DEPOSIT, Bank, BankOp, BankResult
     from paxos_twisted.storage.checksum import ChecksumCodec
 
-    apply, encode, decode = Bank.apply, ChecksumCodec.encode_record, ChecksumCodec.decode_record
+    apply = Bank.apply
+    encode = ChecksumCodec.encode_record
+    decode = ChecksumCodec.decode_record
 
     def apply_and_count(self: Bank, op: BankOp, client: int) -> BankResult:
         if self.format > current_format and op.kind == DEPOSIT:

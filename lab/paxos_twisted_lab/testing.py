@@ -64,7 +64,8 @@ class Cluster:
             user: The name of a user to create and to authenticate as. The default is the operator.
             permissions: That user's permissions.
         """
-        simulation, env = self._simulation, self._simulation.env
+        simulation = self._simulation
+        env = self._simulation.env
         if user:
             simulation.operator.change_users("set", user, permissions)
             self._wait_until(lambda: simulation.model.has_user(user))
@@ -93,7 +94,8 @@ class Cluster:
         Args:
             seconds: The duration.
         """
-        simulation, end_ms = self._simulation, self.now_ms + round(seconds * 1000)
+        simulation = self._simulation
+        end_ms = self.now_ms + round(seconds * 1000)
         while (remaining_ms := end_ms - self.now_ms) > 0:
             simulation.scheduler.events = 0
             simulation.run(min(remaining_ms, SETTLE_MS))

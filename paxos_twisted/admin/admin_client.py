@@ -379,7 +379,8 @@ class AdminClient:
     def read_log(self, first: int, count: int) -> LogPage:
         """Fetch up to `count` applied slots from `first` onward, except those that the node no longer retains."""
         entries: list[LogEntry] = []
-        stop, log_id = first + count, None
+        stop = first + count
+        log_id = None
         while True:
             page = msgspec.convert(self.post("log", {"first": first, "stop": stop}), LogPage)
             if log_id not in (None, page.log_id):

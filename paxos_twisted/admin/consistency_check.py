@@ -109,7 +109,9 @@ def is_quiescent(previous: Statuses, current: Statuses) -> bool:
     All nodes must have applied and hashed the same slots, with no progress between the samples. Unless the engine is
     leaderless, they must also agree on a single leader.
     """
-    slots, reported_leaders, claimed_leaders = set(), set(), set()
+    slots = set()
+    reported_leaders = set()
+    claimed_leaders = set()
     for node, status in current.items():
         earlier = previous.get(node)
         if not (isinstance(status, NodeStatus) and isinstance(earlier, NodeStatus)):

@@ -171,7 +171,8 @@ def _next_step(target: list[MemberStatus], staying: Collection[int], live_nodes:
     Clients then never wait for a new node to form a quorum. The exception is a single member, which cannot be a
     majority of a larger cluster and grows to 3.
     """
-    nodes, size = [*staying, *(node for node in live_nodes if node not in staying)], max(2 * len(staying) - 1, 3)
+    nodes = [*staying, *(node for node in live_nodes if node not in staying)]
+    size = max(2 * len(staying) - 1, 3)
     return [member for member in target if member.node in nodes[:size]] if size < len(target) else target
 
 

@@ -72,7 +72,8 @@ def _make_factory(info: inspect.Type) -> Factory:
         case inspect.UnionType():
             return _make_union_factory([_make_factory(member) for member in info.types])
         case inspect.DictType():
-            make_key, make_value = _make_factory(info.key_type), _make_factory(info.value_type)
+            make_key = _make_factory(info.key_type)
+            make_value = _make_factory(info.value_type)
             return lambda choose, keys: {make_key(choose, keys): make_value(choose, keys)}
         case inspect.StructType() | inspect.NamedTupleType() | inspect.DataclassType() | inspect.TypedDictType():
             fields = {field.name: _make_factory(field.type) for field in info.fields}
@@ -105,7 +106,8 @@ def _make_number_factory(info: inspect.IntType | inspect.FloatType) -> Factory:
     step = 1 if isinstance(info, inspect.IntType) else 2**-10
     lowest = info.ge if info.gt is None else info.gt + step
     highest = info.le if info.lt is None else info.lt - step
-    first, convert = max(lowest or 0, 0), type(step)
+    first = max(lowest or 0, 0)
+    convert = type(step)
     return lambda choose, keys: convert(min(first + choose(keys), first + keys if highest is None else highest))
 
 

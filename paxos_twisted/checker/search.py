@@ -348,7 +348,9 @@ class Search(Generic[Op, Result]):
         Returns:
             The resulting configurations, and whether the search was pruned.
         """
-        step, budget, nodes_max = self._model.step, self._budget, self._limits.nodes_max
+        step = self._model.step
+        budget = self._budget
+        nodes_max = self._limits.nodes_max
         index = {key: position for position, key in enumerate(factor.keys)}
         predecessors = _find_predecessors(relevant)
         moves = [
@@ -421,7 +423,8 @@ class Search(Generic[Op, Result]):
         ]
 
     def _find_preceding(self, keys: set[Hashable]) -> tuple[int, ...]:
-        tasks, model = self._tasks, self._model
+        tasks = self._tasks
+        model = self._model
         matching = (
             task_id
             for task_id in reversed(self._linearized)

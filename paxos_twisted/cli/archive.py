@@ -126,7 +126,9 @@ class Archiver:
     def _poll_log(self, log: ArchiveLogWriter) -> bool:
         """Append new commands to `log`. Return False if the nodes have already compacted them."""
         self._last_poll_s = time.monotonic()
-        previous_log_id, compacted_count, error_message = log.log_id, 0, ""
+        previous_log_id = log.log_id
+        compacted_count = 0
+        error_message = ""
         for api in self._candidate_sources():
             try:
                 while not self._fetch_segment(log, api):
@@ -137,7 +139,8 @@ class Archiver:
             except (NodeError, SegmentError) as error:
                 error_message = f"node {api.node}: {error}"
             else:
-                self._source_node, self._last_success_s = api.node, self._last_poll_s
+                self._source_node = api.node
+                self._last_success_s = self._last_poll_s
                 self._report_error("")
                 if log.log_id != previous_log_id:
                     self._refresh_members()

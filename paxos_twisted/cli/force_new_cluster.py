@@ -149,10 +149,8 @@ def _check_cluster_unavailable(
     The membership may have changed without this node, so members reported by other nodes are queried too. One node ID
     may therefore have several addresses.
     """
-    discovered, queried = (
-        {(member.node, member.http) for member in member_infos if member.node != node_id},
-        set[tuple[NodeId, str]](),
-    )
+    discovered = {(member.node, member.http) for member in member_infos if member.node != node_id}
+    queried = set[tuple[NodeId, str]]()
     warnings = []
     while unqueried := dict(discovered - queried):
         queried |= unqueried.items()
@@ -348,7 +346,8 @@ def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, s
         OSError: A file operation failed.
         sqlite3.Error: The database cannot be written.
     """
-    node, state = config.node(node_id), surviving.state
+    node = config.node(node_id)
+    state = surviving.state
     old_log_path = path / time.strftime("before-recovery-%Y%m%d-%H%M%S.db", time.gmtime())
     os.link(path / DATABASE_FILE, old_log_path)
     # Recovery IDs are ordered by their time in seconds, so this must exceed that of any earlier recovery.

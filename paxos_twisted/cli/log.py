@@ -96,7 +96,8 @@ def _render_log(merged: MergedLog) -> Table:
     table.add_column("nodes", no_wrap=True)
     table.add_column("client/seq", style="dim", no_wrap=True)
     table.add_column("command", overflow="fold")
-    conflicts, duplicates = find_conflicts(merged), find_duplicates(merged)
+    conflicts = find_conflicts(merged)
+    duplicates = find_duplicates(merged)
     for entry, nodes in merged.items():
         table.add_row(
             str(entry.slot),

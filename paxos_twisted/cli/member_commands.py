@@ -313,9 +313,11 @@ def _print_members(
     table = Table(box=None, pad_edge=False, header_style="dim")
     for name in ("node", "address", "type", "since", "slots", "up", ""):
         table.add_column(name, justify="right" if name in ("node", "slots", "up") else "left", no_wrap=bool(name))
-    members, notes = {NodeId(member.node): member for member in latest.members}, []
+    members = {NodeId(member.node): member for member in latest.members}
+    notes = []
     for node in sorted({*members, *learners}):
-        member, status = members.get(node), statuses.get(node, NodeError("not in this configuration"))
+        member = members.get(node)
+        status = statuses.get(node, NodeError("not in this configuration"))
         address = str(config.node(node).address) if member is None else member.address
         joined_ms = join_times_ms.get(node)
         since = "" if joined_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(joined_ms / 1000))
@@ -323,14 +325,19 @@ def _print_members(
             table.add_row(str(node), address, "voter", since, "", "", "")
             notes.append(f"node {node}: {status}")
             continue
-        member_type, applied, note = "voter", status.applied, status.not_ready
+        member_type = "voter"
+        applied = status.applied
+        note = status.not_ready
         # Members have no storage IDs until the cluster has bootstrapped.
         if not any(member.storage_id for member in latest.members):
             member_type = "new"
         elif status.learner is not None:
-            member_type, applied, note = "learner", status.learner.applied, _describe_progress(status.learner)
+            member_type = "learner"
+            applied = status.learner.applied
+            note = _describe_progress(status.learner)
         elif member is None or status.storage_id != member.storage_id:
-            member_type, note = "none", "not a member with its current data directory"
+            member_type = "none"
+            note = "not a member with its current data directory"
         elif status.epoch != latest.epoch:
             note = f"still in epoch {status.epoch}; if this persists, restart it with the latest configuration"
         if note:
@@ -413,7 +420,8 @@ def _finalize_upgrade(options: GlobalOptions, config: Config, statuses: Statuses
     latest = _latest_status(statuses)
     common_format = _highest_common_format(latest, statuses)
     reachable = [status for status in statuses.values() if isinstance(status, NodeStatus)]
-    version, newer_versions = _find_application_upgrade(latest, statuses), _list_newer_versions(latest, statuses)
+    version = _find_application_upgrade(latest, statuses)
+    newer_versions = _list_newer_versions(latest, statuses)
     if common_format and version is None and any(newer_versions.values()):
         installed = ", ".join(
             f"node {node} has {max(versions, default=latest.application_version)}"
@@ -620,7 +628,8 @@ def _prepare_snapshots(
     Nodes needed to resume service may use 90% of the remaining time, and other target members half. Nodes that are
     being removed are not awaited.
     """
-    request, started_s = {"epoch": latest.epoch, "members": target}, time.monotonic()
+    request = {"epoch": latest.epoch, "members": target}
+    started_s = time.monotonic()
     old_members = [(member.node, member.storage_id) for member in latest.member_infos]
     first_quorum = [
         node for node in select_initial_quorum(old_members, [member.member_info for member in target]) if node in apis
@@ -636,7 +645,8 @@ def _prepare_snapshots(
         ]
         busy.sort(key=lambda node: node not in first_quorum)
         quorum_is_ready = len({*first_quorum} - {*busy}) >= quorum_size and latest.leader not in busy
-        elapsed_s, remaining_s = time.monotonic() - started_s, deadline - time.monotonic()
+        elapsed_s = time.monotonic() - started_s
+        remaining_s = deadline - time.monotonic()
         if not busy or (quorum_is_ready and elapsed_s >= remaining_s):
             return
         if elapsed_s >= 9 * remaining_s:
@@ -678,7 +688,8 @@ def _reconfigure(
     old_apis = list(options.member_apis(config, ranked_members, statuses).values())
     new_apis = options.member_apis(config, target, statuses)
     request = {"epoch": latest.epoch, "members": target, **versions._asdict()}
-    submitted_s, errors = float("-inf"), list[str]()
+    submitted_s = float("-inf")
+    errors = list[str]()
     while True:
         polled_s = time.monotonic()
         statuses = fetch_statuses(new_apis)
@@ -701,7 +712,8 @@ def _reconfigure(
             names = ", ".join(reachable_ids) or "none"
             errors = [f"too few of the new members are reachable from here (reachable: {names})"]
         elif not is_decided and now - submitted_s >= RESUBMIT_INTERVAL_S:
-            submitted_s, errors = now, _submit_reconfiguration(old_apis, request)
+            submitted_s = now
+            errors = _submit_reconfiguration(old_apis, request)
             old_apis.reverse()  # Otherwise a partitioned node could accept every attempt.
         if now >= deadline and is_decided:
             not_ready_reasons = [

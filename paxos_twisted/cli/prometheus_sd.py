@@ -51,7 +51,8 @@ def prometheus_sd(options: GlobalOptions, file: Path) -> None:
         try:
             targets = _discover_targets(options, config, current)
         except NodeError as error:
-            targets, last_error = current or configured_targets(config), str(error)
+            targets = current or configured_targets(config)
+            last_error = str(error)
         if last_error and not previous_error:
             click.echo(f"waiting: {last_error}", err=True)
         if targets != current:

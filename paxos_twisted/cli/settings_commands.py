@@ -31,7 +31,8 @@ def settings_group() -> None:
 @pass_options
 def show_settings(options: GlobalOptions) -> None:
     """Show the values in effect on each node."""
-    rows, errors = [], []
+    rows = []
+    errors = []
     for node, status in query_all(options.apis(options.config()).values(), lambda api: api.status()).items():
         if isinstance(status, NodeError):
             errors.append(f"node {node}: {status}")

@@ -123,7 +123,8 @@ def render_checks(checks: Sequence[CheckResult]) -> Table:
     table.add_column(no_wrap=True)
     table.add_column(style="dim", overflow="fold")
     for check in checks:
-        symbol, style = VERDICT_SYMBOLS[check.verdict], VERDICT_STYLES[check.verdict]
+        symbol = VERDICT_SYMBOLS[check.verdict]
+        style = VERDICT_STYLES[check.verdict]
         details = Text(check.text, style="" if check.verdict is Verdict.OK else style)
         table.add_row(Text(symbol, style=style), Text(check.name), details)
     return table

@@ -92,7 +92,9 @@ class _ProxyRequestHandler(BaseHTTPRequestHandler):
         except NodeNotListeningError:
             return  # Send no response, so that the UI can distinguish a dead node from an unresponsive one.
         except NodeError as error:
-            code, content_type, body = 502, TEXT_PLAIN, str(error).encode()
+            code = 502
+            content_type = TEXT_PLAIN
+            body = str(error).encode()
         self.send_response(code)
         self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(body)))

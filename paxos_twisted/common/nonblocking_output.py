@@ -95,8 +95,10 @@ class NonBlockingWriter:
                 self._condition.notify_all()
                 self._condition.wait_for(lambda: self._head)
                 self._is_writing = True
-                lines, dropped_count = self._head, self._dropped_before_head
-                self._head, self._dropped_before_head = list(self._tail), self._dropped_before_tail
+                lines = self._head
+                dropped_count = self._dropped_before_head
+                self._head = list(self._tail)
+                self._dropped_before_head = self._dropped_before_tail
                 self._head_bytes = sum(map(len, self._head))
                 self._tail.clear()
                 self._dropped_before_tail = 0

@@ -73,7 +73,9 @@ def check_protected(path: str | Path, accounts: Collection[str] = (), *, claim: 
 
 def _walk(path: str | Path, *, claim: bool) -> Iterator[tuple[Path, os.stat_result]]:
     """Yield each accessible entry that the kernel visits to resolve `path`, starting at the root directory."""
-    directory, names, links = Path("/"), list(Path(path).absolute().parts), 0
+    directory = Path("/")
+    names = list(Path(path).absolute().parts)
+    links = 0
     while names:
         part = Path(os.path.normpath(directory / names.pop(0)))
         if claim and not os.path.lexists(part) and _is_public(directory):

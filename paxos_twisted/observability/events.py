@@ -71,11 +71,9 @@ class EventReporter:
 
         The engine suspects these members until they connect. That is reported only if the grace period expires first.
         """
-        self._new_members, self._deferred_suspicions, self._grace_deadline = (
-            set(new_members),
-            set(),
-            self._now() + NEW_MEMBER_GRACE_MS / 1000,
-        )
+        self._new_members = set(new_members)
+        self._deferred_suspicions = set()
+        self._grace_deadline = self._now() + NEW_MEMBER_GRACE_MS / 1000
 
     def on_tick(self) -> None:
         """Report deferred suspicions once the grace period has expired."""
@@ -102,7 +100,8 @@ class EventReporter:
 
     def on_event(self, event: Event) -> None:
         """Log an engine event and update the metrics and failover phases that it affects."""
-        metrics, phases = self._metrics, self.phases
+        metrics = self._metrics
+        phases = self.phases
         if isinstance(event, Suspected) and event.cause == SuspicionCause.LINK and event.node in self._new_members:
             self._deferred_suspicions.add(event.node)
             return

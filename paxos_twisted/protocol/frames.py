@@ -78,7 +78,8 @@ class FrameReader:
             data = b"".join(self._chunks)
             self._chunks.clear()
             self._buffered_bytes = 0
-        start, end = 0, len(data)
+        start = 0
+        end = len(data)
         self._needed_bytes = HEADER_BYTES
         while end - start >= HEADER_BYTES:
             (length,) = _LENGTH.unpack_from(data, start)

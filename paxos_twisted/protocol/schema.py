@@ -62,7 +62,8 @@ def find_mismatch(client: Shape, cluster: Shape, *, is_request: bool, may_narrow
     if receiver.kind == ANY:
         return ""
     if UNION in (client.kind, cluster.kind):
-        ours, theirs = _get_alternatives(client), _get_alternatives(cluster)
+        ours = _get_alternatives(client)
+        theirs = _get_alternatives(cluster)
         if missing := _get_alternatives(sender).keys() - _get_alternatives(receiver).keys():
             return f"{place} can be {min(missing)} only in the {'client' if is_request else 'cluster'}"
         pairs = [(ours[kind], theirs[kind]) for kind in ours if kind in theirs]

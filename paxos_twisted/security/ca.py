@@ -96,7 +96,8 @@ def issue_certificates(
         OSError: The directory cannot be written.
     """
     directory.mkdir(mode=0o755, parents=True, exist_ok=True)
-    cert_file, key_file = directory / f"{CA_NAME}.crt", directory / f"{CA_NAME}.key"
+    cert_file = directory / f"{CA_NAME}.crt"
+    key_file = directory / f"{CA_NAME}.key"
     issued_names = []
     if not cert_file.exists():
         if key_file.exists():

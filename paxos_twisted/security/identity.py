@@ -146,7 +146,8 @@ class Credentials:
     @property
     def expiry_warning(self) -> str:
         """A warning if the certificate or the CA has expired or expires soon, and otherwise an empty string."""
-        ca_file, ca_expires_s = self.file.with_name(f"{CA_NAME}.crt"), max(anchor.expires_s for anchor in self.anchors)
+        ca_file = self.file.with_name(f"{CA_NAME}.crt")
+        ca_expires_s = max(anchor.expires_s for anchor in self.anchors)
         for file, expires_s, hint in (
             (self.file, self.expires_s, RENEW_HINT),
             (ca_file, ca_expires_s, "replace the CA (docs/security.md#replace-the-ca)"),
@@ -232,7 +233,8 @@ def _read_revoked_nodes(directory: Path) -> frozenset[str]:
     Raises:
         IdentityError: The file exists but is unreadable or malformed.
     """
-    file, entry_pattern = directory / REVOCATION_FILE, re.compile(rf"{NODE}-([1-9]\d*)")
+    file = directory / REVOCATION_FILE
+    entry_pattern = re.compile(rf"{NODE}-([1-9]\d*)")
     try:
         text = file.read_text("ascii", "replace")
     except FileNotFoundError:
@@ -337,12 +339,14 @@ class Identity:
             return
         try:
             self._credentials = _reload_credentials(self._file, self._credentials)
-            self._reload_error, self._next_retry_s = "", math.inf
+            self._reload_error = ""
+            self._next_retry_s = math.inf
         except IdentityError as error:
             if str(error) != self._reload_error:
                 self._on_warning(f"ignoring new credentials: {error}")
             # The cause may be temporary, such as a lack of file descriptors.
-            self._reload_error, self._next_retry_s = str(error), time.monotonic() + RELOAD_INTERVAL_S
+            self._reload_error = str(error)
+            self._next_retry_s = time.monotonic() + RELOAD_INTERVAL_S
         self._file_stats = file_stats  # Set last, so that no other thread takes the old credentials for current.
 
     def explain_rejection(self, reason: str) -> str:
@@ -376,7 +380,8 @@ class Identity:
                 f"the certificate belongs to cluster {escape_control_chars(principal.cluster)}, "
                 f"not to {own.principal.cluster}"
             )
-        expires_s, now_s = certificate.expires_s, self.now_s()
+        expires_s = certificate.expires_s
+        now_s = self.now_s()
         if principal.kind == NODE:
             # The local clock must agree, because only a connected peer can correct a wrong cluster time.
             now_s = min(now_s, time.time()) - NODE_GRACE_S
@@ -508,9 +513,11 @@ def load_credentials(file: Path) -> Credentials:
     Raises:
         IdentityError: A file is missing, invalid or insufficiently protected.
     """
-    key, ca_file = file.with_suffix(".key"), file.with_name(f"{CA_NAME}.crt")
+    key = file.with_suffix(".key")
+    ca_file = file.with_name(f"{CA_NAME}.crt")
     is_token_user = file == ca_file or file.suffix == TOKEN_SUFFIX  # Token users have no certificate of their own.
-    file_stats, contents = _stat_files(file), {}
+    file_stats = _stat_files(file)
+    contents = {}
     token = _read_token(file) if file.suffix == TOKEN_SUFFIX else ""
     for path in (ca_file,) if is_token_user else (file, key, ca_file):
         try:
@@ -534,7 +541,8 @@ def load_credentials(file: Path) -> Credentials:
         _check_unchanged(file, file_stats)
         anonymous = ANONYMOUS._replace(cluster=anchors[0].trust_domain)
         return Credentials(file, anonymous, math.inf, client_context, anchors, revoked, token)
-    server_context, etcd_context = _make_server_context(ca_pem), make_etcd_context(ca_pem)
+    server_context = _make_server_context(ca_pem)
+    etcd_context = make_etcd_context(ca_pem)
     etcd_context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
     try:
         for context in client_context, server_context, etcd_context:
@@ -600,7 +608,8 @@ def make_etcd_context(ca_pem: bytes = b"") -> ssl.SSLContext:
 
 def _run_self_handshake(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> Certificate:
     """Perform an in-memory handshake and return the server certificate that the client receives."""
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     client = client_context.wrap_bio(to_client, to_server)
     server = server_context.wrap_bio(to_server, to_client, server_side=True)
     for endpoint in client, server, client, server:

@@ -67,7 +67,8 @@ class Lifecycle:
         """Stop the node after a fatal error. Only the first error is reported."""
         if self.state is NodeState.FAILED:
             return
-        self.state, self.failure = NodeState.FAILED, reason
+        self.state = NodeState.FAILED
+        self.failure = reason
         if failure is None:
             log.critical("stopping node {node}: {reason}", node=self._node, reason=reason)
         else:

@@ -108,7 +108,8 @@ class Options(usage.Options):
         except usage.UsageError as error:
             if not isinstance(self.parent, ServerOptions):
                 raise
-            command, hint = "twistd paxosnode", ""
+            command = "twistd paxosnode"
+            hint = ""
             if isinstance(self.parent, _ForegroundOptions):
                 command = "paxosnode"
             elif any(argument.partition("=")[0] in TWISTD_OPTIONS for argument in arguments):
@@ -137,7 +138,8 @@ class Options(usage.Options):
                 "Pass --config FILE, set PAXOS_CONFIG, or create one: paxosctl config generate --out cluster.yml"
             )
         self.node_id = self._parse_node_id(path)
-        listen, http = self._parse_address_option("listen"), self._parse_address_option("http")
+        listen = self._parse_address_option("listen")
+        http = self._parse_address_option("http")
         etcd_listen = self._parse_address_option("etcd-listen")
         if self["log-level"] not in LOG_LEVELS:
             raise usage.UsageError(f'--log-level: "{self["log-level"]}" is not one of {", ".join(LOG_LEVELS)}')

@@ -59,7 +59,8 @@ def _explain(status: ReplicaStatus, links: PeerManager) -> NotReady | None:
         return NotReady(NotReadyCause.REJECTED, rejection)
     if not status.is_participating:
         return NotReady(NotReadyCause.JOINING, f"{status.not_ready_reason}{_format_link_errors(links)}")
-    peer_count, connected_count = len(links.links), len(status.established_peers)
+    peer_count = len(links.links)
+    connected_count = len(status.established_peers)
     if connected_count + 1 <= (peer_count + 1) // 2:
         reason = f"no quorum: connected to {connected_count} of {peer_count} peers"
         return NotReady(NotReadyCause.NO_QUORUM, f"{reason}{_format_link_errors(links)}")

@@ -129,7 +129,8 @@ def make_node(
         )
     _warn_if_unreachable(config, node.listen, resolved_hosts.get(node.listen.host))
     network = NodeNetwork(identity, SocketFactory(reactor, resolved_hosts), connections)
-    listener, peers = ListenerService(node.id, node.listen, network, lifecycle), PeerService()
+    listener = ListenerService(node.id, node.listen, network, lifecycle)
+    peers = PeerService()
     slot_observers: list[SlotObserver] = []
     if runtime_options.applied_log is not None:
         slot_observers.append(AppliedLog(runtime_options.applied_log))

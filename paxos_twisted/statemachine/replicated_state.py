@@ -274,7 +274,9 @@ class ReplicatedState:
         """
         assert slot == self.applied + 1, f"slot {slot} does not follow slot {self.applied}"
         assert not self.is_discarded
-        is_ordered, apply_command, execute = self.is_ordered, self._apply_command, self._select_executor()
+        is_ordered = self.is_ordered
+        apply_command = self._apply_command
+        execute = self._select_executor()
         # Without a total order, slots differ between replicas, so the state may depend only on the generation.
         generation = NO_SLOT if is_ordered else self.sessions.generation
         maintenance_slot = slot + -slot % self.limits.shards if is_ordered else NO_SLOT
@@ -293,7 +295,8 @@ class ReplicatedState:
                     self._apply_internal(slot, command)
                     if self.reconfiguration is not None:
                         break
-                    execute, generation = self._select_executor(), self.sessions.generation
+                    execute = self._select_executor()
+                    generation = self.sessions.generation
             slot += 1
         self._slots_since_barrier += len(results)
         self.applied += len(results)
@@ -363,8 +366,10 @@ class ReplicatedState:
 
     def _apply_command(self, position: Slot, command: Command[Any], execute: Callable[[Any, int], Any]) -> Any:
         """Apply a client's command at a slot or generation, unless it is a duplicate or a read that nobody awaits."""
-        op, undo_log = command.op, self._undo_log
-        should_cache, is_keyed = type(op) not in self.application.read_types, isinstance(command, KeyedCommand)
+        op = command.op
+        undo_log = self._undo_log
+        should_cache = type(op) not in self.application.read_types
+        is_keyed = isinstance(command, KeyedCommand)
         # The shortcut halves the cost. It does not count results, which is needed to schedule barriers.
         claimed = self.sessions.claim(position, command) if should_cache and self.is_ordered and not is_keyed else None
         if claimed is not None:
@@ -478,7 +483,8 @@ class ReplicatedState:
 
     def _execute_once(self, command: KeyedCommand[Any]) -> Any:
         """Execute a command or return the result stored under its key, subject to the user's current permissions."""
-        op, user_id = command.op, extract_user_id(command.client)
+        op = command.op
+        user_id = extract_user_id(command.client)
         if user_id and not self.users.has_permission(user_id, self.application.required_permissions(op)):
             raise _PermissionDeniedError
         user = self.users.get_name(user_id)
@@ -591,7 +597,8 @@ class ReplicatedState:
 
     def start_epoch(self, epoch: int) -> None:
         """Resume applying commands in `epoch`."""
-        self.epoch, self.reconfiguration = epoch, None
+        self.epoch = epoch
+        self.reconfiguration = None
 
     @property
     def session_start(self) -> int:
@@ -922,7 +929,8 @@ def replay(
     Raises:
         ReplayMismatchError: The whole run was applied, and its effects do not have the given `checksum`.
     """
-    next_slot, previous_checksum = Slot(state.applied + 1), state.checksum
+    next_slot = Slot(state.applied + 1)
+    previous_checksum = state.checksum
     if state.reconfiguration is None and slot + count > next_slot:
         assert slot <= next_slot, f"slot {next_slot} is missing"
         stop = None if last_slot is None else last_slot + 1 - slot

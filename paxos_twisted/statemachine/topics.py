@@ -62,7 +62,8 @@ class Topics(Generic[Event]):
 
     def __getitem__(self, name: str) -> "Topic[Event]":
         topic: Topic[Event] = object.__new__(Topic)
-        topic.family, topic.name = self, f"{self.prefix}{name}"
+        topic.family = self
+        topic.name = f"{self.prefix}{name}"
         return topic
 
     def __iter__(self) -> Iterator[str]:
@@ -143,7 +144,8 @@ class Topic(Generic[Event]):
             TypeError: The event does not match the topic's type, or would lose a field.
             ValueError: The event is too large, or the topic's name has more than 64 characters.
         """
-        family, name = self.family, self.name
+        family = self.family
+        name = self.name
         try:
             name.encode()
             is_strict = family.events.scope.rules.stores_values_exactly
@@ -173,7 +175,8 @@ class Topic(Generic[Event]):
         Raises:
             KeyError: The topic is empty.
         """
-        family, name = self.family, self.name
+        family = self.family
+        name = self.name
         oldest, end = family.ranges[name]
         event = family.events.pop((name, oldest))
         family.ranges[name] = oldest + 1, end
@@ -190,7 +193,9 @@ class Topic(Generic[Event]):
             The position of the first returned event, and the events. The position is greater than `start` if earlier
             events were discarded. If there are no events, it is the position of the next event to deliver.
         """
-        positions, events, name = self.positions, self.family.events, self.name
+        positions = self.positions
+        events = self.family.events
+        name = self.name
         start = max(positions.stop + start if start < 0 else start, positions.start)
         return start, events.get_many(
             [(name, position) for position in range(start, min(start + limit, positions.stop))]

@@ -146,7 +146,8 @@ def is_corrupt(path: Path) -> bool:
     end_offset = max((archived.end_offset for archived in read_segments(path)), default=0)
     with path.open("rb") as file:
         file.seek(end_offset)
-        length_prefix, data = file.read(4), file.read(max(0, min(size - end_offset - 4, SEGMENT_RECORD_BYTES_MAX)))
+        length_prefix = file.read(4)
+        data = file.read(max(0, min(size - end_offset - 4, SEGMENT_RECORD_BYTES_MAX)))
     if not any(data):
         return False  # Power loss can leave trailing zeros.
     decompressor = zlib.decompressobj()
@@ -188,7 +189,8 @@ class ArchiveLogWriter:
         Raises:
             SegmentError: The segment is corrupt.
         """
-        segment, record = decode_segment(encoded), SegmentRecord(wall_time_ms, encoded)
+        segment = decode_segment(encoded)
+        record = SegmentRecord(wall_time_ms, encoded)
         self.last_received_ms = wall_time_ms
         if segment.runs or segment.next_position or abs(wall_time_ms - self._last_write_ms) >= IDLE_WRITE_INTERVAL_MS:
             self._append(record)
@@ -243,7 +245,8 @@ def find_problems(directory: Path, since: str = "") -> Iterator[str]:
         OSError: A file cannot be read.
     """
     for name in list_archive_names(directory):
-        backup, log = directory / f"{name}{BACKUP_SUFFIX}", directory / f"{name}{LOG_SUFFIX}"
+        backup = directory / f"{name}{BACKUP_SUFFIX}"
+        log = directory / f"{name}{LOG_SUFFIX}"
         if name < since or (directory / f"{backup.name}{UNFINISHED_SUFFIX}").exists():
             continue
         if backup.exists() != log.exists():
@@ -257,12 +260,14 @@ def find_problems(directory: Path, since: str = "") -> Iterator[str]:
 def open_latest_log(directory: Path) -> ArchiveLogWriter | None:
     """Open the latest log for appending. Return None if there is none or it does not end cleanly."""
     for path in list_logs(directory)[-1:]:
-        writer, end_offset = None, 0
+        writer = None
+        end_offset = 0
         for archived in read_segments(path):
             if writer is None:
                 writer = ArchiveLogWriter(path, archived.segment.log_id, archived.segment.slot)
                 writer.started_ms = archived.wall_time_ms
-            (writer.log_id, writer.slot), end_offset = archived.segment.end_position, archived.end_offset
+            (writer.log_id, writer.slot) = archived.segment.end_position
+            end_offset = archived.end_offset
             writer.last_received_ms = archived.wall_time_ms
         if end_offset == path.stat().st_size:
             return writer

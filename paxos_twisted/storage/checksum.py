@@ -108,7 +108,8 @@ class ChecksumCodec:
         self._record_seed, self._end_marker_seed, self._snapshot_seed, self._chunk_seed, self._settings_seed = (
             crc32(kind, base_seed) for kind in (b"record", b"end_marker", b"snapshot", b"chunk", b"settings")
         )
-        self._metadata_seed, self._transition_seed = crc32(b"metadata", base_seed), crc32(b"transition", base_seed)
+        self._metadata_seed = crc32(b"metadata", base_seed)
+        self._transition_seed = crc32(b"transition", base_seed)
         self._last_commit_seed = crc32(b"last_commit", base_seed)
 
     def encode_record(self, seq: int, previous: RecordHeader, record: LogRecord) -> bytes:

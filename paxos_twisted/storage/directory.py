@@ -384,10 +384,8 @@ def release_ballast(path: Path) -> bool:
     An undersized WAL is extended to its full size at the same time. Otherwise it would grow page by page while another
     process took the rest of each step. SQLite ignores the trailing zeros.
     """
-    size, wal_shortfall = (
-        get_file_size(path / BALLAST_FILE),
-        max(database.WAL_BYTES - get_file_size(path / WAL_FILE), 0),
-    )
+    size = get_file_size(path / BALLAST_FILE)
+    wal_shortfall = max(database.WAL_BYTES - get_file_size(path / WAL_FILE), 0)
     with suppress(OSError), (path / WAL_FILE).open("r+b") as wal:
         os.truncate(path / BALLAST_FILE, max(size - wal_shortfall - BALLAST_STEP_BYTES, 0))
         preallocate(wal.fileno(), database.WAL_BYTES)

@@ -102,7 +102,9 @@ def _print_recovery_report(directory: Path, connection: sqlite3.Connection, clus
         for finding in findings:
             print(f"error      {finding}")
         return 2
-    end_marker, snapshot, metadata = recovered.end_marker, recovered.snapshot, recovered.metadata
+    end_marker = recovered.end_marker
+    snapshot = recovered.snapshot
+    metadata = recovered.metadata
     print(f"state      {metadata.fence_reason or ('member' if metadata.is_member else 'new')}")
     for peer in metadata.peers:
         print(f"peer       node {peer.node}, boot {peer.boot_number}, last record {peer.last_record_no}")

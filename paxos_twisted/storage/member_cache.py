@@ -44,7 +44,8 @@ class MemberJoinTimes:
 
     def update(self, storage_ids: Iterable[str]) -> bool:
         """Set the current members, and return whether they changed and should be saved."""
-        previous, now_ms = self.join_times_ms, time.time_ns() // 1_000_000
+        previous = self.join_times_ms
+        now_ms = time.time_ns() // 1_000_000
         self.join_times_ms = {storage_id: previous.get(storage_id, now_ms) for storage_id in storage_ids}
         return self.join_times_ms != previous
 
@@ -102,7 +103,8 @@ def _load(file: Path, value_type: type[Value]) -> Value:
 
 
 def _save(file: Path, value: object) -> None:
-    temp_file, data = file.with_suffix(".new"), msgspec.json.encode(value)
+    temp_file = file.with_suffix(".new")
+    data = msgspec.json.encode(value)
     with suppress(OSError):
         with temp_file.open("wb") as out:
             out.write(msgspec.json.encode(_Envelope(crc32(data), msgspec.Raw(data))))

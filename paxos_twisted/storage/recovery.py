@@ -236,7 +236,8 @@ def recover(stored: StoredRows, codec: ChecksumCodec, limits: Limits = LIMITS) -
         try:
             transition = codec.decode_transition(stored.transition or b"")
         except ChecksumError as error:
-            snapshot, chunks = None, []
+            snapshot = None
+            chunks = []
             snapshot_error = f"the epoch transition record {error}"
     scanner = _LogScanner(end_marker, codec, snapshot.slot if snapshot else NO_SLOT, limits)
     scanner.scan(stored.rows, stored.is_atomic, allow_stale_rows=metadata.epoch > 0)
@@ -283,7 +284,8 @@ class _LogScanner:
 
     def scan(self, rows: Iterable[tuple[int, bytes]], is_atomic: bool, *, allow_stale_rows: bool) -> None:
         """Scan all rows. If `allow_stale_rows`, rows left over from a previous epoch are not reported."""
-        stale_seqs, torn_seqs = [], []
+        stale_seqs = []
+        torn_seqs = []
         for seq, row in rows:
             if seq < self.end_marker.first_seq:
                 stale_seqs.append(seq)

@@ -348,7 +348,9 @@ class SqliteStore:
 
     def _prepare_for_writes(self, verified: VerifiedStore) -> None:
         """Make the recovered state durable, and do whatever maintenance the free space allows."""
-        path, connection, metrics = self.path, self._connection, self.metrics
+        path = self.path
+        connection = self._connection
+        metrics = self.metrics
         codec, recovered, stored_settings, last_commit = verified
         # A killed process may have left its last commit, or a renamed database, only in the page cache. Sync them
         # before writing, because `verify_wal` tolerates only one torn transaction.
@@ -428,7 +430,8 @@ class SqliteStore:
     def _commit(self) -> bool:
         """Commit pending writes up to `COMMIT_BYTES_MAX`. Return False if the store closed on a full disk."""
         pending_writes = self._pending_writes
-        writes, size = [], 0
+        writes = []
+        size = 0
         while pending_writes and (not size or size + pending_writes[0].size <= COMMIT_BYTES_MAX):
             writes.append(pending_writes.popleft())
             size += writes[-1].size
@@ -465,7 +468,9 @@ class SqliteStore:
         metrics.bytes_written += transaction.size
 
     def _write_multi_statement(self, transaction: Transaction) -> None:
-        connection, end_marker, seq = self._connection, transaction.end_marker, transaction.seq
+        connection = self._connection
+        end_marker = transaction.end_marker
+        seq = transaction.seq
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
         if transaction.rows:
@@ -531,11 +536,13 @@ class SqliteStore:
 
     def _has_space(self, *, replenish_ballast: bool) -> bool:
         """Return whether there is space to attempt a write, optionally replenishing the ballast."""
-        now, metrics = monotonic(), self.metrics
+        now = monotonic()
+        metrics = self.metrics
         is_recent = now - self._last_space_check < self._space_check_s
         if not self.is_full and is_recent and metrics.bytes_written - self._bytes_at_last_check < COMMIT_BYTES_MAX:
             return True
-        self._last_space_check, self._bytes_at_last_check = now, metrics.bytes_written
+        self._last_space_check = now
+        self._bytes_at_last_check = metrics.bytes_written
         self._sample_disk_usage()
         if replenish_ballast and metrics.free_bytes >= DISK_RESERVE_BYTES:
             allocate_ballast(self.path)

@@ -124,8 +124,11 @@ class TransactionPlanner:
     def plan(self, writes: Iterable[Write], wall_time_ms: int = 0, *, may_delete: bool = True) -> Transaction:
         """Plan a commit of `writes` and one batch of pending deletes. Plans must be committed in order."""
         transaction = Transaction()
-        rows, encode_record, append = transaction.rows, self.codec.encode_record, self._truncation_index.append
-        seq, header = self.seq, self._header
+        rows = transaction.rows
+        encode_record = self.codec.encode_record
+        append = self._truncation_index.append
+        seq = self.seq
+        header = self._header
         for write in writes:
             first_seq = seq + 1
             for record in write.records:
@@ -157,9 +160,11 @@ class TransactionPlanner:
                     )
                     self._truncation_index.truncate(record.slot, first_seq)
             transaction.write_no = write.number
-        self.seq, self._header = seq, header
+        self.seq = seq
+        self._header = header
         self.commit_no += 1
-        transaction.commit_no, transaction.seq = self.commit_no, seq
+        transaction.commit_no = self.commit_no
+        transaction.seq = seq
         if transaction.metadata is not None:
             self._metadata_crc = get_row_crc(transaction.metadata)
         may_delete = may_delete and not transaction.transition  # Keep the epoch transition fast.

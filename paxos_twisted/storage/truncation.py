@@ -92,7 +92,8 @@ class TruncationIndex:
 
         A batch is one block, or enough blocks to reach `bytes_min`, so that deletion keeps up with a fast-growing log.
         """
-        blocks, size = self._blocks, 0
+        blocks = self._blocks
+        size = 0
         while self.deleted_seq < self._target_seq:
             block = blocks[0]
             if block.last_seq > self._target_seq:

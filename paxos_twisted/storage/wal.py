@@ -59,12 +59,14 @@ def _scan(file: BinaryIO, page_bytes: int) -> tuple[str, WalExtent]:
     """Return the location of any damage that is not a torn write, and the transactions that precede all damage."""
     header = file.read(_HEADER.size).ljust(_HEADER.size, b"\0")
     magic, salts, *header_checksum = _HEADER.unpack(header)
-    byte_order, frames = _BYTE_ORDERS.get(magic), _read_frames(file, page_bytes)
+    byte_order = _BYTE_ORDERS.get(magic)
+    frames = _read_frames(file, page_bytes)
     previous = _Frame(0, salts, tuple(header_checksum), b"")
     if byte_order is None or _extend_checksum((0, 0), header[:-8], byte_order) != previous.checksum:
         # The header is synced before the first frame is written.
         return "the header" if any(any(frame.salts) for frame in frames) else "", WalExtent()
-    first_invalid, extent = 0, WalExtent()
+    first_invalid = 0
+    extent = WalExtent()
     for number, frame in enumerate(frames, 1):
         is_chained = (
             frame.salts == salts and _extend_checksum(previous.checksum, frame.data, byte_order) == frame.checksum

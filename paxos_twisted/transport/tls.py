@@ -104,7 +104,8 @@ class TlsProtocol(ProtocolWrapper):
     def _send(self, data: bytes) -> None:
         try:
             if len(data) > RECORD_BYTES_MAX:
-                view, records = memoryview(data), []
+                view = memoryview(data)
+                records = []
                 for offset in range(0, len(data), RECORD_BYTES_MAX):
                     self._session.write(view[offset : offset + RECORD_BYTES_MAX])
                     records.append(self._outgoing.read())
@@ -116,7 +117,8 @@ class TlsProtocol(ProtocolWrapper):
             self._abort("the peer sent an incomplete TLS handshake message")
 
     def _abort(self, error: str) -> None:
-        self._is_closing, self._error = True, error
+        self._is_closing = True
+        self._error = error
         self.transport.abortConnection()
 
     # Called by the transport
@@ -136,7 +138,8 @@ class TlsProtocol(ProtocolWrapper):
         """Free the TLS state. A missing close_notify is no error, because both frames and HTTP detect truncation."""
         if self._session is not None:
             del self._incoming, self._outgoing  # The wrapped protocol may keep this object alive.
-        self._is_closing, self._session = True, None
+        self._is_closing = True
+        self._session = None
         super().connectionLost(Failure(TlsError(self._error)) if self._error else reason)
 
     def _create_session(self) -> None:
@@ -150,7 +153,9 @@ class TlsProtocol(ProtocolWrapper):
         if len(data) > RECORD_BYTES_MAX:
             offsets = range(0, len(data), RECORD_BYTES_MAX)
             return b"".join([self._decrypt(data[offset : offset + RECORD_BYTES_MAX]) for offset in offsets])
-        incoming, outgoing, records = self._incoming, self._outgoing, []
+        incoming = self._incoming
+        outgoing = self._outgoing
+        records = []
         incoming.write(data)
         try:
             if self.principal is None:
@@ -166,7 +171,8 @@ class TlsProtocol(ProtocolWrapper):
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            self._is_closing, self._error = True, describe_tls_error(error.reason or "unknown error")
+            self._is_closing = True
+            self._error = describe_tls_error(error.reason or "unknown error")
             self.transport.write(outgoing.read())  # The alert.
             self.transport.loseConnection()
         if outgoing.pending:
@@ -241,7 +247,8 @@ class _ServerProtocol(TlsProtocol):
             self._is_plaintext = True
             self.wrappedProtocol.dataReceived(data)
         else:
-            self._is_closing, self._error = True, "the peer sent plaintext, but this node requires TLS (security: tls)"
+            self._is_closing = True
+            self._error = "the peer sent plaintext, but this node requires TLS (security: tls)"
             self.transport.write(self.factory.plaintext_rejection)
             self.transport.loseConnection()
 

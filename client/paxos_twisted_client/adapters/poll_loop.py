@@ -22,7 +22,8 @@ class ScheduledCall:
         self.args = args
 
     def cancel(self) -> None:
-        self.function, self.args = None, ()
+        self.function = None
+        self.args = ()
 
 
 class PollLoop:
@@ -103,7 +104,8 @@ class PollLoop:
         if self._poll is None:
             readable, writable, _ = select.select(list(self._readers), list(self._writers), [], wait_s)
         else:
-            readable, writable = [], []
+            readable = []
+            writable = []
             for fd, events in self._poll.poll(wait_s * 1000):
                 if events != select.POLLOUT:
                     readable.append(self._sockets[fd])
@@ -118,7 +120,9 @@ class PollLoop:
         return bool(readable or writable)
 
     def _update(self, sock: socket) -> None:
-        fd, is_reading, is_writing = sock.fileno(), sock in self._readers, sock in self._writers
+        fd = sock.fileno()
+        is_reading = sock in self._readers
+        is_writing = sock in self._writers
         if is_reading or is_writing:
             self._sockets[fd] = sock
             if self._poll is not None:

@@ -203,7 +203,8 @@ class SocketTransport:
 
     def _decrypt(self, tls: ssl.SSLObject, data: bytes) -> None:
         """Advance the handshake, and deliver all complete records in one call."""
-        incoming, plaintext = self._incoming, b""
+        incoming = self._incoming
+        plaintext = b""
         incoming.write(data)
         failure = None  # An empty string stands for an orderly close.
         try:

@@ -188,7 +188,8 @@ def cancelable(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Def
         def cancel() -> None:
             task.cancel()
 
-        coroutine, context = function(*args, **kwargs), copy_context()
+        coroutine = function(*args, **kwargs)
+        context = copy_context()
         context.run(_current_task.set, (coroutine, cancel, set[CancelScope]()))
         task: Deferred[T] = context.run(lambda: Deferred.fromCoroutine(coroutine))
         return task

@@ -148,7 +148,8 @@ class AuctionScreen:
         self._own_bids.clear()
         submit(self._executor, self._app_cli.make_status(), self._on_status)
         self._subscription = self._pool.subscribe(auction, -1, self._on_events, on_error=self._on_subscription_error)
-        app_cli, countdown = self._app_cli, self._countdown
+        app_cli = self._app_cli
+        countdown = self._countdown
 
         app_cli.format_status_line = lambda: (
             f"{app_cli.bidder} in {escape_control_chars(app_cli.auction)}: {countdown.format_status(app_cli.bidder)}"
@@ -182,14 +183,13 @@ class AuctionScreen:
             case "started":
                 text = "the auction is open"
             case "bid":
-                text, style = (
-                    f"{event.highest} by {'you' if is_own_bid else escape_control_chars(event.bidder)}",
-                    "cyan",
-                )
+                text = f"{event.highest} by {'you' if is_own_bid else escape_control_chars(event.bidder)}"
+                style = "cyan"
             case _ if not event.highest:
                 text = "the auction is over: no bids"
             case _ if is_own_bid:
-                text, style = f"the auction is over: you have won with {event.highest}", "bold green"
+                text = f"the auction is over: you have won with {event.highest}"
+                style = "bold green"
             case _:
                 text = f"the auction is over: {escape_control_chars(event.bidder)} has won with {event.highest}"
         return Text(f"{format_time(event.timestamp_ms)} {text}", style=style)
@@ -223,7 +223,9 @@ class Countdown:
 
     def on_status(self, status: AuctionStatus) -> None:
         """Update the state and the clock offset from a status reply."""
-        self._is_live, self._highest, self._bidder = status.is_live, status.highest, status.bidder
+        self._is_live = status.is_live
+        self._highest = status.highest
+        self._bidder = status.bidder
         self._deadline = status.deadline
         if status.remaining_ms is not None:
             self._skew_ms = status.deadline - status.remaining_ms - self._now() * 1000
@@ -231,7 +233,9 @@ class Countdown:
     def on_event(self, event: AuctionEvent) -> None:
         """Update the state from a subscription event."""
         self._is_live = event.kind != "closed"
-        self._highest, self._bidder, self._deadline = event.highest, event.bidder, event.deadline
+        self._highest = event.highest
+        self._bidder = event.bidder
+        self._deadline = event.deadline
 
     def get_remaining_s(self) -> float | None:
         """Return the seconds until the deadline, or None if there is no deadline."""

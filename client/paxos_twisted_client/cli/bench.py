@@ -347,7 +347,8 @@ class Bench:
             self.stop()
 
     def _select_pools(self, index: int) -> list[Pool]:
-        first, pools_per_client = index * self.plan.pools_per_client, self.plan.pools_per_client
+        first = index * self.plan.pools_per_client
+        pools_per_client = self.plan.pools_per_client
         return [self.pools[position % len(self.pools)] for position in range(first, first + pools_per_client)]
 
     def _send_due(self) -> None:

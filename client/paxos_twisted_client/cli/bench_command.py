@@ -157,7 +157,8 @@ def _make_address_resolver(
     app_cli: AppCli, settings: ClientSettings, plan: BenchPlan
 ) -> Callable[[Any], Coroutine[Any, Any, list[tuple[Address, ...]]]]:
     """Return a coroutine function that computes the address order for each of a client's pools."""
-    target, identity = settings.resolve_target(app_cli.application), settings.identity
+    target = settings.resolve_target(app_cli.application)
+    identity = settings.identity
     timeouts = settings.get_timeouts()
     timeouts = replace(timeouts, dial_s=min(timeouts.dial_s, BENCH_CONNECT_TIMEOUT_S))  # Probes report no progress.
 

@@ -42,7 +42,8 @@ def run_talk(
     async def run(reactor: Any) -> int:
         pool = make_pool(make_reactor_io(reactor))
         executor = RequestExecutor(pool)
-        code, sent = EXIT_OK, 0
+        code = EXIT_OK
+        sent = 0
         while not count or sent < count:
             sent += 1
             op = app_cli.make_post(app_cli.room, generate_body(rng, words))

@@ -31,7 +31,8 @@ class ConnectionNotices:
         self._shown: set[str] = set()  # The notices since the client was last served.
         self._first_attempt_ns: int | None = None
         self._server = ""  # The node that last served the client.
-        pool.on_reconnect, pool.on_served = self._on_reconnect, self._on_served
+        pool.on_reconnect = self._on_reconnect
+        pool.on_served = self._on_served
 
     def _on_reconnect(self, event: ReconnectEvent) -> None:
         if self._first_attempt_ns is None:

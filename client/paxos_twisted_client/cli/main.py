@@ -66,7 +66,8 @@ class ClientGroup(HintingGroup):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """In the place of a command, accept `bench` for `--bench`, and a number for `--id` if the program has it."""
-        value_options, index = list_value_options(self, ctx), 0
+        value_options = list_value_options(self, ctx)
+        index = 0
         while index < len(args) and args[index].startswith("-"):
             index += 2 if args[index] in value_options else 1
         if "--id" in value_options and index < len(args) and args[index].isdecimal():
@@ -80,7 +81,8 @@ class ClientGroup(HintingGroup):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         self.format_commands(ctx, formatter)
-        records, bench_records = [], []
+        records = []
+        bench_records = []
         for option in self.get_params(ctx):
             if (record := option.get_help_record(ctx)) is None:
                 continue
@@ -305,7 +307,8 @@ def _add_command(group: click.Group, app_cli: AppCli, spec: CliCommand) -> None:
     function = click.pass_obj(key_option(shared_options(app_cli.add_command_options(command))))
     option_names = {option.name for option in getattr(function, "__click_params__", ())}
     for argument in reversed(arguments):
-        is_required, metavar = argument in spec.arguments and not argument.accepts_stdin, None
+        is_required = argument in spec.arguments and not argument.accepts_stdin
+        metavar = None
         if param_names[argument.name] in option_names:  # Such as the argument USER and the option --user.
             param_names[argument.name] += "_argument"
             metavar = argument.name.upper() if is_required else f"[{argument.name.upper()}]"

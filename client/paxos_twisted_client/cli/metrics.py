@@ -127,7 +127,8 @@ class BenchMetrics(MetricGroup):
         return generate_latest(self.registry)
 
     def _record_phases(self, outage: model.ClientOutage) -> None:
-        durations_ns, starts_ns = dict.fromkeys(PHASES, 0), dict.fromkeys(PHASES, 0)
+        durations_ns = dict.fromkeys(PHASES, 0)
+        starts_ns = dict.fromkeys(PHASES, 0)
         cursor_ns = outage.start_ns
         timeline = [*iter_client_phases(outage, {}), (outage.end_ns, FIRST_COMMIT, "", "")]
         for stop_ns, phase, _, _ in timeline:

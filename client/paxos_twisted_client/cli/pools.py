@@ -37,8 +37,11 @@ def make_pool_factory(app_cli: AppCli, settings: ClientSettings, *, report_outag
 
 
 def make_silent_pool_factory(app_cli: AppCli, settings: ClientSettings) -> Callable[..., Pool]:
-    target, identity = settings.resolve_target(app_cli.application), settings.identity
-    timeouts, loss, max_staleness_ms = settings.get_timeouts(), settings.loss, settings.max_staleness_ms
+    target = settings.resolve_target(app_cli.application)
+    identity = settings.identity
+    timeouts = settings.get_timeouts()
+    loss = settings.loss
+    max_staleness_ms = settings.max_staleness_ms
     forward = settings.forward
     if identity is not None and identity.user not in ("", OPERATOR):
         app_cli.set_default_user(identity.user)

@@ -35,7 +35,8 @@ def build_json_report(bench: Bench) -> dict[str, Any]:
     Durations are in seconds unless the key specifies milliseconds. Keys that end in `_ns` are readings of this host's
     monotonic clock, as in histories.
     """
-    now_ns, plan = monotonic_ns(), bench.plan
+    now_ns = monotonic_ns()
+    plan = bench.plan
     answered = sum(client.answered for client in bench.clients)
     shared = len(bench.pools) < len(bench.clients) * plan.pools_per_client
     return {

@@ -31,7 +31,8 @@ def run_command(
 ) -> int:
     """Execute `op`, print its outcome and return the exit code."""
     is_json = settings.is_json
-    channel, call = Channel(make_pool), CommandCall(op, idempotency_key)
+    channel = Channel(make_pool)
+    call = CommandCall(op, idempotency_key)
     try:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         channel.executor.start(call, monotonic_ns())

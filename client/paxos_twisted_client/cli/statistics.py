@@ -77,7 +77,9 @@ class GapMeter:
         """End the current gap with the result of a request last sent at `sent_ns`, and start the next gap."""
         gap_ns = self.last_ns = now_ns - self._since_ns
         if gap_ns > self.longest_ns:
-            self.longest_ns, self.longest_end_ns, self.longest_sent_ns = gap_ns, now_ns, sent_ns
+            self.longest_ns = gap_ns
+            self.longest_end_ns = now_ns
+            self.longest_sent_ns = sent_ns
         self._since_ns = now_ns
 
     def on_failure(self, now_ns: int) -> None:
@@ -100,7 +102,8 @@ def overlap_ns(start_ns: int, stop_ns: int, spans: Iterable[tuple[int, int]]) ->
     covered = 0
     cursor = start_ns
     for span_start, span_stop in sorted(spans):
-        first, last = max(span_start, cursor), min(span_stop, stop_ns)
+        first = max(span_start, cursor)
+        last = min(span_stop, stop_ns)
         if first < last:
             covered += last - first
             cursor = last

@@ -85,7 +85,8 @@ class Codec:
             msgspec.DecodeError: The frame does not consist of results.
         """
         frame = _make_decoder(OpReply[msgspec.Raw] | ReplyBatch[msgspec.Raw]).decode(payload)
-        valid, invalid = [], []
+        valid = []
+        invalid = []
         for reply in frame.replies if type(frame) is ReplyBatch else (frame,):
             try:
                 valid.append(self.decode(self.encode(reply)))

@@ -439,11 +439,9 @@ class NodeConnection:
                 self._mismatches = self._codec.find_mismatches(reply.schema)
             self.incarnation = reply.incarnation
             self.handshake_s = self._get_dial_duration_s()
-            self.applied_slot, self.window, self.supports_read_index = (
-                reply.applied,
-                reply.window,
-                reply.supports_read_index,
-            )
+            self.applied_slot = reply.applied
+            self.window = reply.window
+            self.supports_read_index = reply.supports_read_index
             if reply.leader_timeout_ms > 0:
                 self._stall_s = reply.leader_timeout_ms / 2000
             if isinstance(reply, UserWelcome):
@@ -625,10 +623,14 @@ class NodeConnection:
     def _flush(self) -> None:
         self._flush_call = None
         self._is_flush_due = False
-        standalone, commands, reads = self._standalone, self._commands, self._reads
+        standalone = self._standalone
+        commands = self._commands
+        reads = self._reads
         if self.is_closed or not (standalone or commands or reads):
             return
-        self._standalone, self._commands, self._reads = [], [], []
+        self._standalone = []
+        self._commands = []
+        self._reads = []
         if self._read_timer is None:
             self._start_read_timer(self._timeouts.read_s)
         if self._mismatches:

@@ -40,7 +40,9 @@ class _BaseCall:
     def finish(self, result: Any = None, error: Exception | None = None) -> None:
         """Record the outcome and notify the adapter, unless the call has ended or been canceled."""
         if not self.is_done:
-            self.is_done, self.result, self.error = True, result, error
+            self.is_done = True
+            self.result = result
+            self.error = error
             if self.on_done is not None:
                 self.on_done()
 

@@ -28,7 +28,8 @@ class IncarnationTracker:
         """Record the incarnation in a node's handshake."""
         if incarnation > self.latest:
             is_recovery = self.has_results and self.latest != ""
-            self.is_unreported, self.latest = is_recovery, incarnation
+            self.is_unreported = is_recovery
+            self.latest = incarnation
             if is_recovery:
                 _log.warning("%s", describe_recovery(incarnation))
 

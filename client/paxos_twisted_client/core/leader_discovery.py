@@ -49,7 +49,8 @@ class LeaderFinder:
     def add_addresses(self, addresses: Sequence[Address]) -> None:
         """Put `addresses` first. Earlier ones are retained up to a limit, because the reporting node may be stale."""
         known_addresses = tuple(dict.fromkeys((*addresses, *self.addresses)))[:HOPS_MAX]
-        self.addresses, self._last_index = tuple(dict.fromkeys((*known_addresses, *self._seed_addresses))), -1
+        self.addresses = tuple(dict.fromkeys((*known_addresses, *self._seed_addresses)))
+        self._last_index = -1
 
     def confirm_leader(self, leader: Address) -> None:
         """Record that `leader` is serving requests, and reset the round and the backoff."""

@@ -154,7 +154,9 @@ class Pool:
         """
         assert addresses
         self.timeouts = timeouts or Timeouts()
-        self.now_ns, self.call_later, self.rng = io.now_ns, io.call_later, io.rng
+        self.now_ns = io.now_ns
+        self.call_later = io.call_later
+        self.rng = io.rng
         self.lease_clock_ns = io.lease_clock_ns or io.now_ns
         self.max_staleness_ms = max_staleness_ms
         self.codec = Codec(application)
@@ -292,7 +294,8 @@ class Pool:
 
     def switch_to(self, address: Address) -> None:
         """Close the current connection and try `address` first. Requests in flight are resent."""
-        connection, self._route.current = self.current, None
+        connection = self.current
+        self._route.current = None
         if connection is not None:
             self._drop(connection)
             self._clear_confirmation()
@@ -423,12 +426,11 @@ class Pool:
             self.on_served()
         self._finder.confirm_leader(connection.address)
         self._subscription_mover.move_all()
-        view, now_ns = self._view, self.now_ns()
-        view.addresses, view.leader, view.handshake_s = (
-            self._finder.addresses,
-            connection.address,
-            connection.handshake_s,
-        )
+        view = self._view
+        now_ns = self.now_ns()
+        view.addresses = self._finder.addresses
+        view.leader = connection.address
+        view.handshake_s = connection.handshake_s
         sent_ns = self.get_oldest_pending_ns(connection)
         self._adaptive_timeouts.record_result(0 if sent_ns is None else (now_ns - sent_ns) / NS_PER_S)
         self._adaptive_timeouts.record_handshake(connection.handshake_s)
@@ -450,7 +452,8 @@ class Pool:
         """Make the candidate the current connection and send pending requests, unless the node is not the leader."""
         self._dial_backoff.reset(connection.address)
         # A node that was started on another cluster's data directory reports that incarnation, but finds no leader.
-        is_leaderless, latest = isinstance(leader_hint, NoLeader), self.incarnations.latest
+        is_leaderless = isinstance(leader_hint, NoLeader)
+        latest = self.incarnations.latest
         if connection.incarnation == latest:
             self._forwarding.record_reached(connection.address)
         elif connection.incarnation and latest and not self._forwarding.is_trusted(connection.address):
@@ -686,7 +689,8 @@ class Pool:
         """
         if self.is_confirmed or self._forwarding.is_active or self.max_staleness_ms is not None:
             return
-        address, candidate = self._record_redirect(notice), self._candidate
+        address = self._record_redirect(notice)
+        candidate = self._candidate
         if address is None or (candidate is not None and candidate.address == address):
             return
         self._finder.prefer(address)
@@ -882,7 +886,9 @@ class Pool:
 
     def _next_standby_backoff_s(self) -> float:
         """Record a standby connection failure and return the delay before redialing."""
-        (min_s, max_s), (first_ns, last_ns), now_ns = STANDBY_BACKOFF_RANGE_S, self._standby_outage_ns, self.now_ns()
+        (min_s, max_s) = STANDBY_BACKOFF_RANGE_S
+        (first_ns, last_ns) = self._standby_outage_ns
+        now_ns = self.now_ns()
         if now_ns - last_ns > 2 * max_s * NS_PER_S:
             first_ns = now_ns
         self._standby_outage_ns = first_ns, now_ns

@@ -117,9 +117,11 @@ class Task:
         if self._is_canceled:
             self._work.close()
             return
-        pool, call.on_done = self._executor.pool, self.resume
+        pool = self._executor.pool
+        call.on_done = self.resume
         if isinstance(call, OperationCall):  # With its own timeout, a renewal does not wait for a free slot.
-            call.is_background, call.timeout_s = True, pool.timeouts.request_s
+            call.is_background = True
+            call.timeout_s = pool.timeouts.request_s
         self._executor.start(call, pool.now_ns())
 
     def cancel(self) -> None:

@@ -163,7 +163,8 @@ class EtcdClient(BaseClient[Runner]):
         Raises:
             KeyExistsError: The key already exists.
         """
-        is_absent, put = Compare(key, "version", "==", 0), convert_step(Put(key, value, lease))
+        is_absent = Compare(key, "version", "==", 0)
+        put = convert_step(Put(key, value, lease))
         if not (await self._transact([is_absent], [put], (), guard, idempotency_key)).succeeded:
             raise make_rejection("exists", f"{key} already exists")
 
@@ -480,7 +481,9 @@ class EtcdClient(BaseClient[Runner]):
 
     async def _iter_pages(self, keys: KeyRange) -> AsyncIterator[tuple[int, dict[str, bytes]]]:
         """Yield at least one page, each with the revision of the first."""
-        (key, range_end), limit, revision = keys, FIRST_PAGE_KEYS, 0
+        (key, range_end) = keys
+        limit = FIRST_PAGE_KEYS
+        revision = 0
         while True:
             page = await self._read_page(ops.Range(key, range_end, limit, revision))
             revision = revision or page.revision
@@ -488,7 +491,8 @@ class EtcdClient(BaseClient[Runner]):
             if not page.more:
                 return
             size = sum(PAGE_BYTES_PER_KEY + len(kv.key) + len(kv.value) for kv in page.kvs)
-            key, limit = page.kvs[-1].key + b"\0", 1 + PAGE_BYTES * len(page.kvs) // size
+            key = page.kvs[-1].key + b"\0"
+            limit = 1 + PAGE_BYTES * len(page.kvs) // size
 
     async def _read_page(self, op: ops.Range) -> ops.RangeResult:
         for _ in range(PAGE_ATTEMPTS_MAX):

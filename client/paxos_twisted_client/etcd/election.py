@@ -67,7 +67,8 @@ class Election(Generic[Runner]):
         Raises:
             ClusterRecoveredError: The cluster was restored or recreated.
         """
-        result, previous = await self._execute(self._read_leader), None
+        result = await self._execute(self._read_leader)
+        previous = None
         incarnation = self._incarnations.latest
         while True:
             if (kvs := result.kvs) != previous:
@@ -77,7 +78,8 @@ class Election(Generic[Runner]):
                 await wait_for_changes(
                     self.runner.perform, WatchCall(key, range_end, (result.revision + 1, 0), incarnation)
                 )
-            result, previous = (await execute_until_done(self.runner.perform, self._read_leader)).result, kvs
+            result = (await execute_until_done(self.runner.perform, self._read_leader)).result
+            previous = kvs
 
     def _get_leader(self, result: ops.RangeResult) -> bytes | None:
         if not result.kvs:

@@ -205,7 +205,8 @@ class LockKeeper(LeaseKeeper):
                 raise
 
     def _read_newest(self, max_revision: int = 0) -> ops.Range:
-        order, target = ops.SortOrder.DESCEND, ops.SortTarget.CREATE
+        order = ops.SortOrder.DESCEND
+        target = ops.SortTarget.CREATE
         return ops.Range(*self._queue, 1, 0, order, target, max_create_revision=max_revision)
 
     def _make_taken_error(self, holder: ops.KeyValue) -> PaxosError:

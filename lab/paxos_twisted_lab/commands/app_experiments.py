@@ -95,7 +95,8 @@ def chat(
     timeout: float | None, skip_slots: str | None, config: Path | None, report: Path | None, output: str, **options: Any
 ) -> None:
     """Run a chat workload and compare the nodes' logs."""
-    skips, f = _parse_slots(skip_slots), options["f"]
+    skips = _parse_slots(skip_slots)
+    f = options["f"]
     if options["kills"] > f:
         raise click.UsageError(
             f"--kills: killing {options['kills']} of {2 * f + 1} replicas would leave no quorum; use -f "

@@ -56,7 +56,8 @@ def demo(clients: int, requests: int, kill_at: int | None, profile: str, svg: Pa
     total = clients * requests
     if kill_at is not None and kill_at > total:
         raise click.UsageError(f"--kill-at: there are only {total} requests")
-    width, quiet = None if svg is None else WIDTH, options["output"] == "json"
+    width = None if svg is None else WIDTH
+    quiet = options["output"] == "json"
     console = Console(markup=False, highlight=False, record=svg is not None, width=width, quiet=quiet)
     title = "a bank that survives a leader crash"
     count = options["f"]

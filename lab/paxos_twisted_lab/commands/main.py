@@ -306,7 +306,8 @@ def _supervise(cluster: LocalCluster, directory: Path, console: Console, *, show
         signal.signal(signum, stop)
     name = cluster.config.shared.cluster
     hints = _build_hints(cluster, directory, "")
-    traces, screen = TraceMerger(cluster.apis), TracePrinter(cluster.members, names_replicas=True, console=console)
+    traces = TraceMerger(cluster.apis)
+    screen = TracePrinter(cluster.members, names_replicas=True, console=console)
     try:
         if show_trace or not console.is_terminal:
             _print_when_available(cluster, console)

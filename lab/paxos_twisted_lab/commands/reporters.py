@@ -146,13 +146,13 @@ def render_summary(scenario: ScenarioResult, *, is_brief: bool = False, is_inter
         parts += [render_checks(_truncate_checks(scenario.checks)), Text()]
         if scenario.load_text:
             parts += [Text(f"Load of {scenario.load_text}", "dim"), Text()]
-    symbol, style, message = (
-        VERDICT_SYMBOLS[scenario.verdict],
-        VERDICT_STYLES[scenario.verdict],
-        VERDICT_MESSAGES[scenario.verdict],
-    )
+    symbol = VERDICT_SYMBOLS[scenario.verdict]
+    style = VERDICT_STYLES[scenario.verdict]
+    message = VERDICT_MESSAGES[scenario.verdict]
     if is_interrupted:
-        symbol, style, message = "!", "yellow", f"interrupted after {len(scenario.faults):,} faults"
+        symbol = "!"
+        style = "yellow"
+        message = f"interrupted after {len(scenario.faults):,} faults"
     seed = f", seed {scenario.metadata['seed']}" if "seed" in scenario.metadata else ""
     content = Text.assemble(
         (f"{symbol} {message}", f"bold {style}"), (f"  {format_elapsed(scenario.seconds or 0.0)}{seed}", "dim")
@@ -174,7 +174,8 @@ def render_client_table(scenario: ScenarioResult) -> Group:
 
 def render_fault(experiment: Experiment, impact: FaultImpact) -> Group:
     """Render the throughput around a fault and the events of the resulting election."""
-    observations, start_ns = experiment.observations, impact.injected.start_ns
+    observations = experiment.observations
+    start_ns = impact.injected.start_ns
     reply_times_ns = sorted(time_ns for timeline in observations.timelines for time_ns, _ in timeline.replies)
     later_events = [event for event in observations.events if event.time_ns > start_ns]
     wins = [event for event in later_events if event.is_election_win]

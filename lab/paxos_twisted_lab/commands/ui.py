@@ -52,7 +52,8 @@ def ui(lesson_dirs: tuple[Path, ...], port: int, directory: Path) -> None:
 
     The simulation, lessons, games and gallery do not require a running cluster.
     """
-    reactor, key = monotonic_reactor(), secrets.token_urlsafe(12)
+    reactor = monotonic_reactor()
+    key = secrets.token_urlsafe(12)
     try:
         sections: dict[str, server.View] = {
             "cluster": cluster.ClusterView(directory),

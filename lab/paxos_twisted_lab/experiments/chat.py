@@ -103,7 +103,8 @@ def count_required_clients(skip_slots: Sequence[int]) -> int:
 
 async def _wait_until_stalled(experiment: Experiment, first_gap: int) -> None:
     """Wait until all slots before `first_gap` are applied and the clients have stalled."""
-    completed, applied = -1, -1
+    completed = -1
+    applied = -1
     while completed != experiment.load.completed or applied != first_gap - 1:
         completed = experiment.load.completed
         await experiment.sleep(STALL_TIME_S)

@@ -102,7 +102,8 @@ class _ExampleRunner:
 
     async def execute(self, replica: int, op: Get | Put, path: str = "") -> Request:
         """Execute `op` at a replica, and check that it commits on `path` ("fast", "slow", or "" for either)."""
-        backend, node = self._experiment.backend, self._experiment.backend.config.nodes[replica]
+        backend = self._experiment.backend
+        node = self._experiment.backend.config.nodes[replica]
         pool = Pool(
             [node.address],
             cluster=backend.config.shared.cluster,

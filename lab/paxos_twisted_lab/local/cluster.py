@@ -435,7 +435,8 @@ class LocalCluster:
             if previous is not None:
                 previous.wait(STOP_TIMEOUT_S)  # Wait for it to release its ports and data directory.
             self._reap(node)
-            fault_kind, versions_ahead = self.startup_faults.get(node, ""), self.versions_ahead.get(node, 0)
+            fault_kind = self.startup_faults.get(node, "")
+            versions_ahead = self.versions_ahead.get(node, 0)
             program = (
                 ["paxos_twisted_lab.local.faulty_node", str(versions_ahead), fault_kind, state.roles_file]
                 if fault_kind or versions_ahead or state.roles_file

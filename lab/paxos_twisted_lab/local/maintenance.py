@@ -162,7 +162,8 @@ def restore(config: Config, file: Path, versions_ahead: int = 0) -> str:
     Raises:
         ClusterError: The restore failed, or the cluster did not start.
     """
-    shared, directory = config.shared, file.parent / "cluster"
+    shared = config.shared
+    directory = file.parent / "cluster"
     with LocalCluster.create(directory, engine=shared.engine, application=shared.application, name="second") as cluster:
         shutil.rmtree(directory / "data")
         paxosctl(cluster.config_path, "restore", "--exact", file, "all", versions_ahead=versions_ahead)

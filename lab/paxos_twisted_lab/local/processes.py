@@ -20,7 +20,9 @@ import psutil
 
 from paxos_twisted.common.portability import read_boot_id
 
-EXITED, RUNNING, PAUSED = "exited", "running", "paused"
+EXITED = "exited"
+RUNNING = "running"
+PAUSED = "paused"
 
 _STATES: Final[dict[str, str]] = {
     psutil.STATUS_ZOMBIE: EXITED,

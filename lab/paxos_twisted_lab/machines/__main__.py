@@ -58,7 +58,9 @@ class RunState:
 
 def make_run_state(backend: RemoteBackend) -> RunState:
     """Describe a test before its first scenario."""
-    name, config, agent_config = backend.directory.name, backend.config, backend.agent_config
+    name = backend.directory.name
+    config = backend.config
+    agent_config = backend.agent_config
     settings = config.path.read_text("utf-8") if config.path else ""
     state = RunState(
         Report(name, f"Failover test: {name}", [], dict(backend.describe_environment()), settings),
@@ -72,7 +74,9 @@ def make_run_state(backend: RemoteBackend) -> RunState:
 
 async def run_scenario(backend: RemoteBackend, name: str, state: RunState) -> ScenarioResult:
     """Run one scenario, heal its faults and publish the result."""
-    spec, run_name, start_s = SCENARIOS[name], state.report.name, time.time()
+    spec = SCENARIOS[name]
+    run_name = state.report.name
+    start_s = time.time()
     title = format_title(spec, backend.config.shared.engine)
     if reason := get_skip_reason(backend, spec):
         skipped = ScenarioResult(name, title, Verdict.SKIPPED, skip_reason=reason, period_s=(start_s, start_s))
@@ -144,7 +148,8 @@ def add_dashboard_links(results: Report, dashboard_url: str) -> None:
     """Link the report and each scenario that ran to their time ranges on the dashboard."""
 
     def link(start_s: float, end_s: float) -> str:
-        from_ms, to_ms = round((start_s - LINK_MARGIN_S) * 1000), round((end_s + LINK_MARGIN_S) * 1000)
+        from_ms = round((start_s - LINK_MARGIN_S) * 1000)
+        to_ms = round((end_s + LINK_MARGIN_S) * 1000)
         return f"{dashboard_url}&from={from_ms}&to={to_ms}"
 
     for scenario in results.scenarios:

@@ -54,7 +54,8 @@ class Observations:
 
     def clear(self) -> None:
         """Discard all events and faults."""
-        self.events, self.impacts = (), []
+        self.events = ()
+        self.impacts = []
 
 
 class _FailoverWait(NamedTuple):
@@ -80,8 +81,11 @@ def measure_outage(impact: FaultImpact, observations: Observations) -> None:
 
 def analyze(observations: Observations, scenario: ScenarioResult) -> None:
     """Populate the scenario's outages, breakdowns and plot data. Its `leader_changes` must be set already."""
-    injected_faults, plot_data = [impact.injected for impact in observations.impacts], PlotData()
-    scenario.plot_data, scenario.breakdowns, scenario.client_breakdowns = plot_data, [], []
+    injected_faults = [impact.injected for impact in observations.impacts]
+    plot_data = PlotData()
+    scenario.plot_data = plot_data
+    scenario.breakdowns = []
+    scenario.client_breakdowns = []
     fault_times_ns = []
     for impact in observations.impacts:
         measure_outage(impact, observations)
@@ -329,7 +333,8 @@ def _overlay_fault(
             if event.node == node and event.time_ns > injected.done_ns and (state == PAUSED or event.event == "started")
         ]
         healed_ns = float("inf") if injected.healed_ns is None else injected.healed_ns
-        lane, start_s = plot_data.lanes.get(str(node), []), (fault_ns - origin_ns) / NS_PER_S
+        lane = plot_data.lanes.get(str(node), [])
+        start_s = (fault_ns - origin_ns) / NS_PER_S
         plot_data.lanes[str(node)] = overlay_span(
             lane, start_s, (min(recovery_times_ns, default=healed_ns) - origin_ns) / NS_PER_S, state
         )

@@ -79,11 +79,13 @@ def plot_latency(scenario: ScenarioResult) -> str:
 
 def plot_failover(scenario: ScenarioResult, index: int) -> str:
     """Plot the replies, phases and leadership lanes of one failover on a shared time axis."""
-    breakdown, plot_data = scenario.breakdowns[index], scenario.plot_data
+    breakdown = scenario.breakdowns[index]
+    plot_data = scenario.plot_data
     begin_s = plot_data.outage_starts_s[index]
     before_s = max(0.15 * breakdown.gap_ms, 8.0) / 1000
     after_s = max(0.35 * breakdown.gap_ms, 15.0) / 1000
-    start_s, stop_s = begin_s - before_s, begin_s + breakdown.gap_ms / 1000 + after_s
+    start_s = begin_s - before_s
+    stop_s = begin_s + breakdown.gap_ms / 1000 + after_s
     origin_s = begin_s + (breakdown.fault_ms or 0.0) / 1000
     lanes = {node: spans for node, spans in plot_data.lanes.items() if spans}
     heights = [2.3, 0.55, *([0.3] * len(lanes))]

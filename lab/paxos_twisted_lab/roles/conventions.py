@@ -32,7 +32,8 @@ def find_convention(messages: Sequence[Any], results: Sequence[Any], expected: A
 
 
 def _judge_promise(messages: Sequence[Any], results: Sequence[Any], node: NodeId) -> str:
-    prepare, (*earlier, promise) = messages[-1], results
+    prepare = messages[-1]
+    (*earlier, promise) = results
     if promise is None and prepare.crnd == 0:  # No node uses this round.
         return "A new acceptor has promised nothing, so its round starts at NO_ROUND."
     rnd = max((result.rnd for result in earlier if result is not None), default=NO_ROUND)
@@ -65,7 +66,8 @@ def _judge_accepts(promises: Sequence[Promise], accepts: Any, node: NodeId, adu:
 
 
 def _judge_decision(learns: Sequence[Any], results: Sequence[Any], nodes: int) -> str:
-    learn, (*earlier, decision) = learns[-1], results
+    learn = learns[-1]
+    (*earlier, decision) = results
     was_decided = any(result is not None and result.slot == learn.slot for result in earlier)
     ignore_lower_rounds = "Ignore a Learn whose round is lower than the highest one seen for its slot."
     if decision is None:

@@ -35,7 +35,9 @@ TIMEOUT_S: Final = 120
 """The time limit for all checks. It ends handlers that the watchdog cannot interrupt."""
 
 N1, N2, N3, N4, N5 = (NodeId(node) for node in range(1, 6))
-A, B, C = b"A", b"B", b"C"
+A = b"A"
+B = b"B"
+C = b"C"
 
 PHASE_1B: Final = "Paxos Made Simple, 2.2, phase 1b"
 PHASE_2A: Final = "Paxos Made Simple, 2.2, phase 2a"
@@ -214,7 +216,8 @@ def _check_roles(path: Path) -> Iterator[Verdict | RoleError]:
                 yield _diagnose(role, case, failure)
                 break
         else:
-            name, handlers = role.cls.__name__, " and ".join(HANDLERS[role.built_in])
+            name = role.cls.__name__
+            handlers = " and ".join(HANDLERS[role.built_in])
             text = f"✓ {name}: {handlers} passed {len(cases)} cases."
             yield Verdict(name, text, has_passed=True, warnings=tuple(warnings.values()))
 
@@ -249,7 +252,8 @@ def _run_case(role: CustomRole, case: Case, warnings: dict[str, str]) -> Verdict
     setup = f"{name}({', '.join(f'{key}={value}' for key, value in arguments.items())})"
     rows = {"Given": [f"{setup} with crnd={case.crnd}" if attributes else setup]}
     results = role.reference.handle(role.reference.create(*arguments.values(), **attributes), case.messages)
-    handler, has_crashed = "__init__", False
+    handler = "__init__"
+    has_crashed = False
     actual: list[Any] = []
     with redirect_output(printed := StringIO()):
         try:
@@ -269,7 +273,8 @@ def _run_case(role: CustomRole, case: Case, warnings: dict[str, str]) -> Verdict
             else:
                 return None
         except RoleError as error:
-            rows["Actual"], has_crashed = str(error).splitlines(), True
+            rows["Actual"] = str(error).splitlines()
+            has_crashed = True
     rows["Printed"] = [make_excerpt(line) for line in printed.getvalue().splitlines()[-PRINTED_LINES_MAX:]]
     return Verdict(name, _format_report(f"✗ {name}.{handler}", rows), has_crashed=has_crashed)
 
@@ -289,9 +294,13 @@ def _generate_cases(built_in: type) -> list[Case]:
 
 
 def _generate_case(built_in: type, rng: Random) -> Case:
-    nodes, first, lowest_rnd = rng.choice((1, 2, 3, 3, 5, 7)), rng.choice((0, 8, 998)), rng.choice((0, 1001))
+    nodes = rng.choice((1, 2, 3, 3, 5, 7))
+    first = rng.choice((0, 8, 998))
+    lowest_rnd = rng.choice((0, 1001))
     members = [NodeId(node) for node in rng.sample(range(1, 10), nodes)]
-    slots, rounds, crnd = range(first, first + 4), range(lowest_rnd, lowest_rnd + 3), lowest_rnd + 4
+    slots = range(first, first + 4)
+    rounds = range(lowest_rnd, lowest_rnd + 3)
+    crnd = lowest_rnd + 4
     values = {(slot, rnd): rng.choice((A, B, C, NOOP)) for slot in slots for rnd in rounds}
     votes = {
         node: tuple(Vote(slot, rnd := rng.choice(rounds), values[slot, rnd]) for slot in slots if rng.random() < 0.4)
@@ -299,7 +308,9 @@ def _generate_case(built_in: type, rng: Random) -> Case:
     }
     messages: list[Any] = []
     for _ in range(rng.randint(2, 12)):
-        sender, slot, rnd = rng.choice(members), rng.choice(slots[:2]), rng.choice(rounds)
+        sender = rng.choice(members)
+        slot = rng.choice(slots[:2])
+        rnd = rng.choice(rounds)
         if built_in is Proposer:
             messages.append(Promise(members[0], sender, crnd - (rng.random() < 0.2), votes[sender]))
         elif built_in is Learner:

@@ -143,7 +143,8 @@ def load_roles(path: Path) -> list[CustomRole]:
 
 def _run_file(path: Path) -> dict[str, Any]:
     """Run a file, and forget the neighbors that it imports so that the next call starts afresh."""
-    directory, known = path.resolve().parent, set(sys.modules)
+    directory = path.resolve().parent
+    known = set(sys.modules)
     sys.path.insert(0, str(directory))
     try:
         return runpy.run_path(str(path), run_name="custom_roles")
@@ -214,7 +215,9 @@ def _call_each(path: Path, function: Callable[[Any], Any], messages: Iterable[An
 
     The watchdog counts signals instead of reading a clock, so it does not blame a process that was paused.
     """
-    ticks, message, results = 0, None, []
+    ticks = 0
+    message = None
+    results = []
 
     def on_alarm(_signum: int, frame: FrameType | None) -> None:
         nonlocal ticks

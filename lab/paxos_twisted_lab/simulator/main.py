@@ -153,7 +153,8 @@ def _check_roles(roles_file: Path) -> bool:
         verdicts.append(verdict)
     if any(verdict.has_crashed for verdict in verdicts):
         return False
-    failed, is_safe = [verdict.name for verdict in verdicts if not verdict.has_passed], False
+    failed = [verdict.name for verdict in verdicts if not verdict.has_passed]
+    is_safe = False
     terminal = Console(markup=False)  # The worker has no terminal to inspect.
     console = Console(markup=False, highlight=False, force_terminal=terminal.is_terminal, width=terminal.width)
     simulate = partial(_simulate_roles, roles_file, console, is_correct=not failed)

@@ -203,7 +203,8 @@ class RunPlan(msgspec.Struct, frozen=True):
 
 def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunPlan:
     """Derive the cluster, network, workload and faults from a seed."""
-    plan, rng = generate_lan_plan(cluster_seed, config), make_rng(cluster_seed, "wan")
+    plan = generate_lan_plan(cluster_seed, config)
+    rng = make_rng(cluster_seed, "wan")
     # The pinned clients come with message faults, which no-partitions mode does not survive.
     if not make_rng(cluster_seed, "has pinned clients").randrange(PINNED_INTERVAL) and not config.no_partitions:
         plan = msgspec.structs.replace(plan, has_pinned_clients=True, reads_use_log=False)

@@ -89,11 +89,14 @@ class _BankSession:
                 raise ValueError(f"missing argument: {parser.get_prompt(missing)}")
             op = parser.build_op()
             result = await bank.execute(op)
-            outcome, text = "ok", BANK_CLI.format_result(op, result)
+            outcome = "ok"
+            text = BANK_CLI.format_result(op, result)
             reported = (result.account, result.balance), (op.to, result.to_balance)
             balances = {account: balance for account, balance in reported if balance is not None}
         except (RejectedError, ValueError) as error:
-            outcome, text = "rejected", str(error)
+            outcome = "rejected"
+            text = str(error)
         except OutcomeUnknownError as error:
-            outcome, text = "unknown", str(error)
+            outcome = "unknown"
+            text = str(error)
         self._send({"id": request_id, "outcome": outcome, "text": text, "balances": balances})

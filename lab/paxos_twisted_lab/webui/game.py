@@ -244,7 +244,8 @@ class Game:
 
     def dispatch(self, verb: str, target: str) -> None:
         """Start an action of `perform` without waiting for its effects."""
-        cluster, network = self.cluster, self.cluster.network
+        cluster = self.cluster
+        network = self.cluster.network
         if verb == "deliver":
             held = self._pop_held(target)
             network.release(held.link, self._recorder.on_release(held.message, held.payload))
@@ -273,7 +274,8 @@ class Game:
                 raise ValueError("Only a follower can start phase 1, and only with manual_elections.")
             election.is_phase1_requested = True
         elif verb == "admit":
-            epoch, end_ms = cluster.membership.epoch, cluster.scheduler.now_ms + REPLY_WAIT_MS
+            epoch = cluster.membership.epoch
+            end_ms = cluster.scheduler.now_ms + REPLY_WAIT_MS
             cluster.operator.set_members(cluster.ids)
             hosts = [host for host in cluster.nodes.values() if host.is_running]
             while any(host.epoch <= epoch for host in hosts) and cluster.scheduler.now_ms < end_ms:
@@ -300,7 +302,8 @@ class Game:
 
     def _wait_until_fenced(self, node: NodeId) -> None:
         """Give a node that lost its disk time to reconnect and learn that its peers reject it."""
-        cluster, driver = self.cluster, self.cluster.nodes[node].driver
+        cluster = self.cluster
+        driver = self.cluster.nodes[node].driver
         end_ms = cluster.scheduler.now_ms + REPLY_WAIT_MS
         while driver is not None and not driver.status.metadata.fence_reason and cluster.scheduler.now_ms < end_ms:
             cluster.run(STEP_MS)
@@ -331,7 +334,8 @@ class Game:
 
     def _find_nodes(self, target: str) -> list[NodeId]:
         cluster = self.cluster
-        leader, up = cluster.leader(), [node for node in cluster.ids if cluster.nodes[node].is_running]
+        leader = cluster.leader()
+        up = [node for node in cluster.ids if cluster.nodes[node].is_running]
         running = [node for node in up if not cluster.nodes[node].is_paused]
         candidates: dict[str, list[NodeId]] = {
             "leader": [] if leader is None else [leader],
@@ -362,7 +366,8 @@ class Game:
     def _find_held(self, target: str) -> list[int]:
         name, _, route = target.partition(" ")
         src, _, dst = (route or "any>any").partition(">")
-        senders, receivers = self._find_nodes(src), self._find_nodes(dst)
+        senders = self._find_nodes(src)
+        receivers = self._find_nodes(dst)
         return [
             message_id
             for message_id, (_, _, message) in self.held.items()
@@ -372,7 +377,8 @@ class Game:
     # Virtual time
 
     def _advance(self, message_wait_ms: int) -> None:
-        cluster, held_before = self.cluster, self._held_count
+        cluster = self.cluster
+        held_before = self._held_count
         end_ms = cluster.scheduler.now_ms + (message_wait_ms if self.config.manual_delivery else REPLY_WAIT_MS)
         waiting = [client for client in cluster.clients if not client.is_done]
         reply_targets = {

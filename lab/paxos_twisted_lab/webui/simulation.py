@@ -58,7 +58,8 @@ class SimulationSession(ViewSession):
     def _start(self, engine: str) -> Game:
         # In thrifty mode, one follower receives its Accepts late, which looks like a fault to a beginner.
         settings = {"thrifty": False} if engine == "multipaxos" else {}
-        self._game, self._faults = Game("Simulation", GameConfig(engine=engine, clients=CLIENTS, settings=settings)), {}
+        self._game = Game("Simulation", GameConfig(engine=engine, clients=CLIENTS, settings=settings))
+        self._faults = {}
         return self._game
 
     def _perform(self, game: Game, action: str, node: NodeId) -> None:

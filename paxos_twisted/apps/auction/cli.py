@@ -262,7 +262,8 @@ class AuctionCli(AppCli):
             if option.name == "current_auction":
                 self.auction = parse_auction_name(value)
             else:
-                self.bidder, self._has_explicit_name = _parse_bidder(value), True
+                self.bidder = _parse_bidder(value)
+                self._has_explicit_name = True
         except ValueError as error:
             raise click.BadParameter(str(error)) from error
 
@@ -290,7 +291,8 @@ class AuctionWorkload:
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
         self._rng = Random(f"{seed}/{process}")
         self._bidder = f"client-{process + 1}"
-        self._auction, self._status_share = options["auction"], options["status_share"] / 100
+        self._auction = options["auction"]
+        self._status_share = options["status_share"] / 100
         self._amount = 0
 
     def next(self) -> AuctionOp:

@@ -203,7 +203,8 @@ class AuctionHouse(Application, MetricsProvider):
     @query(permissions=(), cost=60)
     def auctions(self, after: Annotated[str, Meta(max_length=AUCTION_NAME_CHARACTERS_MAX)] = "") -> AuctionList:
         """Return one page of the auctions whose names sort after `after`."""
-        rows, now_ms = (row for row in self.catalog.scan(after) if row[0] != after), self.context.now_ms
+        rows = (row for row in self.catalog.scan(after) if row[0] != after)
+        now_ms = self.context.now_ms
         page = [_make_status(name, auction, "", now_ms) for name, auction in islice(rows, AUCTIONS_LISTED_MAX)]
         return AuctionList(tuple(page), next(rows, None) is None)
 
@@ -224,7 +225,8 @@ class AuctionHouse(Application, MetricsProvider):
 
     def _announce(self, kind: EventKind, name: str, auction: Auction) -> Auction:
         """Store an auction, publish the change, and return the auction."""
-        self.catalog[name], time_ms = auction, auction.ended or auction.clock
+        self.catalog[name] = auction
+        time_ms = auction.ended or auction.clock
         self.events[name].publish(
             AuctionEvent(kind, time_ms, auction.edition, auction.highest, auction.bidder, auction.deadline)
         )

@@ -6,7 +6,9 @@ from paxos_twisted.apps.bank.state_machine import KIND_NAMES, TRANSFER, BankOp, 
 
 def format_bank_error(op: BankOp, result: BankResult) -> str:
     """Return the error message for a rejected transaction."""
-    account, amount, balance = op.account, op.amount, result.balance
+    account = op.account
+    amount = op.amount
+    balance = result.balance
     match result.error:
         case "unknown":
             return f"unknown operation {op.kind}"
@@ -18,7 +20,8 @@ def format_bank_error(op: BankOp, result: BankResult) -> str:
             return f"insufficient funds: account {account} has {balance}, requested {amount}"
         case "full":
             if op.kind == TRANSFER:
-                account, balance = op.to, result.to_balance
+                account = op.to
+                balance = result.to_balance
             balance_text = "" if balance is None else f" has {balance} and"
             return f"account {account}{balance_text} cannot receive {amount}: the maximum balance is {BANK_BALANCE_MAX}"
     return str(result.error)

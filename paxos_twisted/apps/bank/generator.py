@@ -14,7 +14,8 @@ class BankOpGenerator(OpGenerator):
 
     def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> BankOp:
         is_private = profile.private_key_share > 0 and rand() < profile.private_key_share
-        account, choice = int(rand() * profile.accounts), rand()
+        account = int(rand() * profile.accounts)
+        choice = rand()
         amount = int(rand() * 100)
         if is_private:
             account = FIRST_PRIVATE_ACCOUNT + client

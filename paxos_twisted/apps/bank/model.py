@@ -52,7 +52,9 @@ class BankModel(CheckerModel[BankOp, BankResult]):
 
     def keys(self, op: BankOp, result: BankResult | None) -> tuple[Hashable, ...]:
         """Return the account, plus a transfer's destination unless the transfer was rejected before reading it."""
-        account, to, amount = op.account, op.to, op.amount
+        account = op.account
+        to = op.to
+        amount = op.amount
         if op.kind != TRANSFER or to == account or not 0 <= amount <= BANK_AMOUNT_MAX:
             return (account,)
         if result is not None and result.error is not None and amount > (result.balance or 0):
@@ -182,7 +184,9 @@ class BankModel(CheckerModel[BankOp, BankResult]):
 def _transact(state: State, op: BankOp) -> tuple[State, BankResult]:
     """Return the new balances and the result. `state` includes the destination's balance only if it is needed."""
     balances: tuple[int, ...] = state  # type: ignore[assignment]
-    account, amount, balance = op.account, op.amount, balances[0]
+    account = op.account
+    amount = op.amount
+    balance = balances[0]
     error = None
     if op.kind == BALANCE:
         return state, BankResult(account, balance)

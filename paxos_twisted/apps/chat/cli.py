@@ -218,7 +218,8 @@ class ChatCli(AppCli):
             if option.name == "current_room":
                 self.room = _parse_room(value)
             else:
-                self.name, self._has_explicit_name = _parse_author(value), True
+                self.name = _parse_author(value)
+                self._has_explicit_name = True
         except ValueError as error:
             raise click.BadParameter(str(error)) from error
 
@@ -260,7 +261,9 @@ class ChatWorkload:
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
         self._rng = Random(f"{seed}/{process}")
         self._name = f"client-{process + 1}"
-        self._room, self._room_count, self._word_count = options["room"], options["rooms"], options["words"]
+        self._room = options["room"]
+        self._room_count = options["rooms"]
+        self._word_count = options["words"]
 
     def next(self) -> Post:
         index = self._rng.randrange(self._room_count)

@@ -213,7 +213,8 @@ def _step_history(room: Hashable, op: History, result: ChatResult | None) -> Roo
         )
     if result.end != room.end or (room.size is not None and result.oldest != room.first):
         return None
-    low, high = max(result.first, room.first), min(stop, room.end)
+    low = max(result.first, room.first)
+    high = min(stop, room.end)
     if (
         low < high
         and observed[low - result.first : high - result.first] != room.messages[low - room.first : high - room.first]

@@ -121,10 +121,12 @@ class Chat(Application, MetricsProvider, QuotaPolicy):
         """Append a message to a room. A long one costs more, because it may evict many short ones."""
         if (position := self.ids.get((room, id))) is not None:  # A retry from another session.
             return Posted(position)
-        topic, old_size = self.messages[room], self.sizes.get(room, 0)
+        topic = self.messages[room]
+        old_size = self.sizes.get(room, 0)
         if not old_size and not is_valid_name(room):
             raise Rejected("name", f"room name {room!a} contains unprintable characters")
-        size, count = old_size + message_size(author, body), len(topic.positions)
+        size = old_size + message_size(author, body)
+        count = len(topic.positions)
         while count and (count >= CHAT_ROOM_MESSAGES_MAX or size > CHAT_ROOM_BYTES_MAX):
             evicted = topic.discard_oldest()
             del self.ids[room, evicted.id]

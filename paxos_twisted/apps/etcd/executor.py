@@ -171,7 +171,8 @@ class RequestExecutor:
 
     def delete_range(self, op: DeleteRange) -> DeleteRangeResult | DeferredResult:
         """Delete a range."""
-        store, position = self._store, self._store.end_position
+        store = self._store
+        position = self._store.end_position
         count, rows = self._scan_stored(op.key, op.range_end)
         is_listed = count <= PURGE_KEYS_MAX or (op.prev_kv and self._may_fit(count))
         kvs = tuple(rows) if is_listed else ()
@@ -296,7 +297,8 @@ class RequestExecutor:
         is_value = compare.target == CompareTarget.VALUE
         if is_value and not count:
             return False
-        relation, get_field = _RELATIONS.get(compare.result), _COMPARE_FIELDS.get(compare.target)
+        relation = _RELATIONS.get(compare.result)
+        get_field = _COMPARE_FIELDS.get(compare.target)
         if relation is None or get_field is None:  # In etcd, an unknown relation is true and an unknown field is equal.
             return relation in (None, eq)
         operand = compare.value if is_value else compare.number

@@ -47,7 +47,8 @@ class EtcdOpGenerator(OpGenerator):
             return Range(key) if rand() < 0.8 else DeleteRange(key, prev_kv=True)
         key = b"own/%d" % client if rand() < profile.private_key_share else b"key/%d" % pick(profile.accounts)
         range_end = b"key0" if rand() < profile.transfer_share else b""
-        lease, revision = 1 + pick(3), pick(2 ** pick(9))
+        lease = 1 + pick(3)
+        revision = pick(2 ** pick(9))
         put = Put(key, b"%d" % pick(4), lease if rand() < 0.3 else 0, prev_kv=rand() < 0.3)
         get = Range(key, range_end, limit=1 + pick(3), sort_order=pick(3), sort_target=pick(5))
         delete = DeleteRange(key, range_end, prev_kv=not range_end)

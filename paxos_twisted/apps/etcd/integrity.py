@@ -30,7 +30,8 @@ def find_invalid_rows(store: Store, leases: LeaseManager) -> Iterator[InvalidRow
 
 
 def _check_tombstones(store: Store) -> Iterator[InvalidRow]:
-    index, previous_key = store.keys.index, b""
+    index = store.keys.index
+    previous_key = b""
     for row in store.tombstones.index.by_key:
         keys = list(index.sorted_keys.irange(row.first, row.last))
         if row.first <= previous_key or (len(keys), *keys[:1], *keys[-1:]) != (row.count, row.first, row.last):
@@ -47,7 +48,8 @@ def _check_history(store: Store, counters: Counters) -> Iterator[InvalidRow]:
             yield store.counters, key, "the key must be 0, and the revision positive and not compacted"
         if row.end_position - row.start_position != len(store.history) + reserved:
             yield store.counters, key, "the positions must span exactly the rows of the history"
-    revision, expected = 1, counters.start_position
+    revision = 1
+    expected = counters.start_position
     rows: Iterator[tuple[int, Change | Tombstone]]
     rows = iter(merge(store.history.items(), store.tombstones.items(), key=itemgetter(0)))
     for position, change in rows:

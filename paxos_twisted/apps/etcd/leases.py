@@ -132,7 +132,8 @@ class LeaseManager:
 
     def find_expired(self) -> list[Expire]:
         """Return commands for the leases that have been overdue the longest."""
-        now, index = self._clock(), self.table.index
+        now = self._clock()
+        index = self.table.index
         expired = []
         for _, lease_id in list(takewhile(lambda timer: timer[0] < now, index.queue.islice(0, TIMERS_PER_POLL_MAX))):
             deadline = self._get_deadline(lease_id)

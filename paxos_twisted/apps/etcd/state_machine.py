@@ -158,7 +158,8 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
         return find_invalid_rows(self.store, self.leases)
 
     def apply(self, op: EtcdOp, client: int) -> EtcdResult:
-        store, user_id = self.store, extract_user_id(client)
+        store = self.store
+        user_id = extract_user_id(client)
         position, purge_cost = store.end_position, store.purge_cost
         executor = RequestExecutor(store, self.leases, user_id)
         try:
@@ -215,7 +216,8 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
         return Done(store.revision)
 
     def _execute_lease_op(self, op: LeaseOp, executor: RequestExecutor, user_id: int) -> EtcdResult:
-        leases, revision = self.leases, self.store.revision
+        leases = self.leases
+        revision = self.store.revision
         match op:
             case LeaseKeepAlive():
                 if user_id and leases.get_renewable(op.id, user_id):
@@ -246,7 +248,8 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
         """Raise `RequestError` unless a user may "read" or "write" every key of a lease."""
         if not user_id or self.leases.get_owned(lease_id, user_id) is None:
             return
-        keys, has_permission = self.store.get_attached_keys(lease_id), self._users.has_permission
+        keys = self.store.get_attached_keys(lease_id)
+        has_permission = self._users.has_permission
         self.extra_cost += self.store.count_stored_keys(lease_id) // 32
         if keys and not has_permission(user_id, (format_permission(action, min(keys), max(keys) + b"\0"),)):
             self.extra_cost += len(keys)
@@ -263,7 +266,9 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
 
     def _poll_history_age(self) -> bool:
         """Return whether the changes that a sweep could free are old enough, or their age does not matter."""
-        store, now, samples = self.store, self.local_clock(), self._recent_positions
+        store = self.store
+        now = self.local_clock()
+        samples = self._recent_positions
         if not samples or now >= samples[-1][0] + 1:
             samples.append((now, store.end_position))
         while now >= samples[0][0] + HISTORY_AGE_MIN_S:
@@ -284,7 +289,8 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
 
         A fixed increment would repeat revisions if one backup were restored twice, so the revision follows the time.
         """
-        store, time_revision = self.store, (time_ms - TIME_ORIGIN_MS) * REVISIONS_PER_MS
+        store = self.store
+        time_revision = (time_ms - TIME_ORIGIN_MS) * REVISIONS_PER_MS
         if store.revision >= REVISION_LIMIT:  # Data that predates 0.5.0 can count Unix microseconds.
             time_revision = time_ms * 1000
         self.leases.orphan_all()

@@ -195,7 +195,8 @@ class Store:
 
     def _find_visible_spans(self, key: bytes, range_end: bytes, revision: int = 0) -> list[range]:
         """Return the ranks of the stored keys in a range that no tombstone covers at a revision."""
-        keys, spans = self.keys.index.sorted_keys, []
+        keys = self.keys.index.sorted_keys
+        spans = []
         start, stop = _find_ranks(keys, key, range_end or key + b"\0")
         for tombstone in self.tombstones.index.find_overlapping(key, range_end):
             if not 0 < revision < tombstone.revision:
@@ -227,7 +228,8 @@ class Store:
         """Return the change at a retained position."""
         if (change := self.history.get(position)) is not None:
             return change
-        tombstone, index = self.tombstones.index.find_reserving(position), self.keys.index
+        tombstone = self.tombstones.index.find_reserving(position)
+        index = self.keys.index
         key = index.sorted_keys[index.sorted_keys.bisect_left(tombstone.first) + position - tombstone.position]
         return Change(position, tombstone.revision, key, index.by_key[key])
 
@@ -278,8 +280,10 @@ class Store:
         self.load_counters()
 
     def _record_change(self, key: bytes) -> KeyValue | None:
-        previous, position = self.keys.index.by_key.get(key), self.end_position
-        self.revision, self.end_position = self._committed.revision + 1, position + 1
+        previous = self.keys.index.by_key.get(key)
+        position = self.end_position
+        self.revision = self._committed.revision + 1
+        self.end_position = position + 1
         self.history[position] = Change(position, self.revision, key, previous)
         return previous
 
@@ -287,9 +291,11 @@ class Store:
 
     def purge(self, max_keys: int) -> None:
         """Remove up to `max_keys` of the keys that the oldest tombstones cover. Large keys count as several."""
-        index, budget = self.keys.index, max_keys
+        index = self.keys.index
+        budget = max_keys
         while budget > 0 and self.tombstones.index.by_position:
-            tombstone, count = self.tombstones.index.by_position[0], 0
+            tombstone = self.tombstones.index.by_position[0]
+            count = 0
             for key in index.sorted_keys.irange(tombstone.first, tombstone.last):
                 count += 1
                 budget -= 1 + _measure(key, index.by_key[key]) * PURGE_KEYS_MAX // PURGE_BYTES_MAX
@@ -314,7 +320,9 @@ class Store:
 
     def _purge_span(self, tombstone: Tombstone, start: int, stop: int) -> None:
         """Move a tombstone's keys from offset `start` to `stop` into the history, and split it there."""
-        keys, position, revision = self.keys.index.sorted_keys, tombstone.position, tombstone.revision
+        keys = self.keys.index.sorted_keys
+        position = tombstone.position
+        revision = tombstone.revision
         rank = keys.bisect_left(tombstone.first)
         del self.tombstones[position]
         self._add_tombstone(position, revision, range(rank, rank + start))

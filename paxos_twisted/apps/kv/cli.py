@@ -271,9 +271,13 @@ class KvCli(AppCli):
         return command
 
     def pop_workload_options(self, params: dict[str, Any]) -> dict[str, Any]:
-        reads, mix = params.pop("reads"), params.pop("mix")
-        keys, value_size = params.pop("keys"), params.pop("value_size")
-        distribution, skew, conflicts = params.pop("distribution"), params.pop("skew"), params.pop("conflicts")
+        reads = params.pop("reads")
+        mix = params.pop("mix")
+        keys = params.pop("keys")
+        value_size = params.pop("value_size")
+        distribution = params.pop("distribution")
+        skew = params.pop("skew")
+        conflicts = params.pop("conflicts")
         if reads is not None and mix is not None:
             raise click.UsageError("--reads and --mix are mutually exclusive")
         if conflicts is not None and (distribution is not None or skew is not None):

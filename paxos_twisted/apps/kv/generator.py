@@ -13,7 +13,8 @@ class KvOpGenerator(OpGenerator):
         """Generate an operation, using few distinct values so that some comparisons succeed."""
         is_private = rand() < profile.private_key_share
         key = f"own/{client}" if is_private else f"key/{int(rand() * profile.accounts)}"
-        value, choice = b"%d" % (rand() * 4), rand()
+        value = b"%d" % (rand() * 4)
+        choice = rand()
         if choice < profile.transfer_share and not is_private:
             return List("key/" if rand() < 0.5 else "", limit=1 + int(rand() * 5))
         if 0.38 <= choice < 0.45:

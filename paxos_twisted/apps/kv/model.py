@@ -241,7 +241,8 @@ def _execute(
             return ABSENT, Deleted(current is not ABSENT)
         case Increment(amount=amount):
             text = b"0" if current is None else current
-            digits, valid = text.removeprefix(b"-"), range(KV_COUNTER_MIN, KV_COUNTER_MAX + 1)
+            digits = text.removeprefix(b"-")
+            valid = range(KV_COUNTER_MIN, KV_COUNTER_MAX + 1)
             if not digits.isdigit() or len(digits) > len(str(KV_COUNTER_MAX)) or int(text) not in valid:
                 return current, NOT_A_NUMBER
             total = int(text) + amount

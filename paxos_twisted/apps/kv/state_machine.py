@@ -132,7 +132,8 @@ _COSTS = {Get: 6, Put: 1, Delete: 1, CompareAndSet: 1, Increment: 1}
 _DECIMAL = re.compile(rb"-?[0-9]{1,19}")
 
 _STORED = Stored()
-_DELETED, _NOT_FOUND = Deleted(True), Deleted(False)
+_DELETED = Deleted(True)
+_NOT_FOUND = Deleted(False)
 
 
 class KeyValueStore(StateMachine):

@@ -252,7 +252,8 @@ class _SegmentBuilder:
         stop_ns = min(stop_ns, self._end_ns)
         if stop_ns <= self._cursor_ns:
             return
-        start_ms, stop_ms = (self._cursor_ns - self._start_ns) / NS_PER_MS, (stop_ns - self._start_ns) / NS_PER_MS
+        start_ms = (self._cursor_ns - self._start_ns) / NS_PER_MS
+        stop_ms = (stop_ns - self._start_ns) / NS_PER_MS
         last = self.segments[-1] if self.segments else None
         if last is not None and (last.phase, last.text, last.timer) == (phase, text, timer):
             self.segments[-1] = Segment(phase, last.start_ms, stop_ms, text, timer)

@@ -19,7 +19,8 @@ def merge_events(*sources: Sequence[Event]) -> tuple[Event, ...]:
     unique: list[Event] = []
     for events in sources:
         for event in events:
-            key, ms = (event.node, event.event, event.peer, event.rnd), event.time_ns // 1_000_000
+            key = (event.node, event.event, event.peer, event.rnd)
+            ms = event.time_ns // 1_000_000
             nearby_times = (seen.get((*key, ms + offset)) for offset in (-1, 0, 1))
             if not any(time_ns is not None and abs(event.time_ns - time_ns) < 1_000_000 for time_ns in nearby_times):
                 seen[*key, ms] = event.time_ns
@@ -43,7 +44,8 @@ class ClientTimeline:
 
     def add_line(self, line: Mapping[str, Any]) -> None:
         """Process the next line of this client's history."""
-        time_ns, key = line["time"], (line["client"], line["seq"])
+        time_ns = line["time"]
+        key = (line["client"], line["seq"])
         if line["type"] == "invoke":
             self.on_invoke(key, time_ns)
         else:

@@ -54,7 +54,8 @@ class ThriftyMetrics(EngineMetrics):
         estimator: RttEstimator = self.engine.rtt
         self.changes = estimator.ranking_changes
         for rank, peer in enumerate(estimator.ranking, 1):
-            self.rank[str(peer)], self.rtt[str(peer)] = rank, estimator.estimate_ms(peer) / 1000
+            self.rank[str(peer)] = rank
+            self.rtt[str(peer)] = estimator.estimate_ms(peer) / 1000
 
 
 class PrimaryBackupMetrics(EngineMetrics):
@@ -74,8 +75,10 @@ class PrimaryBackupMetrics(EngineMetrics):
 
     def refresh(self) -> None:
         engine: PrimaryBackup = self.engine
-        self.changes, self.view_number = engine.view_changes, engine.view.number
-        self.backups, self.member = len(engine.view.backups), int(engine.node in engine.view.members)
+        self.changes = engine.view_changes
+        self.view_number = engine.view.number
+        self.backups = len(engine.view.backups)
+        self.member = int(engine.node in engine.view.members)
         for peer in self.lag:
             self.lag[peer] = 0 if engine.primary is None else engine.primary.replication_lag(NodeId(int(peer)))
 
@@ -140,18 +143,16 @@ class EPaxosMetrics(EngineMetrics):
         self.recoveries, self.recoveries_failed = counters["recoveries"], counters["recoveries_failed"]
         self.thrifty_fallbacks, self.executed = counters["thrifty_fallbacks"], counters["executed"]
         self.messages = counters["messages"]
-        instance_space, waiting = engine.instances, engine.executor.backlog_size
-        total, executed = len(instance_space), instance_space.retained_executed_count
-        self.instances["open"], self.instances["waiting"], self.instances["executed"] = (
-            total - waiting - executed,
-            waiting,
-            executed,
-        )
-        self.local_instances_pending, self.throttled_commands, self.keys = (
-            engine.local_instances_pending,
-            engine.command_leader.queue.parked_count,
-            len(engine.index),
-        )
+        instance_space = engine.instances
+        waiting = engine.executor.backlog_size
+        total = len(instance_space)
+        executed = instance_space.retained_executed_count
+        self.instances["open"] = total - waiting - executed
+        self.instances["waiting"] = waiting
+        self.instances["executed"] = executed
+        self.local_instances_pending = engine.local_instances_pending
+        self.throttled_commands = engine.command_leader.queue.parked_count
+        self.keys = len(engine.index)
         for size in engine.component_sizes:
             self.components.observe(size)
         for lag_ms in engine.execution_lags_ms:

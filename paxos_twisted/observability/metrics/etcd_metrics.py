@@ -60,11 +60,9 @@ class EtcdPortMetrics(MetricGroup):
 
     def collect(self) -> Iterator[Metric]:
         for labels, method in self._methods.items():
-            self.started[labels], self.received[labels], self.sent[labels] = (
-                method.started,
-                method.received,
-                method.sent,
-            )
+            self.started[labels] = method.started
+            self.received[labels] = method.received
+            self.sent[labels] = method.sent
             self.handled.update({(*labels, code): count for code, count in method.handled.items()})
             self.duration[labels] = method.duration
         return super().collect()

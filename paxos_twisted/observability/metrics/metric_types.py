@@ -197,7 +197,8 @@ class MetricGroup:
         self.labels = msgspec.structs.replace(self.labels, peers=peers)
         for family in self.families:
             if PEERS in family.labels.values():
-                old, new = getattr(self, family.attribute), family.make_storage(self.labels)
+                old = getattr(self, family.attribute)
+                new = family.make_storage(self.labels)
                 new.update({key: value for key, value in old.items() if key in new})
                 setattr(self, family.attribute, new)
 

@@ -74,7 +74,8 @@ class MessageKind(msgspec.Struct, array_like=True, frozen=True):
 
 def format_recorded_message(kind: MessageKind, fields: Mapping[str, int | str]) -> str:
     """Describe a recorded message, given the values of the fields in `MessageKind.fields`."""
-    count, slot = fields.get("count", 1), fields.get("slot", -1)
+    count = fields.get("count", 1)
+    slot = fields.get("slot", -1)
     commands = "a command" if count == 1 else f"{count} commands"
     return kind.template.format(**{**fields, "commands": commands, "slots": format_slots(int(slot), int(count))})
 

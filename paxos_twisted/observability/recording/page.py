@@ -239,7 +239,8 @@ def _transpose(rows: Sequence[Sequence[int]], width: int) -> list[list[int]]:
 
 
 def _delta_encode(times: Iterable[int]) -> list[int]:
-    deltas, previous = [], 0
+    deltas = []
+    previous = 0
     for time in times:
         deltas.append(time - previous)
         previous = time

@@ -79,7 +79,8 @@ class ProtocolSampler:
         changes: list[ProtocolState] = []
         state: ProtocolState
         if isinstance(engine, MultiPaxos):
-            state, proposer = self._sample_paxos(engine), engine.proposer
+            state = self._sample_paxos(engine)
+            proposer = engine.proposer
             key = proposer.crnd, len(proposer.promises), proposer.phase1_done
             if proposer.promises and key != self._phase1_key:
                 changes.append(self._sample_phase1(proposer, state.quorum))

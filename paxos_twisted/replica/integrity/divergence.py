@@ -116,7 +116,8 @@ class DivergenceDetector:
 
     def find_differing_tables(self, peer: ProgressReport) -> tuple[str, ...]:
         """Return the names of the tables that differ, given a report for which `detect_mismatch` returned True."""
-        ours, theirs = self.table_digests, peer.table_digests
+        ours = self.table_digests
+        theirs = peer.table_digests
         return tuple(table.name for key, table in self._state.tables().items() if ours.get(key) != theirs.get(key))
 
     @property

@@ -222,9 +222,12 @@ class AdmissionController:
         This runs before and after each flush. A separate per-turn budget bounds the total work, because splitting
         frames and rejecting requests use CPU without consuming the driver's budget.
         """
-        queue, request_sink, usage = self._queue, self._request_sink, self._usage
+        queue = self._queue
+        request_sink = self._request_sink
+        usage = self._usage
         if self._budget_turn != self._turn.turn_count:
-            self._budget_turn, self._turn_budget = self._turn.turn_count, self._limits.inflight_cost
+            self._budget_turn = self._turn.turn_count
+            self._turn_budget = self._limits.inflight_cost
         while self._incoming or queue.frames:
             budget = (
                 -CHEAP_RESERVE_COST if self._pause is not None and self.is_paused else request_sink.admission_budget
@@ -374,7 +377,8 @@ class AdmissionController:
         if source.uses_forwarding and max_staleness_ms == LEADER_ONLY:
             max_staleness_ms = 0
         elif max_staleness_ms == LEADER_ONLY:
-            leader, max_staleness_ms = self._request_sink.leader, 0
+            leader = self._request_sink.leader
+            max_staleness_ms = 0
             if leader != self.availability.node:
                 for read in run.reads:
                     redirect = self.availability.make_redirect(leader, read.client, read.seq)

@@ -128,7 +128,8 @@ class RequestCodec:
             if self._is_nested:
                 check_nesting(payload, NESTING_MAX + ENVELOPE_DEPTH)
             message = _envelope_decoder.decode(payload)
-            unsupported, others = [], []
+            unsupported = []
+            others = []
             for call in _list_calls(message):
                 problem = "" if self.contract is None else self.contract.describe_invalid_call(call.op)
                 if problem or self._has_unknown_tag(call.op):
@@ -156,7 +157,8 @@ class RequestCodec:
 
     def compute_cost(self, body: bytes, calls: Sequence[Command[Any] | ReadRequest[Any]]) -> int:
         """Return the admission cost of `calls`, whose encoding is `body`."""
-        cost, op_cost = len(body) // BYTES_PER_COST_UNIT, self._op_cost
+        cost = len(body) // BYTES_PER_COST_UNIT
+        op_cost = self._op_cost
         if op_cost is None:
             return cost + len(calls)
         for call in calls:

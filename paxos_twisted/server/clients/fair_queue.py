@@ -63,7 +63,8 @@ class UsageTracker:
         self.heavy_users = heavy_users if len(heavy_users) < len(self.costs) else frozenset()
         self.inflight_cost_max = len(self.costs) * max(SHARE_COST_MIN, SHARE_COST_PER_S * self._min_latency_s)
         self.costs.clear()
-        self._period_end_s, self._min_latency_s = now_s + USAGE_WINDOW_S, inf
+        self._period_end_s = now_s + USAGE_WINDOW_S
+        self._min_latency_s = inf
 
 
 class QueuedFrame(NamedTuple):
@@ -129,7 +130,8 @@ class FairQueue:
     def prioritize_cheap(self, cost_max: int) -> None:
         """Move connections whose next frame costs at most `cost_max` ahead of an expensive frame at the front."""
         if self.next_cost > cost_max:
-            front_time, frames = self._heap[0][0] - 1, self.frames
+            front_time = self._heap[0][0] - 1
+            frames = self.frames
             self._heap = [
                 (front_time if frames[source][0].cost <= cost_max else finish_time, sequence, source)
                 for finish_time, sequence, source in self._heap

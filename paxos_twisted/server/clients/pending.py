@@ -143,7 +143,8 @@ class PendingRequests:
 
     def add_commands(self, channel: ReplyChannel, commands: Sequence[Command[Any]], received_at: float) -> bool:
         """Track commands, and return whether all of their sessions could be attached to `channel`."""
-        application, arrivals = self._application, self._latest_arrivals
+        application = self._application
+        arrivals = self._latest_arrivals
         last_client = -1
         for command in commands:
             client = command.client
@@ -153,7 +154,8 @@ class PendingRequests:
                     session = self.attach_session(channel, client)
                     if session is None:
                         return False
-                last_client, pending = client, session.pending
+                last_client = client
+                pending = session.pending
             operation = application.op_name(command.op)
             is_read = type(command.op) in application.read_types
             arrival = arrivals.get(operation)
@@ -188,12 +190,14 @@ class PendingRequests:
 
     def send_results(self, commands: Sequence[Command[Any] | None], results: Sequence[Any]) -> None:
         """Send the results of applied commands to the clients connected to this node. This never raises."""
-        sessions, hash_mask = self.sessions, self.hash_mask
+        sessions = self.sessions
+        hash_mask = self.hash_mask
         if not sessions:
             return
         if self.observer is not None:
             self.observer.on_calls_completed(commands)
-        classify, is_delayed = self._classify_result, self.reply_delay is not None
+        classify = self._classify_result
+        is_delayed = self.reply_delay is not None
         completed: list[ArrivalInfo] = []
         batches: defaultdict[ReplyChannel, list[OpReply[Any]]] = defaultdict(list)
         last_client: int = -1
@@ -203,7 +207,8 @@ class PendingRequests:
                 continue
             client = command.client
             if client != last_client:
-                last_client, session = client, sessions.get(client ^ hash_mask)
+                last_client = client
+                session = sessions.get(client ^ hash_mask)
                 if session is not None:
                     channel, pending = session.channel, session.pending
             if session is None:
@@ -240,7 +245,8 @@ class PendingRequests:
         if self.observer is not None:
             self.observer.on_calls_completed(batch.reads)
         self.progress_count += 1
-        op_name, classify = self._application.op_name, self._classify_result
+        op_name = self._application.op_name
+        classify = self._classify_result
         counts: dict[tuple[str, str, float], int] = {}
         batches: defaultdict[ReplyChannel, list[OpReply[Any]]] = defaultdict(list)
         for read, channel, received_at, result in zip(
@@ -361,7 +367,8 @@ class ClientReadBatch:
 
     def send_results(self, results: Sequence[Any]) -> None:
         """Send each result to the client that requested it. Reads without a result remain in the batch."""
-        completed, count = self, len(results)
+        completed = self
+        count = len(results)
         if count < len(self.reads):
             completed = ClientReadBatch(self._pending, self.max_staleness_ms)
             completed.reads, self.reads = self.reads[:count], self.reads[count:]

@@ -89,7 +89,8 @@ class ClientPort:
         limits: Limits = LIMITS,
         make_event_source: EventSourceFactory | None = None,
     ) -> None:
-        application, turn = state.application, connections.turn
+        application = state.application
+        turn = connections.turn
         self.application: ApplicationMetadata = application
         self.local_node = local_node
         self.connections = connections
@@ -204,7 +205,8 @@ class ClientPort:
             self.authenticator.authenticate(connection.principal, token)
             rejection = HandshakeRejected("full", "the node has only just learned of these credentials; try again")
         except AuthenticationError as error:
-            rejection, log_text = HandshakeRejected("certificate", str(error)), error.log_text
+            rejection = HandshakeRejected("certificate", str(error))
+            log_text = error.log_text
             if not is_current:
                 rejection = HandshakeRejected("full", f"{error}, according to a node that is not ready")
         self._reject(connection, rejection, log_text)
@@ -223,7 +225,8 @@ class ClientPort:
     def _announce_new_leader(self) -> None:
         """Notify all clients of a leader change, because a hung leader cannot redirect them itself."""
         if (leader := self.request_sink.leader) != self._leader:
-            self._leader, self._has_seen_leader = leader, True
+            self._leader = leader
+            self._has_seen_leader = True
             if leader in self.availability.addresses:
                 for stream in list(self.streams):
                     stream.announce_leader(leader)

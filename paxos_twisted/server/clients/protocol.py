@@ -310,7 +310,8 @@ class ClientProtocol:
         accepted = [(encoded, command) for encoded, command in pairs if self._check_size(encoded, command)]
         if self.is_closed or not accepted:
             return None
-        body, commands = b"".join(encoded for encoded, _ in accepted), [command for _, command in accepted]
+        body = b"".join(encoded for encoded, _ in accepted)
+        commands = [command for _, command in accepted]
         return CommandRun(body, commands, self._codec.compute_cost(body, commands))
 
     def _update_subscription(self, message: Any) -> None:

@@ -13,7 +13,8 @@ class SharedBudget:
 
     def allows(self, owner: object, amount: int) -> bool:
         """Return whether `owner` may use an additional `amount`."""
-        total, capacity = self.used + amount, self._capacity
+        total = self.used + amount
+        capacity = self._capacity
         return 2 * total <= capacity or (total <= capacity and self._shares[owner] + amount <= capacity // 32)
 
     def charge(self, owner: object, amount: int) -> None:

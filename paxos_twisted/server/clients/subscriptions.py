@@ -124,7 +124,8 @@ class SubscriptionManager:
             if message.start != subscription.position:  # Otherwise, the client is only probing the connection.
                 self._current.discard(subscription)
                 subscription.is_catching_up = True
-            subscription.position, subscription.needs_ack = message.start, True
+            subscription.position = message.start
+            subscription.needs_ack = True
             self._wake(subscription)
             if self._leader() == NO_NODE:  # A client with one address comes back to this node after the first notice.
                 subscriber.on_no_leader()
@@ -233,7 +234,8 @@ class SubscriptionManager:
             first_position, count, frame = cached
             if count or subscription.needs_ack:
                 subscriber.send_events(frame + self._encode(subscription.id))
-                subscription.position, subscription.needs_ack = first_position + count, False
+                subscription.position = first_position + count
+                subscription.needs_ack = False
                 self._metrics.subscription_events += count
             subscription.is_catching_up = count >= EVENTS_PER_FRAME_MAX
             if not subscription.is_catching_up:

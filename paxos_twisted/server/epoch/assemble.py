@@ -121,7 +121,8 @@ class ComponentFactory:
     ) -> EpochResources:
         """Build an epoch's resources. `on_built` receives its components once the host has added the driver."""
         config = self.file_config.with_members(self.node, members)
-        shared, connections = config.shared, self.network.connections
+        shared = config.shared
+        connections = self.network.connections
         engine_spec = ENGINES[shared.engine]
         application = state.application
         stored = make_stored_state(recovered, state)

@@ -163,7 +163,8 @@ class EpochHost:
                     self.clients.announce_members(output.members)
 
     def _leave_epoch(self, output: LeaveEpoch) -> None:
-        clients, driver = self.clients, self.inputs.driver
+        clients = self.clients
+        driver = self.inputs.driver
         clients.announce_members(output.next_epoch.members)
         clients.pending.abort_all(
             f"membership changed at node {driver.node}; retry the request with the same seq", output.successor
@@ -188,7 +189,8 @@ class EpochHost:
         The state and the client port are kept. A promoted learner brings its own state and gets a new port, as does a
         node whose application version has changed.
         """
-        old_driver, old_clients = self.inputs.driver, self.clients
+        old_driver = self.inputs.driver
+        old_clients = self.clients
         peers = self._build(recovered, learner_state or old_driver.access.unchecked_state, old_clients)
         if self.clients is not old_clients:
             for stream in list(old_clients.streams):  # The clients reconnect and retry.
@@ -204,7 +206,8 @@ class EpochHost:
         """Restore the state, make a new driver the current one, and return the peers of its epoch."""
         recovered.restore_state(state)
         resources = self._runtime.open_epoch(recovered, state)
-        config, clients = resources.config, old_clients
+        config = resources.config
+        clients = old_clients
         if clients is None or clients.application is not state.application:
             clients = ClientPort(
                 local_node=resources.local_node,
@@ -237,9 +240,13 @@ class EpochHost:
 
     def _bind(self, driver: Driver, clients: ClientPort) -> None:
         """Point everything that outlives an epoch at its driver and client port."""
-        self.clients, self.inputs.driver, self.inputs.is_stopped = clients, driver, False
+        self.clients = clients
+        self.inputs.driver = driver
+        self.inputs.is_stopped = False
         turn = self._connections.turn
-        turn.before_flush, turn.flush, turn.after_flush = clients.admit_pending, self.inputs.flush, self._after_flush
+        turn.before_flush = clients.admit_pending
+        turn.flush = self.inputs.flush
+        turn.after_flush = self._after_flush
         clients.attach()
         if clients.subscriptions is not None:
             clients.subscriptions.attach(lambda: driver.access.permits(Outlet.WATCH))

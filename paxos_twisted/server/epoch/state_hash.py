@@ -69,7 +69,8 @@ class StateHasher:
         if self._builder is None:
             self._builder = self._state.begin_snapshot()
             self._pending_coverage = self._coverage()
-            self._started_at, self._busy_s = self._clock.seconds(), 0.0
+            self._started_at = self._clock.seconds()
+            self._busy_s = 0.0
             self._clock.callLater(0, self._step, self._state.applied)
         return deferred
 

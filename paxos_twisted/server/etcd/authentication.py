@@ -97,7 +97,9 @@ class CallAuthenticator:
         return token
 
     def _verify(self, call: Call, token: str, token_failure: Failure, *, is_recheck: bool) -> int:
-        caller, user_id, failure = call.caller, 0, None
+        caller = call.caller
+        user_id = 0
+        failure = None
         try:
             if caller.principal is not ANONYMOUS:
                 user_id = self._authenticator.authenticate(caller.principal, "")

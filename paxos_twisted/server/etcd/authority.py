@@ -41,7 +41,8 @@ class AuthorityFilter:
         Raises:
             HPACKError: A connection that needs the filter has sent headers that cannot be rewritten.
         """
-        buffer, output = self.buffer, bytearray()
+        buffer = self.buffer
+        output = bytearray()
         buffer += data
         while self.is_needed is not False:
             output += (piece := buffer[: self._verbatim_bytes])

@@ -31,7 +31,8 @@ def list_alarms(components: NodeComponents) -> list[pb.AlarmMember]:
 
 def describe_status(components: NodeComponents, term: int) -> pb.StatusResponse:
     """Return the response to `Status`, without its header. Raft indexes count slots."""
-    driver, state = components.driver, components.driver.state
+    driver = components.driver
+    state = components.driver.state
     has_leader = driver.leader != NO_NODE
     size = max(state.measure_size() or 0, 1)  # etcdctl divides by the size.
     alarms = [f"memberID:{alarm.memberID} alarm:NOSPACE" for alarm in list_alarms(components)]

@@ -78,7 +78,10 @@ class _TxnParser:
     def _parse_parts(
         self, txn: pb.TxnRequest
     ) -> tuple[tuple[ops.Compare, ...], tuple[ops.Step, ...], tuple[ops.Step, ...]]:
-        compare, success, failure, parse_step = txn.compare, txn.success, txn.failure, self._parse_step
+        compare = txn.compare
+        success = txn.success
+        failure = txn.failure
+        parse_step = self._parse_step
         self._part_count += len(compare) + len(success) + len(failure)
         if self._part_count > TXN_PARTS_MAX:
             raise make_error(errors.TOO_MANY_OPS)
@@ -150,7 +153,9 @@ def fill_key_value(message: pb.KeyValue, kv: ops.KeyValue) -> None:
 
 
 def _fill_range(response: pb.RangeResponse, result: ops.RangeResult) -> None:
-    response.count, response.more, add = result.count, result.more, response.kvs.add
+    response.count = result.count
+    response.more = result.more
+    add = response.kvs.add
     for kv in result.kvs:
         fill_key_value(add(), kv)
 
@@ -186,7 +191,9 @@ def _fill_lease(response: pb.LeaseGrantResponse | pb.LeaseKeepAliveResponse, res
 
 
 def _fill_time_to_live(response: pb.LeaseTimeToLiveResponse, result: ops.TimeToLiveResult) -> None:
-    response.ID, response.TTL, response.grantedTTL = result.id, result.ttl, result.granted_ttl
+    response.ID = result.id
+    response.TTL = result.ttl
+    response.grantedTTL = result.granted_ttl
     response.keys.extend(result.keys)
 
 

@@ -67,7 +67,8 @@ class ObserveStream(WatchStream):
             failures.fail_call(self.call, errors.PERMISSION_DENIED if is_denied else failures.TOO_MANY_REQUESTS)
 
     def _send_events(self, watcher: Watcher, cost_max: int) -> Iterator[int]:
-        watched, end = watcher.range, self._dispatcher.position
+        watched = watcher.range
+        end = self._dispatcher.position
         try:
             if self._search_revision:
                 self._continue_search(watcher)
@@ -84,14 +85,17 @@ class ObserveStream(WatchStream):
     def _continue_search(self, watcher: Watcher) -> None:
         if self._search is None:
             op = _find_leader(watcher.range.key, watcher.range.range_end)
-            self._search, self._leader = RangeReader(self._history, op, watcher.position).read(), b""
+            self._search = RangeReader(self._history, op, watcher.position).read()
+            self._leader = b""
         if found := next(self._search, None):
             self._announce(self._search_revision, found[0])
         if found != []:
-            self._search, self._search_revision = None, 0
+            self._search = None
+            self._search_revision = 0
 
     def _examine(self, watcher: Watcher, position: int) -> None:
-        change, watcher.position = self._history.get_change(position), position + 1
+        change = self._history.get_change(position)
+        watcher.position = position + 1
         if watcher.range.contains(change.key) and self._leader in (b"", change.key):
             if (kv := self._history.get_event(change).kv).version:
                 self._announce(change.revision, kv)

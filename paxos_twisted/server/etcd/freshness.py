@@ -56,12 +56,15 @@ class FreshnessMonitor:
 
     def update(self, now: float) -> None:
         """Evaluate the node's readiness. `now` is in seconds since construction."""
-        driver, availability = self.components.driver, self.components.clients.availability
+        driver = self.components.driver
+        availability = self.components.clients.availability
         self.is_ready = availability.not_ready_reason() is None
         if self.is_ready or driver.leader in (NO_NODE, driver.node):
             self._excused_at = now
         if self.is_ready:
-            self._ready_at, self._has_been_ready, self.outage = now, True, None
+            self._ready_at = now
+            self._has_been_ready = True
+            self.outage = None
             if self._reported is None:
                 self._update_term()
             elif self._reported != (driver.state.epoch, driver.engine.round) and not self._is_reading:

@@ -100,7 +100,8 @@ class _ResponseWriter:
         framed = self._http.send_with_data_passthrough(h11.Data(placeholder)) or []
         index = framed.index(placeholder)
         self.output += b"".join(framed[:index])
-        self._suffix, self.missing_bytes = b"".join(framed[index + 1 :]), size
+        self._suffix = b"".join(framed[index + 1 :])
+        self.missing_bytes = size
 
     def append(self, data: bytes) -> None:
         self.output += data
@@ -178,7 +179,8 @@ class _WebSocket(_ResponseWriter):
         else:
             length = b"\x7e" + size.to_bytes(2) if size < 1 << 16 else b"\x7f" + size.to_bytes(8)
         self.output += b"\x81" + length
-        self._suffix, self.missing_bytes = b"", size
+        self._suffix = b""
+        self.missing_bytes = size
 
     def _send_frame(self, frame: bytes) -> None:
         if self.missing_bytes:
@@ -295,7 +297,8 @@ class GatewaySession:
         return () if self._call is None else (self._call,)
 
     def process_input(self) -> bool:
-        http, call = self._http, self._call
+        http = self._http
+        call = self._call
         if isinstance(self._writer, _WebSocket):
             return call is not None and self._writer.process_input(call)
         if self._writer.output and http.our_state in (h11.DONE, h11.MUST_CLOSE):
@@ -305,7 +308,8 @@ class GatewaySession:
             return False
         if http.our_state is h11.DONE and http.their_state is h11.DONE:
             http.start_next_cycle()
-            self._call, self._writer.omits_body = None, False
+            self._call = None
+            self._writer.omits_body = False
         elif http.their_state not in (h11.IDLE, h11.SEND_BODY) or (call and not (call.wants_input or call.is_closed)):
             return False
         try:
@@ -395,7 +399,8 @@ class GatewaySession:
                 self._writer.send(h11.InformationalResponse(status_code=100, reason="Continue", headers=[]))
 
     def write_pending(self) -> None:
-        connection, output = self._connection, self._writer.output
+        connection = self._connection
+        output = self._writer.output
         if connection.is_blocked:
             return
         connection.transport.write(bytes(output[:WRITE_CHUNK_BYTES]))

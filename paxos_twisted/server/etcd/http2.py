@@ -142,7 +142,8 @@ class _GrpcCall(ServerCall):
         return decode_request(self.method.request, bytes(self._input[PREFIX_BYTES:end]))
 
     def _parse_unary(self) -> Message | None:
-        end, size = self._find_message_end(MESSAGE_BYTES_MAX), len(self._input)
+        end = self._find_message_end(MESSAGE_BYTES_MAX)
+        size = len(self._input)
         if size <= end and not self._is_input_complete:
             return None
         if size != end:
@@ -175,7 +176,8 @@ class _GrpcCall(ServerCall):
         self._continue_message(size.to_bytes(PREFIX_BYTES) + data)
 
     def _continue_message(self, data: bytes) -> None:
-        http, stream_id = self._http, self._stream_id
+        http = self._http
+        stream_id = self._stream_id
         try:
             if not self._has_sent_headers:
                 self._has_sent_headers = True
@@ -255,12 +257,15 @@ class Http2Session:
         return bool(connection.backlog)
 
     def _handle_events(self) -> None:
-        http, calls, connection = self._http, self._calls, self._connection
+        http = self._http
+        calls = self._calls
+        connection = self._connection
         for event in http.events():
             if not connection.is_open:
                 return
             if type(event) is ngh2.DataReceived:
-                call, data = calls.get(event.stream_id), event.data
+                call = calls.get(event.stream_id)
+                data = event.data
                 if call is not None and call.method.streaming:
                     call.unacknowledged_bytes += len(data)
                 elif data:
@@ -297,7 +302,8 @@ class Http2Session:
             self._send_goaway(ngh2.ErrorCode.ENHANCE_YOUR_CALM)
 
     def _start_call(self, event: ngh2.RequestReceived) -> None:
-        stream_id, headers = event.stream_id, dict(event.headers)
+        stream_id = event.stream_id
+        headers = dict(event.headers)
         if self._is_draining:
             # The GOAWAY frame declares this stream unprocessed, so the client will resend the call (RFC 9113, sections
             # 6.8 and 8.7). libnghttp2 accepts new streams until it has written the frame, and then closes them.
@@ -329,7 +335,8 @@ class Http2Session:
         self._connection.count_allocation(CALL_BYTES)
 
     def write_pending(self) -> None:
-        http, connection = self._http, self._connection
+        http = self._http
+        connection = self._connection
         if connection.is_blocked:
             return
         if data := http.data_to_send(WRITE_CHUNK_BYTES):

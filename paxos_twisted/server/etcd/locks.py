@@ -46,7 +46,8 @@ class LockRequest:
         submitter: Submitter,
         dispatcher: ChangeDispatcher,
     ) -> None:
-        self._name, self._value = request.name, getattr(request, "value", b"")
+        self._name = request.name
+        self._value = getattr(request, "value", b"")
         self.size: int = 4096 + 8 * len(request.name) + 2 * len(self._value)
         """Approximate memory usage in bytes."""
         self._call = call

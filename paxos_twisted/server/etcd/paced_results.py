@@ -43,7 +43,8 @@ def split_into_parts(
             size += measure(item)
             if size >= PART_BYTES or stop in (start + KEYS_PER_STEP, len(batch)):
                 yield partial(build, batch[start:stop])
-                start, size = stop, 0
+                start = stop
+                size = 0
         if not batch:
             yield None
 

@@ -87,7 +87,8 @@ class OutputPacer:
         if growth < 0:
             account.progress_bytes -= growth
             if account.progress_bytes >= PROGRESS_BYTES:
-                account.progress_tick, account.progress_bytes = self.tick_count, 0
+                account.progress_tick = self.tick_count
+                account.progress_bytes = 0
             self._run_soon()
 
     def schedule(self, call: PacedCall, sort_bytes: int = 0) -> None:
@@ -138,7 +139,9 @@ class OutputPacer:
 
     def _run(self) -> None:
         self._is_scheduled = False
-        queues, skipped, deadline = self._queues, 0, time.perf_counter() + TURN_BUDGET_S
+        queues = self._queues
+        skipped = 0
+        deadline = time.perf_counter() + TURN_BUDGET_S
         while skipped < len(queues):
             queues.move_to_end(connection := next(iter(queues)))
             if not self.allows(connection):

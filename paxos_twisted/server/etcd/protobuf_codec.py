@@ -15,7 +15,8 @@ from paxos_twisted.server.etcd.calls import LazyMessage
 FIELDS_MAX: Final = 16_384
 """Maximum number of fields in a request, including nested ones. The largest valid transaction has fewer."""
 
-_VARINT, _LENGTH_DELIMITED = 0, 2
+_VARINT = 0
+_LENGTH_DELIMITED = 2
 _FIXED_SIZES: Final = {1: 8, 5: 4}
 """The size of a value by wire type."""
 
@@ -57,7 +58,8 @@ def _encode_varint(value: int) -> bytes:
 
 
 def _check_field_count(root: Any, data: bytes) -> None:
-    count, messages = 0, [(root, 0, len(data))]
+    count = 0
+    messages = [(root, 0, len(data))]
     while messages:
         descriptor, offset, end = messages.pop()
         while offset < end:

@@ -31,7 +31,8 @@ class RangeReader:
     @property
     def sort_bytes(self) -> int:
         """An estimate of the memory that sorting needs."""
-        op, store = self._op, self._history.store
+        op = self._op
+        store = self._history.store
         if not op.is_sorted or self._limit < KEYS_PER_STEP:
             return 0
         count = store.scan(op.key, op.range_end, revision=1)[0]
@@ -45,7 +46,8 @@ class RangeReader:
         Raises:
             RpcError: The position has been released, or the state has been discarded.
         """
-        op, remaining = self._op, self._limit
+        op = self._op
+        remaining = self._limit
         for batch in () if op.count_only else self._sort(self._select()) if op.is_sorted else self._select():
             yield list(map(op.strip_value, batch[:remaining])) if op.keys_only else batch[:remaining]
             if (remaining := remaining - len(batch)) < 0:
@@ -55,7 +57,8 @@ class RangeReader:
             self.count = yield from self._count()
 
     def _select(self) -> Batches:
-        op, count = self._op, 0
+        op = self._op
+        count = 0
         needed = maxsize if op.needs_all_keys else op.limit + 1
         for batch in self._history.scan(op.key, op.range_end, self._position):
             yield list(filter(op.matches, batch)) if op.is_filtered else batch[: needed - count]
@@ -64,7 +67,8 @@ class RangeReader:
         self.count = count
 
     def _sort(self, batches: Batches) -> Batches:
-        get_field, is_reversed = SORT_FIELDS[self._op.sort_target], self._op.sort_order == SortOrder.DESCEND
+        get_field = SORT_FIELDS[self._op.sort_target]
+        is_reversed = self._op.sort_order == SortOrder.DESCEND
         runs: list[list[KeyValue]] = []
         for batch in batches:
             best = runs.pop() if runs and self._limit < KEYS_PER_STEP else []  # A short result needs only one run.
@@ -76,8 +80,11 @@ class RangeReader:
 
     def _count(self) -> Generator[list[KeyValue], None, int]:
         """Count the keys by scanning them or by undoing the later changes, whichever are fewer."""
-        history, key, range_end = self._history, self._op.key, self._op.range_end
-        count, later = history.store.scan(key, range_end)[0], range(self._position, history.store.end_position)
+        history = self._history
+        key = self._op.key
+        range_end = self._op.range_end
+        count = history.store.scan(key, range_end)[0]
+        later = range(self._position, history.store.end_position)
         if len(later) > count:
             count = 0
             for batch in history.scan(key, range_end, self._position):

@@ -56,7 +56,8 @@ class StepScheduler:
 
     def _run_queue(self) -> None:
         if self._turn_count != self._turn.turn_count:
-            self._turn_count, self._remaining_s = self._turn.turn_count, TURN_BUDGET_S
+            self._turn_count = self._turn.turn_count
+            self._remaining_s = TURN_BUDGET_S
             self._turn.schedule_flush()
         queue = self._queue
         deadline = self._timer() + self._remaining_s

@@ -146,7 +146,8 @@ class ServerCall:
         self.connection.count_allocation(self._fixed_bytes)
 
     def _open(self) -> None:
-        handlers, connection = self._context.handlers, self.connection
+        handlers = self._context.handlers
+        connection = self.connection
         if not connection.is_authenticated:
             if connection.principal is None:
                 connection.set_authenticated(0)
@@ -230,11 +231,13 @@ class ServerCall:
         if self.is_closed:
             return
         context = self._context
-        timeout_s, message = inf, "context deadline exceeded"
+        timeout_s = inf
+        message = "context deadline exceeded"
         if match := re.fullmatch(rb"(\d{1,8})([HMSmun])", self.metadata.get(b"grpc-timeout", b"")):
             timeout_s = int(match[1]) * _TIMEOUT_UNITS_S[match[2]]
         if not (self.method.streaming or self._is_input_complete) and timeout_s > BODY_TIMEOUT_S:
-            timeout_s, message = BODY_TIMEOUT_S, f"the request was not received within {BODY_TIMEOUT_S:g} s"
+            timeout_s = BODY_TIMEOUT_S
+            message = f"the request was not received within {BODY_TIMEOUT_S:g} s"
         remaining_s = self._started_at + timeout_s - context.clock.seconds()
         if remaining_s <= 0:
             self.finish(Code.DEADLINE_EXCEEDED, message)
@@ -255,13 +258,15 @@ class ServerCall:
         self._input.clear()
         if self._sender is not None:
             self._stop_sending()
-        context, metrics = self._context, self._metrics
+        context = self._context
+        metrics = self._metrics
         context.untimed_calls.pop(self, None)
         metrics.handled[_CODE_LABELS[code]] += 1
         metrics.duration.observe(context.clock.seconds() - self._started_at)
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        on_close, self.metadata = self.on_close, {}  # A pending request may keep the call in memory.
+        on_close = self.on_close
+        self.metadata = {}  # A pending request may keep the call in memory.
         self.on_close = self._stream = self._timer = self._retry = None  # Break the reference cycles.
         if on_close is not None:
             try:

@@ -214,7 +214,8 @@ class _Source:
         if self._open_batches.get(batch.route) is batch:
             del self._open_batches[batch.route]
         if batch.route is not None:
-            client, pending = self.session.client, self._reads
+            client = self.session.client
+            pending = self._reads
             reads = [ReadRequest(client, seq, pending[seq].op) for seq in batch.seqs if seq in pending]
             return ReadRun(reads, batch.route, batch.cost) if reads else None
         ack = next(iter(self._commands), 0)
@@ -293,7 +294,8 @@ class Submitter:
         if clients is not self._clients:
             for source in self._sources.values():
                 source.reattach(clients.admission)
-        self._clients, self._state = clients, state
+        self._clients = clients
+        self._state = state
 
     def submit(
         self,

@@ -61,7 +61,8 @@ class _PacedEvents:
             yield partial(pb.WatchResponse, fragment=True)
 
     def _read(self) -> Iterator[list[Event]]:
-        batch, total = self.events.copy(), sum(map(measure_event, self.events))
+        batch = self.events.copy()
+        total = sum(map(measure_event, self.events))
         for position in self.rest:
             if (event := self.watcher.select(self.history, self.history.get_change(position))) is not None:
                 size = measure_event(event)

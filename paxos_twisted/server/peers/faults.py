@@ -120,7 +120,9 @@ class FaultLayer:
             return IMMEDIATE
         kind = type(message).__name__
         rand = self._random.random
-        flow, delay, reorder_delay = "", 0, 0
+        flow = ""
+        delay = 0
+        reorder_delay = 0
         duplicate_lags: list[int] = []
         for rule in rules:
             if rule.kinds:

@@ -249,7 +249,8 @@ class PeerLink(ClientFactory[Protocol]):
 
     def clientConnectionFailed(self, connector: object, reason: Failure) -> None:
         """Record a failed dial and schedule the next attempt."""
-        self._connector, self.rejection_code = None, ""
+        self._connector = None
+        self.rejection_code = ""
         if self.phase is LinkPhase.STOPPED:
             return
         is_refused = isinstance(reason.value, ConnectionRefusedError)
@@ -297,7 +298,8 @@ class PeerLink(ClientFactory[Protocol]):
         self._logged_errors.clear()
         self.connect_count += 1
         self._up_since = self._connections.clock.seconds()
-        self.connect_error, self.is_refused = "", False
+        self.connect_error = ""
+        self.is_refused = False
         if self.rejection:
             self.rejection = ""
             _log.info("handshake with node {peer} succeeded after an earlier rejection", peer=self.peer)
@@ -367,7 +369,8 @@ class PeerLink(ClientFactory[Protocol]):
         """Record why the peer is unreachable, and log the reason if it has changed."""
         if self.phase is LinkPhase.HANDSHAKING:
             self.rejection = ""  # The earlier rejection no longer describes this endpoint.
-        self.connect_error, self.is_refused = detail, is_refused
+        self.connect_error = detail
+        self.is_refused = is_refused
         if self._is_new_error(detail):
             _log.info(
                 "cannot connect to node {peer} at {address}: {text}",
@@ -384,11 +387,13 @@ class PeerLink(ClientFactory[Protocol]):
             _log.error(
                 "no link to node {peer} at {address}: {text}", peer=self.peer, address=str(self.address), text=detail
             )
-        self.connect_error, self.is_refused = "", False
+        self.connect_error = ""
+        self.is_refused = False
         self._attempts = 10  # Use the maximum backoff, since a rejection usually needs operator action.
 
     def _is_new_error(self, detail: str) -> bool:
-        previous, self._logged_errors[self.address] = self._logged_errors.get(self.address), detail
+        previous = self._logged_errors.get(self.address)
+        self._logged_errors[self.address] = detail
         return detail != previous
 
     def _close_with_error(self, reason: str, detail: str) -> None:

@@ -189,7 +189,8 @@ class PeerManager:
             self._reject(connection, node, rejection)
             if rejection.reason == "epoch" and hello.epoch > self.local_node.epoch:
                 self._newer_hello = hello
-                (tracked_node, expires_s), now_s = self._unknown_peer, self.connections.clock.seconds()
+                (tracked_node, expires_s) = self._unknown_peer
+                now_s = self.connections.clock.seconds()
                 if node not in self.links and (node == tracked_node or now_s >= expires_s):
                     self._unknown_peer = node, now_s + 3 * REDIAL_MAX_S
             return None
@@ -215,7 +216,8 @@ class PeerManager:
 
     def _check_address(self, hello: PeerHello) -> HandshakeRejected | None:
         """Reject a copy of a member, which has the member's certificate but runs at another address."""
-        node, stream = hello.sender, self.streams.get(hello.sender)
+        node = hello.sender
+        stream = self.streams.get(hello.sender)
         known = [str(address) for address in self.links[node].addresses]
         if hello.address not in known:
             return HandshakeRejected(

@@ -116,7 +116,9 @@ class FlightRecorder:
             message_type: _make_extractor(message_type, self._rare_message_times.append)
             for message_type in links.message_types
         }
-        record, engine, now_ns = self._messages.append, self._engine, time.monotonic_ns
+        record = self._messages.append
+        engine = self._engine
+        now_ns = time.monotonic_ns
 
         def on_send(receivers: tuple[NodeId, ...], message: Any) -> None:
             extract = extractors[type(message)]
@@ -152,7 +154,9 @@ class FlightRecorder:
         now_ns = time.monotonic_ns()
         if now_ns < self._next_call_sample_ns:
             return
-        pending, max_client_id, client = self._pending_calls, self._max_sampled_client_id(), None
+        pending = self._pending_calls
+        max_client_id = self._max_sampled_client_id()
+        client = None
         for call in calls:
             if call.client == client:
                 continue
@@ -214,7 +218,8 @@ class FlightRecorder:
 
     def _take_instance_changes(self, start_ns: int) -> list[InstanceChange]:
         """Drain the changes to EPaxos instances, and start recording them if this is a viewer's first poll."""
-        engine, buffer = self._engine, self._instance_changes
+        engine = self._engine
+        buffer = self._instance_changes
         if isinstance(engine, EPaxos) and engine.observer is None:
             engine.set_observer(InstanceRecorder(engine, self._driver.state.epoch, time.monotonic_ns, buffer.append))
         changes = [replace(change, t=(change.t - start_ns) // 1000) for change in buffer]
@@ -229,7 +234,8 @@ class FlightRecorder:
         Args:
             peek: If true, the next sample covers this interval again.
         """
-        start, end = self._sample_start, (time.monotonic_ns(), self._current_role())
+        start = self._sample_start
+        end = (time.monotonic_ns(), self._current_role())
         self._states.stop_if_idle(end[0])
         if not peek:
             self._sample_start = end
@@ -244,8 +250,10 @@ class FlightRecorder:
     def _build_segment(
         self, start: RoleCheckpoint, end: RoleCheckpoint, rows: list[Any], calls: list[CallRow], gaps: list[Gap]
     ) -> RecordingSegment:
-        start_ns, end_ns = start[0], end[0]
-        port, wall_offset_ns = self._port, to_wall_time_ns(0)
+        start_ns = start[0]
+        end_ns = end[0]
+        port = self._port
+        wall_offset_ns = to_wall_time_ns(0)
         kinds: dict[type, int] = {}
         messages: list[Any] = []
         decided: list[tuple[int, int]] = []
@@ -299,7 +307,8 @@ class FlightRecorder:
     def _role_timeline(
         self, node_events: list[NodeEvent], start: RoleCheckpoint, end: RoleCheckpoint
     ) -> list[tuple[int, str, int, int]]:
-        start_ns, roles = start[0], [(0, *start[1])]
+        start_ns = start[0]
+        roles = [(0, *start[1])]
         for entry in node_events:
             offset_us = (entry.time_ns - start_ns) // 1000
             if entry.event in ("campaign", "phase1"):
@@ -323,7 +332,9 @@ class FlightRecorder:
         )
         if name in REDUNDANT_EVENTS and not (name == "leader" and node_event.peer == self._node):
             return None
-        node, kind, text = int(self._node), name, f"Node {self._node} {describe_event(node_event, self._node)}."
+        node = int(self._node)
+        kind = name
+        text = f"Node {self._node} {describe_event(node_event, self._node)}."
         status = ""
         if name in PEER_EVENT_TEMPLATES:
             node = node_event.peer or node

@@ -37,7 +37,8 @@ class StateRecorder:
         self._rows.clear()
         if self._polled_ns is None:
             self._links.send_hooks.append(self._on_send)
-        self._polled_ns, self._samples_left = now_ns, SAMPLES_PER_POLL
+        self._polled_ns = now_ns
+        self._samples_left = SAMPLES_PER_POLL
         return rows
 
     def stop_if_idle(self, now_ns: int) -> None:

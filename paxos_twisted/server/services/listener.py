@@ -27,7 +27,8 @@ class HandshakeRouter:
 
     def start_epoch(self, peers: PeerManager, clients: ClientPort) -> None:
         """Route all further handshakes to a new epoch, including those on connections that are already open."""
-        self._peers, self.clients = peers, clients
+        self._peers = peers
+        self.clients = clients
 
     def route(self, connection: FrameConnection, hello: PeerHello | ClientHello) -> FrameHandler | None:
         """Return the connection's next handler, or None if the handshake was rejected."""

@@ -68,10 +68,8 @@ class MonitorService(Service):
 
     def on_epoch_started(self, components: NodeComponents) -> None:
         self._components = components
-        self.live_ui.config, self.live_ui.recorder = (
-            components.config,
-            FlightRecorder(components, self.events.event_log),
-        )
+        self.live_ui.config = components.config
+        self.live_ui.recorder = FlightRecorder(components, self.events.event_log)
 
     def on_tick(self, components: NodeComponents) -> None:
         self._health.on_tick(time.monotonic(), components)
@@ -82,7 +80,8 @@ class MonitorService(Service):
     def _get_node_health(self) -> NodeHealth | None:
         if self._components is None:
             return None
-        status, store = self._components.driver.status, self._storage.store.metrics
+        status = self._components.driver.status
+        store = self._storage.store.metrics
         is_full = status.disk_state is DiskState.FULL or not status.has_free_space
         return NodeHealth(__version__, is_full, store.size_bytes + store.wal_bytes, store.free_bytes)
 
@@ -117,10 +116,13 @@ def _make_metrics(config: Config, node: NodeId, registry: Any, operations: tuple
 
 
 def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
-    driver, links, clients = components.driver, components.links, components.clients
+    driver = components.driver
+    links = components.links
+    clients = components.clients
     node = driver.node
     engine: Any = driver.engine
-    state, engine_status = driver.state, engine.status()
+    state = driver.state
+    engine_status = engine.status()
     metrics.is_leader = int(driver.leader == node)
     metrics.known_leader_id = driver.leader
     metrics.round = _promised_round(engine)

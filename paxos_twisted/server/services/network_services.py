@@ -51,7 +51,8 @@ class PeerService(Service):
 
     def on_tick(self, components: NodeComponents) -> None:
         """Stop serving if another cluster with the same name takes precedence, to prevent split brain."""
-        join_guard, clients = components.driver.join_guard, components.clients
+        join_guard = components.driver.join_guard
+        clients = components.clients
         conflict = (
             components.links.conflicting_cluster(bootstrapped_empty=not extract_backup_digest(join_guard.storage_id))
             if join_guard.is_participating

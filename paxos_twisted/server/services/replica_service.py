@@ -119,7 +119,8 @@ class ReplicaService(Service):
 
     def load(self, recovered: RecoveryResult) -> None:
         """Build the first driver and replay its log. This must precede `startService`."""
-        storage, file_config = self._storage, self._factory.file_config
+        storage = self._storage
+        file_config = self._factory.file_config
         if self._tune_gc:
             tune_garbage_collection()
         metadata = recovered.metadata.start_at(str(file_config.node(self.node).address))
@@ -143,7 +144,9 @@ class ReplicaService(Service):
         if self.components is None or self.inputs.is_stopped:
             return
         log.info("stopping node {node}", node=self.node)
-        driver, clients, clock = self.components.driver, self.components.clients, self._reactor
+        driver = self.components.driver
+        clients = self.components.clients
+        clock = self._reactor
         clients.availability.drain_causes.add(DrainCause.STOPPING)
         if clients.pending.reply_delay is not None:
             clients.pending.reply_delay.flush()
@@ -257,7 +260,8 @@ class ReplicaService(Service):
             self._run_reconfigurator()
 
     def execute(self, output: Output) -> None:
-        components, machine = self.components, self._host.reconfigurator
+        components = self.components
+        machine = self._host.reconfigurator
         assert components is not None
         match output:
             case SuspendDriver():

@@ -77,9 +77,13 @@ class NodeStatusProvider:
 
     def _build_status(self, state_hash: StateHash, components: NodeComponents) -> dict[str, Any]:
         """Combine the driver's status with process, network and storage details."""
-        config, store, reconfigurator = components.config, self._storage.store, self._replica.reconfigurator
+        config = components.config
+        store = self._storage.store
+        reconfigurator = self._replica.reconfigurator
         assert reconfigurator is not None
-        driver, links, clients = components.driver, components.links, components.clients
+        driver = components.driver
+        links = components.links
+        clients = components.clients
         driver_status = driver.describe()
         peers: dict[str, dict[str, Any]] = driver_status.get("peers", {})
         driver_status["peers"] = {
@@ -141,7 +145,8 @@ class NodeStatusProvider:
 
     def render_members(self) -> HttpResponse:
         """Render the decided membership, or 503 if the node is not ready and may have missed a change."""
-        components, reason = self._replica.components, self.not_ready_reason()
+        components = self._replica.components
+        reason = self.not_ready_reason()
         if components is None or reason is not None:
             return text_response(503, f"not ready: {reason}")
         members = sorted(components.driver.status.metadata.members, key=lambda member: member.node)

@@ -106,7 +106,8 @@ class Watchdog(Service):
         reason = self.not_ready_reason()
         # A notification is retried on the next tick if the socket's queue is full.
         if reason is None and not self.is_ready:
-            self.is_ready, self._reason = self.notifier.notify_ready("serving"), None
+            self.is_ready = self.notifier.notify_ready("serving")
+            self._reason = None
         elif reason != self._reason and self.notifier.notify_status(reason or "serving"):
             self._reason = reason
 

@@ -101,16 +101,15 @@ class Authorizer:
             AuthenticationError: The credentials are invalid.
             AdminRequestError: The caller lacks permission, or this node cannot verify it.
         """
-        components, permission = (
-            self._get_components(),
-            "observe" if action == READ_ACTION else ACTION_PERMISSIONS[action],
-        )
+        components = self._get_components()
+        permission = "observe" if action == READ_ACTION else ACTION_PERMISSIONS[action]
         is_scrape = action == READ_ACTION and principal is not None and principal.name == PROMETHEUS_USER
         if components is None:  # During recovery, actions fail and endpoints reveal only that the node is starting.
             if principal is None or principal.kind == NODE or principal.name == OPERATOR or is_scrape:
                 return
             raise AdminRequestError("the node is recovering its log and cannot authenticate users yet", 503)
-        clients, metadata = components.clients, components.driver.status.metadata
+        clients = components.clients
+        metadata = components.driver.status.metadata
         users = self._get_users()
         if is_scrape and not users.is_known(PROMETHEUS_USER):
             return

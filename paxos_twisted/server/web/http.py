@@ -564,11 +564,10 @@ def make_root(
         return result.addCallback(json_response) if isinstance(result, Deferred) else json_response(result)
 
     cached_metrics = IncrementalCachedResponse(clock, CONTENT_TYPE_PLAIN_0_0_4, partial(render_exposition, registry))
-    cached_status, cached_events = (
-        CachedResponse(clock, render_status),
-        CachedResponse(clock, lambda: json_response(status.get_events())),
-    )
-    root, admin_root = _DirectoryResource(), _DirectoryResource()
+    cached_status = CachedResponse(clock, render_status)
+    cached_events = CachedResponse(clock, lambda: json_response(status.get_events()))
+    root = _DirectoryResource()
+    admin_root = _DirectoryResource()
     _put_child(
         root,
         b"",
@@ -601,7 +600,8 @@ def _get_credentials(request: Request) -> tuple[Principal | None, str]:
 def _authorize(authorizer: RequestAuthorizer | None, request: Request, action: str) -> Deferred[None]:
     if authorizer is None:
         return succeed(None)
-    connection, (principal, token) = cast(_HttpConnection, request.channel.transport), _get_credentials(request)
+    connection = cast(_HttpConnection, request.channel.transport)
+    (principal, token) = _get_credentials(request)
     result = Deferred.fromCoroutine(
         authorizer.authorize(principal, token, action, partial(connection.catch_up, request))
     )

@@ -110,7 +110,8 @@ class LiveUi:
         self, request: Request, end_us: int, encoded_segments: list[bytes], *, include_events: bool
     ) -> HttpResponse:
         """Build the JSON form of `RecordingUpdate` from segments that are already encoded."""
-        now_us, segments = to_wall_time_ns(time.monotonic_ns()) // 1000, b",".join(encoded_segments)
+        now_us = to_wall_time_ns(time.monotonic_ns()) // 1000
+        segments = b",".join(encoded_segments)
         events = msgspec.json.encode(self.recorder.all_events() if include_events and self.recorder is not None else [])
         fault = msgspec.json.encode("" if self.recorder is None else action_for_rules(self.recorder.fault_rules()))
         body = b'{"now":%d,"complete_until":%d,"fault":%s,"health":%s,"event_history":%s,"segments":[%s]}' % (

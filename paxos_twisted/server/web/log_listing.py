@@ -27,7 +27,8 @@ def list_log(driver: Driver, first: Slot, stop: Slot) -> LogPage:
         if run.slot >= stop or size >= PAGE_BYTES_MAX or len(entries) == PAGE_ENTRIES_MAX:
             break
         size += len(run.body)
-        commands, encoded = state.decode_run(run.slot, run.count, run.body), split_run(run.body, run.count)
+        commands = state.decode_run(run.slot, run.count, run.body)
+        encoded = split_run(run.body, run.count)
         slots = range(max(first, run.slot), min(stop, run.slot + run.count))[: PAGE_ENTRIES_MAX - len(entries)]
         for slot in slots:
             index = slot - run.slot

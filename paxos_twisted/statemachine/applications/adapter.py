@@ -176,7 +176,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
 
     def _adopt_state(self, created: list[Any]) -> None:
         """Find the application's tables and topics, and check that it has no other state."""
-        application, request = self.application, self._request
+        application = self.application
+        request = self._request
         self._rebuild_indexes(self._indexes.add)
         for name in self._indexes:
             check_derived_attribute(name, getattr(application, name))
@@ -243,7 +244,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
             return self.fire_timer(op, is_over_quota=False)
         self._undo_log.clear()
         request = self._request
-        request.time_ms, request.user_id = self.time_ms, extract_user_id(client)
+        request.time_ms = self.time_ms
+        request.user_id = extract_user_id(client)
         return self._run(op)
 
     def _run(self, op: Any) -> Any:
@@ -400,7 +402,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self.rebuild_indexes()
 
     def _encode_timer(self, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        signature, scope = self.interface.find(method), self._request.scope
+        signature = self.interface.find(method)
+        scope = self._request.scope
         handler = self._handlers[signature.op_type]
         if not handler.options.is_internal:
             raise TypeError(f"a timer cannot run {signature.name}; mark it with @command(internal=True)")
@@ -503,7 +506,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     def on_recovery(self, time_ms: int) -> None:
         request = self._request
         request.clock.clear()  # It may be far ahead, which is one reason for a restore.
-        request.time_ms, request.user_id = time_ms, None
+        request.time_ms = time_ms
+        request.user_id = None
         request.scope.method = "on_recovery"
         with self._guarding("on_recovery"):
             self.application.on_recovery()
@@ -611,7 +615,8 @@ def get_state_machine_class(cls: type[Application] | type[StateMachine]) -> type
     """
     if issubclass(cls, StateMachine):
         return cls
-    interface, previous = get_interface(cls), find_previous_version(cls)
+    interface = get_interface(cls)
+    previous = find_previous_version(cls)
     handlers = [
         _Handler(
             signature,

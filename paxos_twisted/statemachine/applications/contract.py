@@ -86,7 +86,8 @@ class Contract:
             keys |= {f"result of {tag}": signature.op_type, f"arguments of {tag}": signature.op_type}
         problems = {}
         for key in keys.keys() & cluster.keys():
-            is_request, may_narrow = key.startswith("arguments"), key.startswith("result")
+            is_request = key.startswith("arguments")
+            may_narrow = key.startswith("result")
             problem = find_mismatch(self.public_schema[key], cluster[key], is_request=is_request, may_narrow=may_narrow)
             if problem and (is_request or keys[key] not in problems):
                 problems[keys[key]] = f"the client's class differs from the cluster's in the {key}: {problem}"

@@ -152,7 +152,8 @@ class _CodeCollector:
                 self._visit(*reference)
 
     def _is_included(self, module_name: str) -> bool:
-        package, root = module_name.partition(".")[0], self._root.partition(".")[0]
+        package = module_name.partition(".")[0]
+        root = self._root.partition(".")[0]
         if package == root or package in _EXCLUDED_PACKAGES:
             return package == root
         distributions = _find_distributions()

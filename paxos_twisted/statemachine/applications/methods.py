@@ -75,7 +75,8 @@ class Signature:
         self._signature = inspect.signature(function)
         self.fields, self.return_type = read_annotations(function)
         suffix = str(number + 1) if number else ""
-        class_name, tag = name.title().replace("_", "") + suffix, f"{name}.{suffix}".rstrip(".")
+        class_name = name.title().replace("_", "") + suffix
+        tag = f"{name}.{suffix}".rstrip(".")
         self.tag = tag
         """The name of this signature on the wire, such as "add" or "add.2"."""
         fields = sorted(self.fields, key=len)  # Required fields must come first.
@@ -159,7 +160,8 @@ class Interface:
         """The signatures of each method, oldest first."""
         self._by_function: dict[Any, Signature] = {} if previous is None else dict(previous._by_function)
         for name, options in _find_methods(cls).items():
-            function, earlier = getattr(cls, name), [] if previous is None else previous.signatures.get(name, [])
+            function = getattr(cls, name)
+            earlier = [] if previous is None else previous.signatures.get(name, [])
             try:
                 if previous is not None and earlier:
                     _check_compatibility(function, options, earlier, previous.options[name])
@@ -168,7 +170,9 @@ class Interface:
                 _check_options(signatures[-1], options)
             except (TypeError, NameError) as error:
                 raise TypeError(f"{locate(function)}: {error}") from error
-            self.options[name], self.signatures[name], self._by_function[function] = options, signatures, signatures[-1]
+            self.options[name] = options
+            self.signatures[name] = signatures
+            self._by_function[function] = signatures[-1]
         if not self.options:
             raise TypeError(f"{cls.__name__} has no method that is marked with @command or @query")
 

@@ -77,7 +77,8 @@ class InstalledVersions:
         """Return the end of an error message if `version` is unsupported, or "" if it is supported or None."""
         if version is None:
             return ""
-        number, problem = version.number, f"requires application {version}"
+        number = version.number
+        problem = f"requires application {version}"
         if number in self._classes and version.schema not in ("", self._get_schema(number)):
             # A node with the edit could propose a command that the others cannot decode, and they would all stop.
             return (
@@ -95,7 +96,8 @@ class InstalledVersions:
                 f"{problem}, which the installed code no longer contains. Restore the class of version {number} "
                 f"unchanged, and define version {self.newest.number} as a subclass of it. {_GUIDE}"
             )
-        name, actual = self._classes[number].__name__, self._fingerprints[number]
+        name = self._classes[number].__name__
+        actual = self._fingerprints[number]
         return (
             f"{problem}, but class {name} or code that it uses was edited (fingerprint {actual}), which could change "
             f"earlier results. Revert the edit, and make the change in a subclass with `version = {number + 1}`. If "
@@ -192,7 +194,8 @@ def check_version_history(newest_class: type[StateMachine]) -> None:
     for old_class, new_class in pairwise(_find_classes(newest_class).values()):
         if not issubclass(new_class, Upgradable):
             raise ValueError(f"{new_class.__name__} has a version, so it must inherit from Upgradable")
-        old, new = old_class(), new_class()
+        old = old_class()
+        new = new_class()
         new_tables = {table.name: table for table in new.tables()}
         old_ops = {*get_union_members(old.op_type)}
         is_kept = {
@@ -208,7 +211,8 @@ def check_version_history(newest_class: type[StateMachine]) -> None:
 
 
 def _can_take_over(new: Table[Any, Any], old: Table[Any, Any]) -> bool:
-    (new_key, new_row), (old_key, old_row) = get_args(new.row_type), get_args(old.row_type)
+    (new_key, new_row) = get_args(new.row_type)
+    (old_key, old_row) = get_args(old.row_type)
     try:
         if new_row != old_row:
             check_extension(old_row, new_row)

@@ -189,11 +189,13 @@ class IdempotencyStore:
         """Delete a user's oldest generations as long as the newer ones reach a limit on their own."""
         while True:
             oldest = history.generations[0]
-            count, size = history.count - len(oldest.keys), history.size - oldest.size
+            count = history.count - len(oldest.keys)
+            size = history.size - oldest.size
             if not self._reaches_limit(count, size):
                 return
             history.generations.popleft()
-            history.count, history.size = count, size
+            history.count = count
+            history.size = size
             self.size -= oldest.size
             for key in oldest.keys:
                 del self.records[key]

@@ -66,7 +66,8 @@ class QuotaTracker:
             if not table.is_charged:
                 continue
             row_hash = _hash_row(table, key)
-            previous, row = self.table.get(row_hash), table.get(key, ABSENT)
+            previous = self.table.get(row_hash)
+            row = table.get(key, ABSENT)
             if previous is not None:
                 self._charge(previous >> SIZE_BITS, -(previous & (1 << SIZE_BITS) - 1))
             owner = (previous or 0) >> SIZE_BITS if user_id is None else user_id

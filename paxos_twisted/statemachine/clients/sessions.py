@@ -231,7 +231,8 @@ class SessionManager:
         """
         outcomes: dict[int, Any] = {}
         unpacked: dict[int, dict[int, Any]] = {}
-        shards, shard_count = self.table.shards, self.limits.shards
+        shards = self.table.shards
+        shard_count = self.limits.shards
         for index, command in enumerate(commands):
             client, seq = command.client, command.seq
             session = shards[client % shard_count].get(client)
@@ -280,7 +281,9 @@ class SessionManager:
             The dictionary in which the caller must store `(checksum, result)` under the command's `seq`. None if the
             fast path does not apply, in which case nothing was changed.
         """
-        client, seq, ack = command.client, command.seq, command.ack
+        client = command.client
+        seq = command.seq
+        ack = command.ack
         session = self.table.writable(client % self.limits.shards).get(client)
         if type(session) is not Session:
             return None
@@ -354,7 +357,8 @@ class SessionManager:
         self.counters["generation"] = generation = self.generation + 1
         if not self._checkpoints or slot >= self._checkpoints[-1][0] + self.barrier_interval_slots:
             self._checkpoints.append((slot, generation))
-        first_shard, visited = self.counters.get("next_shard", 0), 0
+        first_shard = self.counters.get("next_shard", 0)
+        visited = 0
         for step in range(self.limits.shards):
             index = (first_shard + step) % self.limits.shards
             shard = self.table.shards[index]

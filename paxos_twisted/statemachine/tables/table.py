@@ -306,7 +306,8 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
 
     def convert(self, old: "Table[Key, Any]") -> Self:
         """Return a copy of `old` with this table's row type, which must extend that of `old`."""
-        table, rows = self.make_empty(), old._scan(KeyRange())
+        table = self.make_empty()
+        rows = old._scan(KeyRange())
         while group := list(islice(rows, self.shard_rows)):
             table._append(msgspec.msgpack.decode(_encode(group), type=list[self.row_type]))  # type: ignore[name-defined]
         return table
@@ -423,7 +424,8 @@ class Table(ShardedTable[Key, Row], MutableMapping[Key, Row]):
         self._check_bounds(start, stop)
         if stop < start:
             return
-        first, last = bisect_right(self._bounds, start), bisect_right(self._bounds, stop)
+        first = bisect_right(self._bounds, start)
+        last = bisect_right(self._bounds, stop)
         if self.undo_log is not None:
             self.undo_log.extend((self, key, row) for key, row in self._scan(KeyRange(start, stop)))
         for key, row in self._scan(KeyRange(start, stop)) if self._derived else ():

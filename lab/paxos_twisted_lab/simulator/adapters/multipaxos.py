@@ -182,7 +182,9 @@ class MultiPaxosInvariants(LogInvariants):
             self._verified_adu += 1
 
     def _on_learn(self, node: NodeId, learn: Learn) -> None:
-        bit, rnd, voters = 1 << node, learn.rnd, self.voters
+        bit = 1 << node
+        rnd = learn.rnd
+        voters = self.voters
         for slot in range(learn.slot, learn.slot + learn.count):
             if not voters.get((slot, rnd), 0) & bit:
                 self.report_rule_breach(

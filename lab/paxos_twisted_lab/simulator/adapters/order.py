@@ -75,11 +75,9 @@ class PartialOrderInvariants(Invariants):
         super().inherit_from(previous)
         assert isinstance(previous, PartialOrderInvariants)
         self.outcomes, self.writers = previous.outcomes, previous.writers
-        self._write_positions, self._predecessor_hashes, self._state_hashes = (
-            previous._write_positions,
-            previous._predecessor_hashes,
-            previous._state_hashes,
-        )
+        self._write_positions = previous._write_positions
+        self._predecessor_hashes = previous._predecessor_hashes
+        self._state_hashes = previous._state_hashes
         self._snapshots = previous._snapshots
 
     def on_snapshot_exported(self, node: NodeId, slot: Slot, digest: str) -> None:

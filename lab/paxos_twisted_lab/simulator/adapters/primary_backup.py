@@ -464,7 +464,8 @@ class PrimaryBackupAdapter(EngineAdapter[PrimaryBackup, Settings]):
 
     def retained_bytes(self, engine: PrimaryBackup) -> tuple[int, int]:
         """Return the sizes of the uncommitted and the committed entries in memory."""
-        entries, uncommitted = engine.log.entries, engine.log.entries.runs_after(engine.adu)
+        entries = engine.log.entries
+        uncommitted = engine.log.entries.runs_after(engine.adu)
         uncommitted_bytes = sum(len(entry.body) for entry in uncommitted)
         return uncommitted_bytes, sum(len(entry.body) for entry in entries) - uncommitted_bytes
 

@@ -451,7 +451,8 @@ class LogInvariants(Invariants):
             )
 
     def load_snapshot(self, node: NodeId, disk: RecoveryResult) -> Callable[[Subject], bool]:
-        view, floor = self.view(node), disk.floor
+        view = self.view(node)
+        floor = disk.floor
         view.snapshot = max(view.snapshot, floor)
         return lambda subject: subject[1] is not None and subject[1] <= floor
 

@@ -68,7 +68,8 @@ class IdempotencyModel:
 
     def check_replay(self, slot: Slot, command: KeyedCommand[Any], result: Any) -> bool:
         """Return whether `result` is a replay. If not, check that the command may be executed, and record it."""
-        user_id, key = extract_user_id(command.client), command.idempotency_key
+        user_id = extract_user_id(command.client)
+        key = command.idempotency_key
         if (user_id, key) in self._uses:
             count, first_slot, op, first_result = self._uses[user_id, key]
             if (op, first_result) == (command.op, result):
@@ -300,7 +301,8 @@ class ReferenceModel:
             ModelError: A table differs.
         """
         for model_table, table in zip(self.application.tables(), replica.tables(), strict=True):
-            expected, actual = dict(model_table.items()), dict(table.items())
+            expected = dict(model_table.items())
+            actual = dict(table.items())
             if actual != expected:
                 raise ModelError(
                     "state-equality",

@@ -67,7 +67,8 @@ def find_counterexample(mutant: Mutant) -> Counterexample | None:
     if case := find_minimal_case(mutant):
         rerun = partial(run_small_cluster, mutant, case.seed, case.excluded, is_lenient=case.is_lenient)
         return record_counterexample(rerun, mutant)
-    candidates, events = [], 0
+    candidates = []
+    events = 0
     for seed in range(mutant.seeds_max):
         run = run_mutated(mutant, seed)
         if run.violation and run.nodes:
@@ -173,8 +174,10 @@ def pack_counterexample(counterexample: Counterexample) -> dict[str, Any]:
         if violation.invariant == "agreement" and not mutant.consequence:
             conclusion = _describe_conflict(counterexample, proposals, votes) or conclusion
     recording.events.append(RecordedEvent(replay_times[-1] + IDLE_MS_MAX, 0, "violation", conclusion))
-    recording.start_ms, recording.end_ms = 0, replay_times[-1] + 2 * IDLE_MS_MAX
-    recording.calls, recording.clients = [], 0
+    recording.start_ms = 0
+    recording.end_ms = replay_times[-1] + 2 * IDLE_MS_MAX
+    recording.calls = []
+    recording.clients = 0
     return recording.pack() | extra_fields
 
 
@@ -182,7 +185,8 @@ def _describe_conflict(
     counterexample: Counterexample, proposals: Sequence[tuple[int, int, str]], votes: Sequence[RecordedVote]
 ) -> str:
     """Explain how two rounds conflict in one slot, or return "" if the violation does not involve two rounds."""
-    slot, lines = proposals[0][0], counterexample.lines
+    slot = proposals[0][0]
+    lines = counterexample.lines
     values = {rnd: value for _, rnd, value in proposals}
     rounds = [rnd for rnd in counterexample.violation.rounds if rnd in values]
     if len(rounds) != 2:

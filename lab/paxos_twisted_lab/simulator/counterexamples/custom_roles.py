@@ -61,7 +61,9 @@ def make_baseline(roles: Sequence[CustomRole]) -> Mutant:
 
 def search(roles: Sequence[CustomRole]) -> SearchResult:
     """Simulate clusters with `roles` until one fails because of them. Whatever they print is discarded."""
-    mutant, baseline, result = make_mutant(roles), make_baseline(roles), SearchResult()
+    mutant = make_mutant(roles)
+    baseline = make_baseline(roles)
+    result = SearchResult()
     seeds = range(SMALL_RUNS + FULL_RUNS + len(SCENARIO_NAMES))
     with open(os.devnull, "w", encoding="utf-8") as devnull, redirect_output(devnull):
         with apply_mutant(mutant), closing(_run_in_parallel(seeds)) as invariants:
@@ -130,7 +132,8 @@ def _shrink(mutant: Mutant, seed: int) -> Run:
     for changes in _list_simplifications(plan):
         candidate = replace(plan, **changes)
         if candidate != plan and (run := _run_plan(mutant, seed, candidate)).violation and run.events < best.events:
-            plan, best = candidate, run
+            plan = candidate
+            best = run
     return partial(_run_plan, seed=seed, plan=plan)
 
 

@@ -145,7 +145,8 @@ def shrink_case(mutant: Mutant, best: FailingCase) -> FailingCase:
     invariant = best.run.violation.invariant
     size = max(len(best.run.events) // 2, 1)
     while True:
-        offset, is_shorter = 0, False
+        offset = 0
+        is_shorter = False
         while offset < len(best.run.events):
             excluded = best.excluded | frozenset(best.run.events[offset : offset + size])
             run = run_small_cluster(
@@ -194,7 +195,9 @@ class _SmallSimulation:
         trace: Trace | None,
         overrides: StressOverrides,
     ) -> None:
-        self._mutant, self._seed, self._excluded = mutant, seed, excluded
+        self._mutant = mutant
+        self._seed = seed
+        self._excluded = excluded
         self._message_counts: Counter[EventKey] = Counter()
         self._proposals: dict[tuple[NodeId, int], int] = {}
         """Maps (node, slot) to the index of that proposal within the run."""
@@ -227,7 +230,8 @@ class _SmallSimulation:
         )
 
     def run(self, end_ms: int) -> ShrinkResult:
-        cluster, violation = self.cluster, None
+        cluster = self.cluster
+        violation = None
         try:
             cluster.start()
             cluster.add_clients(self._clients, self._profile)
@@ -257,7 +261,8 @@ class _SmallSimulation:
         ):
             return None
         self._events.append(message_key)
-        power_key, rng = ("power", *message_key), self._make_rng(*message_key)
+        power_key = ("power", *message_key)
+        rng = self._make_rng(*message_key)
         if (
             kind not in self.cluster.adapter.proposal_kinds
             and rng.random() < self._power_loss_probability
@@ -271,7 +276,8 @@ class _SmallSimulation:
         """Choose the peers that miss a proposal, and schedule the crash that accompanies the loss."""
         is_new = (src, slot) not in self._proposals
         index = self._proposals.setdefault((src, slot), len(self._proposals))
-        rng, crash_key = self._make_rng(src, index), ("crash", src, index)
+        rng = self._make_rng(src, index)
+        crash_key = ("crash", src, index)
         if crash_key in self._excluded or rng.random() >= self._crash_probability:
             return ()
         others = [node for node in self.cluster.ids if node != src]
@@ -284,7 +290,8 @@ class _SmallSimulation:
 
     def _fail_node(self, node: NodeId, rng: random.Random, inject: Callable[[NodeId], object] | None = None) -> None:
         """Take a node down until a random delay has passed or another node fails."""
-        cluster, previous = self.cluster, self._down_node
+        cluster = self.cluster
+        previous = self._down_node
         if previous != node:
             (inject or rng.choice((cluster.kill, cluster.kill, cluster.cut_power, cluster.pause)))(node)
             self._down_node = node

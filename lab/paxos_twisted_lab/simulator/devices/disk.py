@@ -166,7 +166,9 @@ class SimDisk:
         """Rewrite the closed disk for a new epoch, like `paxos_twisted.storage.directory.enter_epoch`."""
         assert self.image is not None
         codec = ChecksumCodec(CLUSTER, self.node, self.image.storage_id)
-        chunks, snapshot_record, end_marker = {}, None, LogEndMarker(self.read_end_marker().seq)
+        chunks = {}
+        snapshot_record = None
+        end_marker = LogEndMarker(self.read_end_marker().seq)
         if initial_state is not None:
             slot = initial_state.snapshot.slot
             chunks = {
@@ -189,7 +191,8 @@ class SimDisk:
             `StoreMissingError`: The disk is blank.
             `StorageCorruptError`: The disk has damage that the node cannot repair.
         """
-        recovered, image = self.read(), self.image
+        recovered = self.read()
+        image = self.image
         assert image is not None
         self._on_read(self.node, recovered)
         codec = ChecksumCodec(CLUSTER, self.node, image.storage_id)
@@ -235,7 +238,9 @@ class SimDisk:
 
     def read_chunk(self, slot: Slot, index: int, callback: Callable[[bytes | None], None]) -> None:
         """Read a chunk of the durable snapshot. The callback receives None if it is missing or corrupt."""
-        observer, image, planner = self._observer, self.image, self._planner
+        observer = self._observer
+        image = self.image
+        planner = self._planner
         assert observer is not None
         assert image is not None
         assert planner is not None
@@ -294,7 +299,8 @@ class SimDisk:
             observer.on_persisted(write_no)
 
     def _apply(self, commit: PendingCommit) -> None:
-        image, transaction = self.image, commit.transaction
+        image = self.image
+        transaction = commit.transaction
         assert image is not None
         image.rows.update(transaction.rows)
         for slot, index, data, crc in transaction.chunks:
@@ -343,7 +349,8 @@ class SimDisk:
         self._close()
 
     def _apply_partially(self, transaction: Transaction) -> None:
-        image, rand = self.image, self._rng.random
+        image = self.image
+        rand = self._rng.random
         assert image is not None
         surviving = []
         for seq, row in transaction.rows:

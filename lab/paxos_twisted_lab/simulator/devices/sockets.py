@@ -65,7 +65,8 @@ class Pipe:
         if self._is_blocked:
             self._blocked_count += 1
         elif self._is_cut():
-            self._is_blocked, self._blocked_count = True, 1
+            self._is_blocked = True
+            self._blocked_count = 1
             self._scheduler.after(RETRANSMIT_MS, self._retransmit)
         else:
             self._packets.popleft()()

@@ -113,7 +113,8 @@ class Path:
     def clear(self) -> None:
         """Discard whatever has not been transmitted, because the connection is closed."""
         self._queue.clear()
-        self._queue, self._busy_until_ms = deque(), 0.0
+        self._queue = deque()
+        self._busy_until_ms = 0.0
 
     def _transmit(self, size: int, on_done: Action) -> None:
         self._busy_until_ms += size / self._bytes_per_ms

@@ -30,11 +30,13 @@ def check_catch_up(cluster: SimCluster) -> None:
     Raises:
         InvariantError: The node does not catch up in time or causes an election, or any node is sent too much data.
     """
-    live, rng = cluster.get_live_nodes(), cluster.make_rng("catch-up")
+    live = cluster.get_live_nodes()
+    rng = cluster.make_rng("catch-up")
     followers = [node for node in live if node != cluster.leader()]
     if len(live) - 1 <= len(cluster.members) // 2 or cluster.membership.requested:
         return
-    lagging, epoch = rng.choice(followers), cluster.membership.epoch
+    lagging = rng.choice(followers)
+    epoch = cluster.membership.epoch
     others = [node for node in live if node != lagging]
     decided_bytes = 0
 
@@ -63,7 +65,8 @@ def check_catch_up(cluster: SimCluster) -> None:
     cluster.run_until(lambda: client.is_done, 4 * cluster.liveness_timeout_ms(), "a majority serves a burst of writes")
     cluster.run_until(lambda: cluster.invariants.has_converged(others), cluster.liveness_timeout_ms(), "it converges")
 
-    sent_before[lagging], leader = _count_sent_bytes(cluster, lagging), cluster.leader()
+    sent_before[lagging] = _count_sent_bytes(cluster, lagging)
+    leader = cluster.leader()
     if cluster.restart(lagging):  # It also needs the decisions that it had not stored.
         decided_bytes += SLOT_BYTES * max(applied_before_kill - cluster.engine(lagging).adu, 0)
     timeout_ms = cluster.liveness_timeout_ms()

@@ -148,7 +148,8 @@ class Nemesis:
 
     def rank_nodes(self) -> list[NodeId]:
         """Return all nodes in random order, with a bias toward starting with the leader."""
-        first, ids = self._choose_node(), self.cluster.ids
+        first = self._choose_node()
+        ids = self.cluster.ids
         return [first, *self._rng.sample([node for node in ids if node != first], len(ids) - 1)]
 
     def _choose_node(self) -> NodeId:
@@ -166,7 +167,8 @@ class Nemesis:
 
     def run_last_fault(self, minority: Sequence[NodeId], profile: WorkloadProfile) -> None:
         """Heal the earlier faults, and run briefly under load with one more, after which `minority` fails for good."""
-        cluster, rng = self.cluster, self._rng
+        cluster = self.cluster
+        rng = self._rng
         cluster.heal_all()
         leaves_gaps = bool(cluster.adapter.repair_kinds) and rng.random() < 0.4
         if leaves_gaps:  # Conflicting commands would wait for the gaps.
@@ -186,7 +188,8 @@ class Nemesis:
 
     def _leave_gaps(self, minority: Sequence[NodeId]) -> None:
         """Let the nodes outside `minority` miss different commands, and compact before they can repair that."""
-        cluster, rng = self.cluster, self._rng
+        cluster = self.cluster
+        rng = self._rng
         others = [node for node in cluster.ids if node not in minority]
         cluster.add_rule(FaultRule(kinds=cluster.adapter.repair_kinds, partition=True))
         proposal_kinds = cluster.adapter.proposal_kinds
@@ -201,7 +204,8 @@ class Nemesis:
 
     def _depend_on(self, minority: Sequence[NodeId]) -> None:
         """Let `minority` withhold a type of message, while it may be in every quorum and the others compact."""
-        cluster, rng = self.cluster, self._rng
+        cluster = self.cluster
+        rng = self._rng
         others = [node for node in cluster.ids if node not in minority]
         for a, b in combinations(others, 2) if rng.random() < 0.5 else ():
             cluster.cut_both(a, b)
@@ -218,7 +222,8 @@ class Nemesis:
 
     def _abandon_request(self) -> None:
         """Request a reconfiguration only once, during a fault that may make it fail."""
-        cluster, rng = self.cluster, self._rng
+        cluster = self.cluster
+        rng = self._rng
         rng.choice((self._inject_full_disk, self._inject_full_disk, self._inject_messages, self._inject_partition))()
         cluster.run(rng.randrange(100))
         cluster.operator.set_members(cluster.members, patience_ms=0)
@@ -299,14 +304,16 @@ class Nemesis:
         self._cut(list(combinations([node for node in self.cluster.ids if node != hub], 2)), "drop")
 
     def _inject_partial_broadcast(self) -> None:
-        leader, rand = self.cluster.leader(), self._rng.random
+        leader = self.cluster.leader()
+        rand = self._rng.random
         if not self.cluster.adapter.has_leader:
             leader = self._choose_node()
         if leader is not None:
             self._degrade_then_fail(leader, 5 + int(rand() * 60), self._choose_duration())
 
     def _degrade_then_fail(self, leader: NodeId, degraded_ms: int, outage_ms: int) -> None:
-        cluster, rand = self.cluster, self._rng.random
+        cluster = self.cluster
+        rand = self._rng.random
         kinds = cluster.adapter.proposal_kinds
         others = [node for node in cluster.ids if node != leader]
         self._rng.shuffle(others)
@@ -416,7 +423,8 @@ class Nemesis:
 
     def _choose_damage_target(self) -> NodeId:
         """Choose a node that may lose durable state, keeping the damaged nodes a minority."""
-        node, members = self._choose_node(), self.cluster.members
+        node = self._choose_node()
+        members = self.cluster.members
         damaged = self._damaged = [
             other for other in self._damaged if other in self.cluster.banned or other == self._corrupted_node
         ]
@@ -446,7 +454,8 @@ class Nemesis:
 
     def _corrupt_and_readmit(self, node: NodeId) -> None:
         """Flip a bit and restart the node. If it refuses to start, the operator follows its advice."""
-        cluster, disk = self.cluster, self.cluster.disk(node)
+        cluster = self.cluster
+        disk = self.cluster.disk(node)
         if node in cluster.banned:
             return
         cluster.kill(node)
@@ -466,7 +475,8 @@ class Nemesis:
 
     def _lose_state(self, damage: Callable[[NodeId], None]) -> None:
         """Apply `damage` to a node's disk as soon as the cluster can survive the loss."""
-        cluster, node = self.cluster, self._choose_damage_target()
+        cluster = self.cluster
+        node = self._choose_damage_target()
         if self._scheduler.now_ms >= self.until_ms:
             return
         if not self._can_lose(node):
@@ -518,7 +528,8 @@ class Nemesis:
 
     def _roll_back_disk(self, node: NodeId) -> None:
         """Restore an old copy if a peer knows of a later boot. Otherwise take a copy and restart the node."""
-        cluster, disk = self.cluster, self.cluster.disk(node)
+        cluster = self.cluster
+        disk = self.cluster.disk(node)
         copies = self._copies.setdefault(node, [])
         healthy = [cluster.disk(other) for other in cluster.ids if other not in cluster.banned]
         peers = [peer for other in healthy for peer in other.read_metadata().peers if peer.node == node]
@@ -583,15 +594,15 @@ class Nemesis:
             cluster.nodes[self._rng.choice(outdated)].change_version(NEXT_FORMAT)
 
     def _inject_backups(self) -> None:
-        cluster, host = self.cluster, self.cluster.nodes[self._choose_node()]
+        cluster = self.cluster
+        host = self.cluster.nodes[self._choose_node()]
         if host.driver is None or host.is_paused or host.driver.state.is_discarded:
             return
         state = host.driver.access.unchecked_state
-        expected_digest, restored_state = (
-            make_initial_state(state).snapshot.digest,
-            cluster.spec.make_empty_state(state.application.format),
-        )
-        records, file = host.backup(), bytearray()
+        expected_digest = make_initial_state(state).snapshot.digest
+        restored_state = cluster.spec.make_empty_state(state.application.format)
+        records = host.backup()
+        file = bytearray()
 
         def read() -> None:
             try:

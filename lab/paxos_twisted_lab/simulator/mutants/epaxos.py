@@ -149,7 +149,8 @@ def _executed_before_durable(patch: Any) -> None:
     caught_by={"dependency-visibility", "instance-agreement", "uniqueness"},
 )
 def _own_accept_late(patch: Any) -> None:
-    handle, on_tick = Acceptor.handle_accept, EPaxos.on_tick
+    handle = Acceptor.handle_accept
+    on_tick = EPaxos.on_tick
     delayed: dict[Acceptor, list[Accept]] = {}
 
     def mutated_handle_accept(self: Acceptor, message: Accept) -> Any:
@@ -514,7 +515,8 @@ def _executes_during_install(patch: Any) -> None:
         if self._engine.accepts_snapshot(self._verifier.engine_state):
             return install(self)
         self._store.on_durable(self._committed[0])
-        self._committed, self.is_ready_to_install = None, False
+        self._committed = None
+        self.is_ready_to_install = False
         return False
 
     patch(EPaxos, "begin_install", lambda self: None)

@@ -52,7 +52,8 @@ from paxos_twisted_lab.simulator.mutation import mutant
 )
 def _apply_after_reconfiguration(patch: Any) -> None:
     """Keep applying commands after the reconfiguration command that ends the log."""
-    transition, clear = Reconfigurator._transition_as_member, ApplyQueue.clear
+    transition = Reconfigurator._transition_as_member
+    clear = ApplyQueue.clear
 
     def mutated(self: Reconfigurator, command: Reconfiguration) -> Procedure:
         self._driver.state.reconfiguration = None
@@ -77,7 +78,8 @@ def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     apply = ReplicatedState.apply
 
     def mutated(self: ReplicatedState, slot: Slot, commands: Any) -> list[Any]:
-        results, command = apply(self, slot, commands), self.reconfiguration
+        results = apply(self, slot, commands)
+        command = self.reconfiguration
         while len(results) < len(commands):
             self.reconfiguration = None
             results += apply(self, Slot(self.applied + 1), commands[len(results) :])
@@ -95,7 +97,8 @@ def _mid_run_reconfiguration_ignored(patch: Any) -> None:
     caught_by={"agreement"},
 )
 def _epaxos_second_reconfiguration(patch: Any) -> None:
-    propose, on_reconfiguration = Driver.propose_reconfiguration, Reconfigurator.on_reconfiguration
+    propose = Driver.propose_reconfiguration
+    on_reconfiguration = Reconfigurator.on_reconfiguration
     proposed_members: dict[Driver, tuple[MemberInfo, ...]] = {}
 
     def recording_propose(self: Driver, members: tuple[MemberInfo, ...]) -> None:
@@ -138,7 +141,8 @@ def _learner_votes(patch: Any) -> None:
     """Let a node with an empty disk vote as soon as it has fetched the state."""
 
     def mutated(self: Reconfigurator, state: ReplicatedState) -> Procedure:
-        node, storage_id = self._config.node, self._driver.join_guard.storage_id
+        node = self._config.node
+        storage_id = self._driver.join_guard.storage_id
         members = (MemberInfo(node, "", "", storage_id),)
         yield from self._transition_as_learner(EpochInfo(state.epoch, members), state, None)
 
@@ -172,7 +176,8 @@ def _members_not_persisted(patch: Any) -> None:
 )
 def _epaxos_old_index_retained(patch: Any) -> None:
     engine_states: dict[NodeId, bytes] = {}
-    on_reconfiguration, init = Reconfigurator.on_reconfiguration, EPaxos.__init__
+    on_reconfiguration = Reconfigurator.on_reconfiguration
+    init = EPaxos.__init__
 
     def recording_on_reconfiguration(self: Any, command: Reconfiguration) -> None:
         engine_states[self._config.node] = self._driver.engine.snapshot_state()

@@ -153,7 +153,8 @@ def _follower_vote_before_durable(patch: Any) -> None:
 )
 def _round_reused(patch: Any) -> None:
     """Let a restarted node reuse its previous round."""
-    increase, prepare = Proposer.increase_crnd, Acceptor.handle_prepare
+    increase = Proposer.increase_crnd
+    prepare = Acceptor.handle_prepare
 
     def mutated_increase(self: Proposer, above: int = NO_ROUND) -> None:
         is_first = self.crnd == self.node  # The first round of this boot.
@@ -511,7 +512,8 @@ def _catch_up_sends_votes(patch: Any) -> None:
         if request.slot < self.first_log_slot or self.acceptor.votes.get(request.slot) is None:
             on_request(self, request)
             return
-        bodies, count = [], 0
+        bodies = []
+        count = 0
         while (vote := self.acceptor.votes.get(request.slot + count)) is not None:
             bodies.append(vote.vval)
             count += vote.count

@@ -110,10 +110,12 @@ def _stale_update_accepted(patch: Any) -> None:
 
     def mutated(self: PrimaryBackup, update: Update) -> None:
         if update.view_number < self.entered_view.number and update.sender != self.node:
-            entered, view = self.entered_view, self.view
+            entered = self.entered_view
+            view = self.view
             self.entered_view = self.view = View(update.view_number, (update.sender, self.node))
             on_update(self, update)
-            self.entered_view, self.view = entered, view
+            self.entered_view = entered
+            self.view = view
         else:
             on_update(self, update)
 
@@ -191,7 +193,8 @@ def _catch_up_sends_uncommitted(patch: Any) -> None:
             on_fetch(self, request)
             return
         entries = list(self.log.iter_entries(request.slot, self.log.end + 1, 10**6))
-        body, count = b"".join(entry.body for entry in entries), sum(entry.count for entry in entries)
+        body = b"".join(entry.body for entry in entries)
+        count = sum(entry.count for entry in entries)
         self.outbox.send((request.sender,), CatchUpReply(self.node, request.slot, count, body, self.log.adu))
 
     patch(PrimaryBackup, "on_catch_up_request", mutated)
@@ -223,7 +226,9 @@ def _reply_before_commit(patch: Any) -> None:
     caught_by={"liveness", "scenario"},
 )
 def _later_view_ignored(patch: Any) -> None:
-    on_view, on_new_view, on_heartbeat = PrimaryBackup._on_view, PrimaryBackup._on_new_view, PrimaryBackup._on_heartbeat
+    on_view = PrimaryBackup._on_view
+    on_new_view = PrimaryBackup._on_new_view
+    on_heartbeat = PrimaryBackup._on_heartbeat
 
     def mutated(self: PrimaryBackup, view: View) -> None:
         if self.primary is None or view.primary == self.node:

@@ -102,7 +102,8 @@ def corruption(harness: Harness) -> None:
 
 def _readmit_damaged(harness: Harness, cluster: SimCluster, node: NodeId) -> None:
     """Check that a stopped node refuses to start and leaves its disk unchanged, and then follow its advice."""
-    host, damaged = cluster.nodes[node], cluster.disk(node).backup()
+    host = cluster.nodes[node]
+    damaged = cluster.disk(node).backup()
     harness.check(not host.start() and "member apply" in host.start_error, f"node {node} asks to be readmitted")
     harness.check(host.disk.image == damaged, "its disk is unchanged")
     harness.wait_for_replies(cluster, 5)

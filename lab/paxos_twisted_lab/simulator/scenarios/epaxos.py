@@ -272,7 +272,9 @@ def sutra(harness: Harness) -> None:
     In the last step, replica 2 has accepted a value in ballot 1002 and has since only promised ballot 2001.
     """
     acceptors = _AcceptorGroup()
-    by_node, recover, body = acceptors.by_node, acceptors.recover, acceptors.body
+    by_node = acceptors.by_node
+    recover = acceptors.recover
+    body = acceptors.body
     node1, node2, node3, node4, node5 = acceptors.nodes
     harness.check(
         isinstance(by_node[node5].handle_pre_accept(acceptors.pre_accept), PreAcceptReply), "replica 5 pre-accepts"

@@ -15,7 +15,9 @@ RETAINED_KEYS = 12
 def idempotency_keys(harness: Harness) -> None:
     """Send the same keys from several clients of two users, during crashes, state transfers and evictions."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=30)
-    keys, rng, calls = cluster.model.idempotency, cluster.make_rng("idempotency keys"), count()
+    keys = cluster.model.idempotency
+    rng = cluster.make_rng("idempotency keys")
+    calls = count()
     keys.retained = RETAINED_KEYS
 
     def generate() -> tuple[BankOp, str]:

@@ -93,13 +93,16 @@ def _measure_crash(harness: Harness, profile: WorkloadProfile, *, resets_connect
 
 def _watch_recovery(cluster: SimCluster, failed_node: NodeId) -> int:
     """Run for `OBSERVATION_MS`, and return the time at which the failed replica's last instance was decided."""
-    replica, decided = cluster.ids.index(failed_node), get_epaxos_invariants(cluster).decided
-    decided_count, last_decision_ms = 0, cluster.scheduler.now_ms
+    replica = cluster.ids.index(failed_node)
+    decided = get_epaxos_invariants(cluster).decided
+    decided_count = 0
+    last_decision_ms = cluster.scheduler.now_ms
     for _ in range(OBSERVATION_MS):
         cluster.run(1)
         count = sum(instance[0] == replica for instance in decided)
         if count > decided_count:
-            decided_count, last_decision_ms = count, cluster.scheduler.now_ms
+            decided_count = count
+            last_decision_ms = cluster.scheduler.now_ms
     return last_decision_ms
 
 

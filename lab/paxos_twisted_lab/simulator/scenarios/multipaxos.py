@@ -44,7 +44,8 @@ def deposed_leader_catches_up(harness: Harness) -> None:
     cluster.pause(first)
 
     # The second leader proposes another value, which reaches only the victim, and much later.
-    hidden, late_accepts = {first, victim, witness}, []
+    hidden = {first, victim, witness}
+    late_accepts = []
 
     def hide_minority(src: NodeId, dst: NodeId, message: Any) -> int | None:
         if isinstance(message, Accept) and witness in hidden:

@@ -49,7 +49,8 @@ def isolated_leader(harness: Harness) -> None:
     cluster.isolate(leader)
     _restrict_clients(cluster, isolated_clients, [leader])
     cluster.run(60)  # Let earlier decisions be applied and acknowledged.
-    slot, reply_count = cluster.adu(leader), sum(client.reply_count for client in isolated_clients)
+    slot = cluster.adu(leader)
+    reply_count = sum(client.reply_count for client in isolated_clients)
     cluster.run(2000)
     harness.check(cluster.adu(leader) == slot, "the isolated leader decides nothing")
     harness.check(
@@ -143,7 +144,8 @@ def isolated_node_rejoins(harness: Harness) -> None:
     cluster = harness.start_cluster(5)
     cluster.run(300)
     isolated = cluster.followers()[harness.rng.randrange(4)]
-    changes, rounds = cluster.leader_changes(), highest_round_counter(cluster)
+    changes = cluster.leader_changes()
+    rounds = highest_round_counter(cluster)
     cluster.isolate(isolated)
     cluster.run(200 * cluster.settings.delay_ms)
     cluster.rejoin(isolated)

@@ -13,7 +13,8 @@ PERMISSIONS = ("all", "account 1", "account 2", "account *")
 def permissions_change(harness: Harness) -> None:
     """Grant and revoke permissions and recreate users, during crashes and state transfers."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=30)
-    rng, end_ms = harness.rng, cluster.scheduler.now_ms + 2500
+    rng = harness.rng
+    end_ms = cluster.scheduler.now_ms + 2500
     cluster.add_clients(1, PIPELINED)
     for name in USER_NAMES:
         cluster.operator.change_users("set", name, ("all",))

@@ -500,7 +500,8 @@ def superseded_primary(harness: Harness) -> None:
     cluster.unreachable.add((client.index, primary))
 
     # The view of the late node is decided and then replaced, and neither it nor the old primary learns of that.
-    unaware, view_kinds = {primary, late}, ViewLogMessage | ViewDecided
+    unaware = {primary, late}
+    view_kinds = ViewLogMessage | ViewDecided
     drop(cluster, lambda src, dst, message: dst in unaware and isinstance(message, view_kinds | Update))
     cluster.nodes[primary].run_admin_request(Driver.resign)
     wait(cluster, lambda: engines[others[0]].view.primary == late, "the view of the late node is decided")

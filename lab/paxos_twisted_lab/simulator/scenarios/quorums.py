@@ -31,7 +31,8 @@ def epaxos_changing_quorums(harness: Harness) -> None:
     for client, node in zip(cluster.add_clients(n, SOME_CONFLICTS), cluster.ids, strict=True):
         client.prefer_node(node)
     leader = harness.rng.choice(cluster.ids)
-    engine, peer_count = get_epaxos_engine(cluster, leader), fast_quorum(n) - 1
+    engine = get_epaxos_engine(cluster, leader)
+    peer_count = fast_quorum(n) - 1
     recipients: dict[int, set[NodeId]] = {}
     drops_commits = False
 
@@ -49,7 +50,8 @@ def epaxos_changing_quorums(harness: Harness) -> None:
     move_quorum(harness.rng.sample(engine.peers, peer_count))
     voters = engine.peers[-peer_count:]  # These overlap least with the initial quorum.
     move_quorum(voters)
-    drops_commits, fast_commits = True, engine.counters["fast"]
+    drops_commits = True
+    fast_commits = engine.counters["fast"]
     cluster.run_until(lambda: engine.counters["fast"] > fast_commits, 10_000, "an instance takes the fast path")
     for node in (leader, *harness.rng.sample(voters, n // 2 - 1)):
         cluster.kill(node)

@@ -46,7 +46,8 @@ def _propose_members(cluster: SimCluster, nodes: Sequence[NodeId]) -> None:
 def lost_read_index(harness: Harness) -> None:
     """Give the followers a read index with a slot that only the leader has, then kill it and send only reads."""
     cluster = harness.start_cluster(3, overrides=TOLERATE_STALLS)
-    leader, followers = cluster.wait_for_leader(), cluster.followers()
+    leader = cluster.wait_for_leader()
+    followers = cluster.followers()
     cluster.network.filter = lambda src, dst, message: (
         None if isinstance(message, Accept) or (isinstance(message, PreVote) and src != leader) else 0
     )
@@ -170,7 +171,8 @@ def overlapping_reads(harness: Harness) -> None:
     """Read at a lagging follower after a write, while the reply to a request from before the write is in transit."""
     cluster = harness.start_cluster(3)
     cluster.run(1000)
-    leader, follower = cluster.wait_for_leader(), cluster.followers()[0]
+    leader = cluster.wait_for_leader()
+    follower = cluster.followers()[0]
 
     def delay_follower(src: NodeId, dst: NodeId, message: Any) -> int | None:
         del src
@@ -194,7 +196,8 @@ def one_of_two_votes_is_lost(harness: Harness, *, is_leader_slow: bool) -> None:
     """Forward a write that only the leader and one follower see, and cut the power of the one with a slow disk."""
     cluster = harness.start_cluster(3)
     cluster.run(1000)
-    leader, (follower, bystander) = cluster.wait_for_leader(), cluster.followers()
+    leader = cluster.wait_for_leader()
+    (follower, bystander) = cluster.followers()
     slow, fast = (leader, follower) if is_leader_slow else (follower, leader)
     cluster.network.filter = lambda src, dst, message: (
         None if dst == bystander and isinstance(message, Accept | CatchUpReply) else 0
@@ -204,7 +207,8 @@ def one_of_two_votes_is_lost(harness: Harness, *, is_leader_slow: bool) -> None:
     cluster.run(100)
     cluster.cut_power(slow)
     cluster.isolate(fast)
-    cluster.disk(slow).latency_factor, cluster.network.filter = 1, None
+    cluster.disk(slow).latency_factor = 1
+    cluster.network.filter = None
     cluster.restart(slow)
     cluster.add_clients(1, WorkloadProfile(requests=3, reads=False, restart_share=0, proxy_to=(bystander,)))
     harness.wait_for_replies(cluster, 3)
@@ -220,7 +224,8 @@ def leader_skips_a_vote(harness: Harness) -> None:
     """Let the leader reach its limit on unapplied votes for one slot, and vote for the slots before and after it."""
     cluster = harness.start_cluster(3)
     cluster.run(1000)
-    leader, follower = cluster.wait_for_leader(), cluster.followers()[0]
+    leader = cluster.wait_for_leader()
+    follower = cluster.followers()[0]
     engine: Any = cluster.engine(leader)
     cluster.network.filter = lambda src, dst, message: (
         None if dst != follower and isinstance(message, Accept | Learn | CatchUpReply) else 0
@@ -241,7 +246,8 @@ def read_after_epoch_end(harness: Harness) -> None:
     """Read at a leader that inherits a reconfiguration, after the next epoch has acknowledged a write."""
     cluster = harness.start_cluster(3)
     cluster.run(1000)
-    first, others = cluster.wait_for_leader(), cluster.followers()
+    first = cluster.wait_for_leader()
+    others = cluster.followers()
     _propose_members(cluster, [first])
 
     def hide_decision(src: NodeId, dst: NodeId, message: Any) -> int | None:

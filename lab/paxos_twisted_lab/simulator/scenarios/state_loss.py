@@ -287,7 +287,8 @@ def wrong_state_reported(harness: Harness) -> None:
     wrong = cluster.nodes[harness.rng.choice(cluster.ids)]
     assert wrong.state is not None
     assert wrong.driver is not None
-    detector, notified = wrong.driver.divergence, set()
+    detector = wrong.driver.divergence
+    notified = set()
 
     def is_early_report(src: NodeId, dst: NodeId, message: object) -> bool:
         if src != wrong.node or not isinstance(message, ProgressReport):

@@ -50,7 +50,8 @@ def drop(cluster: SimCluster, is_dropped: Callable[[NodeId, NodeId, object], boo
 
 def take_snapshot(cluster: SimCluster, node: NodeId) -> None:
     """Make a node snapshot its current state, and wait until it has compacted its log."""
-    host, slot = cluster.nodes[node], cluster.adu(node)
+    host = cluster.nodes[node]
+    slot = cluster.adu(node)
     host.run_admin_request(Driver.request_snapshot)
 
     def is_durable() -> bool:

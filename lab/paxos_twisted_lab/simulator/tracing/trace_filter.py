@@ -66,7 +66,9 @@ def narrow_description(message: TraceLine | RecordedMessage, proposals: Sequence
 
 def select_relevant_lines(lines: Sequence[TraceLine], recording: Recording, violation: Violation) -> list[TraceLine]:
     """Return the faults, the elections, and the messages about the violation's slots (or, if none, its rounds)."""
-    slots, rounds, invariant = violation.slots, violation.rounds, violation.invariant
+    slots = violation.slots
+    rounds = violation.rounds
+    invariant = violation.invariant
 
     def is_evidence(line: TraceLine) -> bool:
         if line.kind == READ:
@@ -198,9 +200,11 @@ def _limit_similar(lines: Sequence[TraceLine], invariant: str) -> Iterator[Trace
     old_changes = [line for line in lines if line.transition is Transition.USER_CHANGE][:-USER_CHANGES_MAX]
     for line in (line for line in lines if line not in old_changes):
         if line.kind == DECIDED and invariant not in ("state-equality", "execution-order"):
-            key, limit = (line.replica, line.slot, line.count), 1
+            key = (line.replica, line.slot, line.count)
+            limit = 1
         elif line.to and invariant == "liveness":
-            key, limit = (line.node, line.to, line.kind), RETRIES_SHOWN_MAX
+            key = (line.node, line.to, line.kind)
+            limit = RETRIES_SHOWN_MAX
         else:
             yield line
             continue
@@ -223,7 +227,8 @@ def _annotate_delivery(lines: Iterable[TraceLine], recording: Recording) -> tupl
     sent: dict[tuple[int, int, str], list[RecordedMessage]] = defaultdict(list)
     for message in recording.messages:
         sent[message.sent_ms, message.src, message.text].append(message)
-    annotated, delayed = [], set()
+    annotated = []
+    delayed = set()
     for line in lines:
         copies = [message for message in sent[line.time_ms, line.node, line.text] if message.dst in line.to]
         missed = {copy.dst for copy in copies if copy.is_lost and copy.sent_ms + IN_FLIGHT_MS <= recording.end_ms}
@@ -249,7 +254,8 @@ def _merge_link_changes(lines: Iterable[TraceLine]) -> Iterator[TraceLine]:
             sources = [src for src, _ in links]
             node = max(sources, key=sources.count)
             peers = [dst for src, dst in links if src == node]
-            line, is_mutual = links[node, peers[0]], all((peer, node) in links for peer in peers)
+            line = links[node, peers[0]]
+            is_mutual = all((peer, node) in links for peer in peers)
             for peer in peers:
                 del links[node, peer]
                 if is_mutual:

@@ -37,12 +37,14 @@ class Operator:
                 switches to the version in the same release.
             patience_ms: The time after which the operator stops retrying.
         """
-        env, membership = self._env, self._env.membership
+        env = self._env
+        membership = self._env.membership
         description = "finalize the upgrade" if format_version else f"change the membership to {format_nodes(members)}"
         format_version = format_version or env.model.application.format
         newest = get_installed_versions(env.spec.workload.make_application(format_version)).newest
         upgrade = newest if newest.number > env.model.application.version else None
-        epoch, deadline_ms = membership.epoch, env.scheduler.now_ms + patience_ms
+        epoch = membership.epoch
+        deadline_ms = env.scheduler.now_ms + patience_ms
         member_infos = tuple(
             MemberInfo(node, env.spec.addresses[node], "", self._nodes[node].disk.storage_id) for node in members
         )

@@ -146,7 +146,8 @@ class SimulatedBackend:
         return "" if fault.kind in supported else f"the simulated backend does not support the fault {fault.kind!r}"
 
     async def inject(self, fault: Fault) -> InjectedFault:
-        started_ns, cluster = self.now_ns(), self.cluster
+        started_ns = self.now_ns()
+        cluster = self.cluster
         if fault.kind in (PARTITION, MESSAGE_FAULT):
             for rule in build_message_rules(fault):
                 cluster.add_rule(parse_rule(rule))
@@ -235,7 +236,9 @@ class SimulatedBackend:
         self.cluster.nodes[node].run_admin_request(lambda driver: driver.engine.resign(StepDownCause.REQUESTED))
 
     def _get_status(self, host: SimNode) -> NodeStatus | NodeError:
-        driver, state, events = host.driver, host.state, host.events
+        driver = host.driver
+        state = host.state
+        events = host.events
         if driver is None or state is None or events is None:
             return NodeNotListeningError("connection refused")
         if host.is_paused:

@@ -92,7 +92,9 @@ class SimClient:
         return not self._remaining and not self.pending
 
     def _start_process(self) -> None:
-        env, profile, rand = self._env, self.profile, self._rng.random
+        env = self._env
+        profile = self.profile
+        rand = self._rng.random
         addresses = [parse_address(env.spec.addresses[node]) for node in env.spec.ids]
         self._rng.shuffle(addresses)
         read_s = profile.timeout_ms / 1000
@@ -122,7 +124,8 @@ class SimClient:
 
     def _choose_staleness(self) -> int | None:
         """Choose the maximum staleness of reads. Read-only clients use 0, which lets any node serve them."""
-        rand, uses_read_index = self._rng.random, self._env.spec.uses_read_index
+        rand = self._rng.random
+        uses_read_index = self._env.spec.uses_read_index
         if self.profile.reads and uses_read_index:
             return 0
         if not (self.profile.allow_stale_reads and uses_read_index):
@@ -153,7 +156,9 @@ class SimClient:
         self._env.tracer.log(lambda: f"client {self.index} sends {request.client}/{request.seq}: {op!r}")
 
     def _generate_op(self) -> Any:
-        profile, rand, generate = self.profile, self._rng.random, self._env.spec.workload.generate
+        profile = self.profile
+        rand = self._rng.random
+        generate = self._env.spec.workload.generate
         for _ in range(GENERATION_ATTEMPTS_MAX):
             op = generate(rand, profile, self.index)
             if self._reads in (None, self._is_read(op)):
@@ -163,7 +168,10 @@ class SimClient:
     def _on_completed(self, request: Request, *, is_stale: bool) -> None:
         self.pending -= 1
         self.served_count += request.outcome == OK or request.reason in FINAL_REJECTIONS
-        env, client, seq, end_ns = self._env, request.client, request.seq, request.finished_ns
+        env = self._env
+        client = request.client
+        seq = request.seq
+        end_ns = request.finished_ns
         env.tracer.log(
             lambda: f"client {self.index}: {client}/{seq} is {request.outcome} {request.reason} {request.result!r}"
         )
@@ -210,7 +218,8 @@ def dial(
     def make_endpoint(address: Address) -> SimEndpoint:
         is_hidden = bool(proxy_to) and address != PROXY_ADDRESS
         node = NodeId(next(backends)) if address == PROXY_ADDRESS else nodes[str(address)]
-        host, route = env.hosts[node], (client_index, node)
+        host = env.hosts[node]
+        route = (client_index, node)
 
         def on_send(direction: str, data: bytes) -> None:
             if direction == "->":

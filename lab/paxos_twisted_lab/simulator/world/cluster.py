@@ -75,11 +75,19 @@ class SimCluster:
         self._kept_down: set[NodeId] = set()
         self._rules: list[FaultRule] = []
         # Shortcuts for scenarios.
-        self.ids, self.adapter, self.workload = spec.ids, spec.adapter, spec.workload
+        self.ids = spec.ids
+        self.adapter = spec.adapter
+        self.workload = spec.workload
         self.settings = spec.engine_settings
-        self.scheduler, self.network, self.unreachable = env.scheduler, env.network, env.unreachable
-        self.model, self.history, self.tracer = env.model, env.history, env.tracer
-        self.membership, self.banned, self.stops = env.membership, env.membership.banned, env.stops
+        self.scheduler = env.scheduler
+        self.network = env.network
+        self.unreachable = env.unreachable
+        self.model = env.model
+        self.history = env.history
+        self.tracer = env.tracer
+        self.membership = env.membership
+        self.banned = env.membership.banned
+        self.stops = env.stops
         self.make_rng = env.make_rng
         self.stops.on_allowed_stop = self._restart_if_fenced
 
@@ -407,7 +415,8 @@ class SimCluster:
 
     def heal_only(self, nodes: Sequence[NodeId]) -> None:
         """Heal all faults, but kill or power off the nodes that are not in `nodes`, and keep them down."""
-        self._kept_down, rng = set(self.ids) - set(nodes), self.make_rng("kept down")
+        self._kept_down = set(self.ids) - set(nodes)
+        rng = self.make_rng("kept down")
         for node in sorted(self._kept_down):
             rng.choice((self.kill, self.cut_power))(node)
         self.tracer.log(lambda: f"all faults healed on nodes {list(nodes)}")
@@ -436,7 +445,8 @@ class SimCluster:
         """
         for client in self.clients:
             client.stop()
-        is_quiescent, are_fenced = self._is_quiescent, self._are_banned_nodes_fenced
+        is_quiescent = self._is_quiescent
+        are_fenced = self._are_banned_nodes_fenced
         elapsed_ms = self.run_until(is_quiescent, timeout_ms, "all requests complete and all nodes converge")
         self.run_until(are_fenced, timeout_ms, "every node that lost its disk is fenced")
         if not is_probed:

@@ -58,7 +58,8 @@ class InstrumentedState(ReplicatedState):
         if self.applied != NO_SLOT:
             snapshot = snapshot or make_initial_state(self).snapshot
             invariants.on_installed(self._node, self.applied, snapshot.digest, False)
-        self.invariants, self._is_reporting = invariants, True
+        self.invariants = invariants
+        self._is_reporting = True
 
     def stop_reporting(self) -> None:
         """Leave the epoch, and report the next one's initial state if this state has applied the reconfiguration."""

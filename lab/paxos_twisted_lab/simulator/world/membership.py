@@ -63,7 +63,8 @@ class MembershipTracker:
             members = sorted(member.node for member in reconfiguration.members)
             next_checker = self._make_checker(members)
             next_checker.inherit_from(self.invariants)
-            self.requested, self._entered_storage_ids = [], set()
+            self.requested = []
+            self._entered_storage_ids = set()
             self.epochs.append(next_checker)
             self.invariants = next_checker
             self.reconfigurations.append(reconfiguration)

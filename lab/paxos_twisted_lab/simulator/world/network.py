@@ -145,7 +145,8 @@ class SimNetwork:
         self.scheduler = scheduler
         self._frame_bytes = frame_bytes
         self._random = rng.random
-        self.latency_ms, self._spread = latency_ms[0], latency_ms[1] - latency_ms[0] + 1
+        self.latency_ms = latency_ms[0]
+        self._spread = latency_ms[1] - latency_ms[0] + 1
         self.links: dict[tuple[NodeId, NodeId], Link] = {}
         self.hosts: dict[NodeId, Host] = {}
         self.faults: FaultLayer | None = None
@@ -309,7 +310,8 @@ class SimNetwork:
         """Schedule the connections from a node that has just started."""
         for (src, _), link in self.links.items():
             if src == node:
-                link.is_up, link.reported_state = False, None
+                link.is_up = False
+                link.reported_state = None
                 link.backoff_ms = RECONNECT_MS
                 self._set_timer(link, 1, self._connect)
 
@@ -335,7 +337,8 @@ class SimNetwork:
         self.scheduler.after(delay_ms, partial(action, link, link.timer_generation))
 
     def _is_path_open(self, link: Link) -> bool:
-        forward, reverse = link, self.links[link.dst.node, link.src.node]
+        forward = link
+        reverse = self.links[link.dst.node, link.src.node]
         return forward.cut is None and reverse.cut is None and link.dst.is_powered
 
     def _on_connection_lost(self, link: Link, generation: int) -> None:
@@ -374,7 +377,8 @@ class SimNetwork:
                     self._notify(link, LinkState.REFUSED)
             elif not link.dst.is_paused and link.dst.accepts_peer(link.src):
                 link.is_up = True
-                link.dst_boot, link.backoff_ms = link.dst.boot, RECONNECT_MS
+                link.dst_boot = link.dst.boot
+                link.backoff_ms = RECONNECT_MS
                 reverse = self.links[link.dst.node, link.src.node]
                 if not reverse.is_up and reverse.dial_generation != reverse.timer_generation:
                     self._set_timer(reverse, self.latency_ms, self._connect)

@@ -100,7 +100,8 @@ class SimNode:
     _listener: Listener
 
     def __init__(self, node: NodeId, env: SimEnvironment) -> None:
-        spec, rng = env.spec, env.make_rng(f"node {node}")
+        spec = env.spec
+        rng = env.make_rng(f"node {node}")
         self.node = node
         self.disk = SimDisk(
             node,
@@ -203,9 +204,11 @@ class SimNode:
             env.tracer.log(lambda: f"node {self.node} fails to start: {self.start_error}")
             return False
         self.start_error = ""
-        self.lost_headers, self.torn_record_count = list(recovered.lost_headers), recovered.torn_record_count
+        self.lost_headers = list(recovered.lost_headers)
+        self.torn_record_count = recovered.torn_record_count
         self.started_ms = self._scheduler.now_ms
-        self.is_running, self.reconfigurator = True, host.reconfigurator
+        self.is_running = True
+        self.reconfigurator = host.reconfigurator
         self._listener = Listener(self._connections, cast(Any, None), host.clients)  # Peers use SimNetwork instead.
         self._call_later(int(self._rng.random() * TICK_MS), self._tick)
         env.network.on_started(self.node)
@@ -223,8 +226,12 @@ class SimNode:
     def open_epoch(self, recovered: RecoveryResult, state: ReplicatedState) -> EpochResources:
         """Switch to the invariant checker of the recovered epoch, and provide its engine and virtual I/O."""
         assert isinstance(state, InstrumentedState)
-        env, spec, application = self._env, self._env.spec, state.application
-        self.epoch, self.members, self.has_epoch_mismatch = state.epoch, recovered.metadata.members, False
+        env = self._env
+        spec = self._env.spec
+        application = state.application
+        self.epoch = state.epoch
+        self.members = recovered.metadata.members
+        self.has_epoch_mismatch = False
         self.invariants = [
             checker for checker in env.membership.epochs[: self.epoch + 1] if self.node in checker.nodes
         ][-1]
@@ -233,10 +240,12 @@ class SimNode:
         members = self.configured_nodes
         if any(member.node == self.node for member in self.members):
             members = tuple(sorted(member.node for member in self.members))
-        rng, stored = random.Random(self._rng.getrandbits(64)), make_stored_state(recovered, state)
+        rng = random.Random(self._rng.getrandbits(64))
+        stored = make_stored_state(recovered, state)
         engine = ENGINES[spec.adapter.name].factory(self.node, members, self._tuning.settings, rng, stored, application)
         self.boot += 1
-        self.state, self.engine = state, engine
+        self.state = state
+        self.engine = engine
         self._trace_start(recovered)
         if env.recorder is not None:
             env.recorder.on_started(engine, state, self.epoch)
@@ -244,7 +253,8 @@ class SimNode:
         self.cluster_time = lambda: 0
         if isinstance(application, Timestamped) or has_deadlines(application):
             rng = env.make_rng(f"time {self.node} {self.boot}")
-            clock, scheduler = self.clock, env.scheduler
+            clock = self.clock
+            scheduler = env.scheduler
             self.cluster_time = self._cluster_clock
             time = InstrumentedProposerTime(
                 application, self._cluster_clock, rng, self.invariants, lambda: clock.true_ms() + scheduler.skipped_ms
@@ -297,7 +307,8 @@ class SimNode:
 
     def _activate(self, driver: Driver, port: ClientPort) -> None:
         assert driver.state.incarnation or not driver.join_guard.is_participating, "a member must know its incarnation"
-        self.driver, self.port = driver, port
+        self.driver = driver
+        self.port = port
         self._decode_message = msgspec.msgpack.Decoder(driver.message_type).decode
         if self.is_running:
             self._listener.router.start_epoch(cast(Any, None), port)
@@ -416,7 +427,8 @@ class SimNode:
         self._call_later(max(1, int(TICK_MS / self.clock.rate)), self._tick)
 
     def _tick_now(self) -> None:
-        host, now_ms = self._host, self.monotonic_ms()
+        host = self._host
+        now_ms = self.monotonic_ms()
         host.inputs.on_tick(now_ms)
         if host.clients.admission.queued_frames:
             self.flush_soon()  # Keep turns running between epochs, so that the request pause can time out.
@@ -508,7 +520,8 @@ class SimNode:
 
     def send(self, receivers: tuple[NodeId, ...], message: Any) -> None:
         """Check an outgoing message against the invariants, then send it."""
-        invariants, network = self.invariants, self._env.network
+        invariants = self.invariants
+        network = self._env.network
         if (check := DRIVER_CHECKS.get(type(message))) is not None and receivers:
             check(invariants, message, self.disk, self._env.hosts[receivers[0]].disk)
         if type(message) is JoinHandshake:
@@ -684,9 +697,11 @@ class SimNode:
 
     def backup(self) -> Iterator[bytes]:
         """Return an iterator over a backup of the current state, unaffected by later commands."""
-        env, driver = self._env, self.driver
+        env = self._env
+        driver = self.driver
         assert driver is not None
-        state, names = driver.state, (env.spec.name, env.spec.adapter.name, env.spec.workload.name)
+        state = driver.state
+        names = (env.spec.name, env.spec.adapter.name, env.spec.workload.name)
         head = BackupHeader(LATEST_FORMAT, __version__, *names, state.applied, 0, state.epoch, driver.tail.log_id)
         return stream_backup(head, driver.access.unchecked_state.begin_snapshot())
 

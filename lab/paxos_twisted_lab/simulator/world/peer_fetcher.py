@@ -98,7 +98,8 @@ class SimPeerFetcher:
     def _download(
         self, request: FetchState, respond: Callable[[object], None], source: Driver, builder: SnapshotBuilder
     ) -> None:
-        state, chunks = source.state, list(iter(builder.next_chunk, None))
+        state = source.state
+        chunks = list(iter(builder.next_chunk, None))
         if request.learner == NO_NODE and isinstance(state, InstrumentedState):
             state.report_export(builder.slot, builder.digest())
         download = SnapshotDownload(

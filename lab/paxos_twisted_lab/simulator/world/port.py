@@ -44,7 +44,8 @@ class ProcessClock:
 
     def stop(self) -> None:
         """Drop all scheduled calls."""
-        self._is_stopped, self.at_end_of_turn = True, []
+        self._is_stopped = True
+        self.at_end_of_turn = []
 
     def _call(self, action: Action) -> None:
         if not self._is_stopped:
@@ -131,7 +132,8 @@ class InstrumentedRequests(PendingRequests):
 
     def _on_read(self, read: ReadRequest[Any], arrival_ms: int, max_staleness_ms: int, result: Any) -> None:
         """Check and record a read that was just served from the current state."""
-        model, slot = self._state.invariants.model, self._state.applied
+        model = self._state.invariants.model
+        slot = self._state.applied
         model.set_time(self._cluster_time())  # The same as in `ReplicatedState.read`.
         if self._trace_read is not None:
             self._trace_read(self._node, slot, f"{read.client}/{read.seq}", f"@{arrival_ms}")

@@ -143,7 +143,8 @@ class Recorder:
             return payload
         if isinstance(message, ViewLogMessage):  # Unwrap the Multi-Paxos message of the view service.
             message = message.message
-        kind, slot = type(message), getattr(message, "slot", -1)
+        kind = type(message)
+        slot = getattr(message, "slot", -1)
         is_heartbeat = isinstance(message, ROUTINE_MESSAGES)
         if is_heartbeat and not self._include_heartbeats:
             return payload
@@ -184,7 +185,8 @@ class Recorder:
         """Record that a message reached a running node."""
         if isinstance(payload, TaggedPayload):
             message = self._recording.messages[payload.message_index]
-            message.latency_ms, message.is_lost = self._now - message.sent_ms, False
+            message.latency_ms = self._now - message.sent_ms
+            message.is_lost = False
             kind = CAUSE_TYPES.get(message.kind)
             if kind is not None:
                 self._last_received[message.dst, kind, message.slot] = self._last_received[message.dst, kind, -1] = (

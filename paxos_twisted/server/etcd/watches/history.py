@@ -121,7 +121,8 @@ class HistoryReader:
             return
         if position > self._end:
             self._first = position
-        self._retained[position], self._end = change, position + 1
+        self._retained[position] = change
+        self._end = position + 1
         self._index.update(position, None, change)
         while self._index.size > self.get_capacity():
             self._release_oldest()
@@ -155,7 +156,9 @@ class HistoryReader:
 
     def get_event(self, change: Change) -> Event:
         """Return the event of a readable change."""
-        key, revision, previous = change.key, change.revision, change.previous
+        key = change.key
+        revision = change.revision
+        previous = change.previous
         kv = self.get_before(key, change.position + 1) or KeyValue(key, mod_revision=revision)
         if previous is not None and previous.mod_revision == revision:  # etcd reads the preceding revision.
             previous = self.get_before(key, self.find_position(revision))

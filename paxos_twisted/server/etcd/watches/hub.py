@@ -197,7 +197,8 @@ class ChangeDispatcher:
 
     def dispatch(self) -> Iterator[int]:
         """Dispatch the changes up to the current revision."""
-        store, index = self.store, self._index
+        store = self.store
+        index = self._index
         end, revision = store.end_position, store.revision
         if not self.is_needed:
             self.position = end
@@ -223,7 +224,8 @@ class ChangeDispatcher:
         """Wake all watchers and listeners, because undispatched changes were freed or skipped by a snapshot."""
         position, self.position = self.position, self.history.start_position
         for watched in self._index.values.values():
-            watched.known_from, watched.matches = self.position, []
+            watched.known_from = self.position
+            watched.matches = []
             watched.wake(position)
         for key in list(self._listeners):
             yield from self._notify(key)
@@ -383,7 +385,9 @@ class BaseWatchStream(ABC):
 
     def _send_events(self, watcher: Watcher, cost_max: int) -> Iterator[int]:
         """Send at most one response of whole revisions, and then requeue the watcher or mark it as idle."""
-        history, watched, end = self._history, watcher.range, self._dispatcher.position
+        history = self._history
+        watched = watcher.range
+        end = self._dispatcher.position
         events: list[Event] = []
         size = spent = revision = position = 0
         while not watcher.is_canceled:
@@ -524,7 +528,8 @@ class WatchHub:
         spent = 0
         while self._catching_up and spent < self._slice_cost:
             spent += yield from self._serve_next_user(self._catching_up, BaseWatchStream.catch_up, self._slice_cost)
-        self._slice_cost, self._is_slice_requested = 0, False
+        self._slice_cost = 0
+        self._is_slice_requested = False
         self._request_slice()
 
     def _serve_next_user(
