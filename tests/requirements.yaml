@@ -804,7 +804,7 @@
   kind: M
   says: "Communication efficiency: batching"
   tests:
-    - tests/consensus/epaxos/test_proposal_queue.py::test_batches_grow_at_instance_limit
+    - tests/consensus/epaxos/test_instance_queue.py::test_batches_grow_at_instance_limit
     - tests/consensus/epaxos/test_conflicts.py::test_batch_interferes_if_any_command_does
     - tests/monitoring/test_contract_engines.py
 - id: EP-06

@@ -47,7 +47,8 @@ def prometheus_sd(options: GlobalOptions, file: Path) -> None:
     config = options.config()
     last_error = ""
     while True:
-        previous_error, last_error, current = last_error, "", _read_targets(file)
+        previous_error, last_error = last_error, ""
+        current = _read_targets(file)
         try:
             targets = _discover_targets(options, config, current)
         except NodeError as error:

@@ -135,7 +135,6 @@ class Driver:
         self._state = state
         self.state: StateMetadata = state
         """What the server may know about the state at any time. For its data, ask `access`."""
-        """The state, for metadata such as the applied slot. Application data is available through `access`."""
         self.access = components.access
         self.host = io.host
         self.message_type: Any = self.engine.message_type | TransferMessage | ReadIndexMessage | ForwardingMessage
@@ -213,6 +212,7 @@ class Driver:
 
     def on_requests(self, body: Run, commands: Sequence[Command[Any]], cost: int = 0) -> None:
         """Handle commands that arrived together. `cost` is their total cost, or 0 for one unit each."""
+        # While any commands are held, new ones wait too, because they would otherwise overtake those.
         if self._retries.held_cost or self._must_hold_commands:
             body, commands = self._retries.drop_repeats(body, commands)
             if commands:

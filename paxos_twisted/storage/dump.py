@@ -107,7 +107,7 @@ def _print_recovery_report(directory: Path, connection: sqlite3.Connection, clus
     metadata = recovered.metadata
     print(f"state      {metadata.fence_reason or ('member' if metadata.is_member else 'new')}")
     for peer in metadata.peers:
-        print(f"peer       node {peer.node}, boot {peer.boot_number}, last record {peer.last_record_no}")
+        print(f"peer       node {peer.node}, incarnation {peer.boot_number}, last record {peer.last_record_no}")
     print(
         f"log        {end_marker.count} records retained: {end_marker.first_seq} to {end_marker.seq}"
         if end_marker.count

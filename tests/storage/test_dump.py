@@ -44,7 +44,7 @@ def test_dump_shows_log_without_modifying_it(directory: Path, capsys: pytest.Cap
     assert lines[:2] == ["cluster    demo", "node       1"]
     assert lines[4:7] == [
         "state      member",
-        "peer       node 2, boot 3, last record 7",
+        "peer       node 2, incarnation 3, last record 7",
         "log        4 records retained: 1 to 4",
     ]
     assert lines[7].startswith("snapshot   of slot 5, 2 chunks, ")

@@ -57,8 +57,8 @@ class Codec:
         self.application = app.name
         self._decode_op = _make_decoder(state_machine.op_type).decode
         self.is_read = state_machine.is_read
-        self._has_nested_operations = has_nested_operations(state_machine)
         """Return whether an operation is read-only."""
+        self._has_nested_operations = has_nested_operations(state_machine)
         self.encode = msgspec.msgpack.Encoder().encode
         """Encode an outgoing message."""
         self.decode = _make_decoder(reply_type).decode

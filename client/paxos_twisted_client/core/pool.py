@@ -886,8 +886,8 @@ class Pool:
 
     def _next_standby_backoff_s(self) -> float:
         """Record a standby connection failure and return the delay before redialing."""
-        (min_s, max_s) = STANDBY_BACKOFF_RANGE_S
-        (first_ns, last_ns) = self._standby_outage_ns
+        min_s, max_s = STANDBY_BACKOFF_RANGE_S
+        first_ns, last_ns = self._standby_outage_ns
         now_ns = self.now_ns()
         if now_ns - last_ns > 2 * max_s * NS_PER_S:
             first_ns = now_ns

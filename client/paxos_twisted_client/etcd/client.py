@@ -481,7 +481,7 @@ class EtcdClient(BaseClient[Runner]):
 
     async def _iter_pages(self, keys: KeyRange) -> AsyncIterator[tuple[int, dict[str, bytes]]]:
         """Yield at least one page, each with the revision of the first."""
-        (key, range_end) = keys
+        key, range_end = keys
         limit = FIRST_PAGE_KEYS
         revision = 0
         while True:

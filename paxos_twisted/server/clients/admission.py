@@ -143,7 +143,8 @@ class AdmissionController:
         if state is LinkState.UP:
             if node == self._lost_leader:
                 self._lost_leader = NO_NODE
-        elif node == self._request_sink.leader != self._lost_leader:
+        elif node == self._request_sink.leader and node != self._lost_leader:
+            # Each failed attempt to reconnect reports the link again. Only the first one may pause the clients.
             self._lost_leader = node
             self.pause(lambda: self._request_sink.leader not in (NO_NODE, self._lost_leader), LEADER_WAIT_TIMEOUT_S)
 
@@ -229,6 +230,7 @@ class AdmissionController:
             self._budget_turn = self._turn.turn_count
             self._turn_budget = self._limits.inflight_cost
         while self._incoming or queue.frames:
+            # A pause also exhausts the reserve, so that it holds back cheap requests too.
             budget = (
                 -CHEAP_RESERVE_COST if self._pause is not None and self.is_paused else request_sink.admission_budget
             )
@@ -248,7 +250,10 @@ class AdmissionController:
                 queue.prioritize_cheap(CHEAP_REQUEST_COST_MAX)
             if cheap_only and queue.next_cost > CHEAP_REQUEST_COST_MAX:
                 return
-            batch_cost = min(budget + CHEAP_RESERVE_COST * cheap_only, BATCH_COST_MAX, max(heavy_budget, 1))
+            if cheap_only:
+                budget += CHEAP_RESERVE_COST
+            # A light user is next even if the heavy ones have no budget. With a cost of 0, this loop would never end.
+            batch_cost = min(budget, BATCH_COST_MAX, max(heavy_budget, 1))
             self._admit_batch(batch_cost, cheap_only=cheap_only)
 
     def _enqueue_incoming(self) -> None:
@@ -358,6 +363,7 @@ class AdmissionController:
 
     def _requeue(self, source: RequestSource, payload: Any, request: Request, received_at: float) -> None:
         """Return a request whose cost was underestimated to the queue, in parts with exact costs."""
+        # The checks come before the split, so that a frame with one invalid call is refused as a whole.
         if isinstance(request, ReadRun):
             is_valid = self._pending.check_reads(source, request.reads)
         else:
@@ -367,6 +373,7 @@ class AdmissionController:
             is_frame = not isinstance(payload, DecodedRequest)
             parts = cast(FrameSource, source).split(payload, request) if is_frame else [(payload, request.cost)]
             self._queue.requeue(source, [QueuedFrame(part, received_at, cost) for part, cost in parts])
+            # The source's later frames must line up behind these parts.
             self._enqueue_incoming()
 
     def _admit_reads(self, source: RequestSource, run: ReadRun, received_at: float) -> None:
@@ -391,7 +398,8 @@ class AdmissionController:
         self._has_full_read_batch = batch.cost >= SPLIT_COST
 
     def _submit_reads(self) -> None:
-        batches, self._read_batches, self._has_full_read_batch = self._read_batches, {}, False
+        batches, self._read_batches = self._read_batches, {}
+        self._has_full_read_batch = False
         for batch in batches.values():
             if self.availability.is_draining:
                 batch.redirect(self.availability.make_draining_reply)

@@ -95,7 +95,8 @@ class FreshnessMonitor:
             self._start_read()
 
     def _start_read(self) -> None:
-        waiters, self._waiters, self._is_reading = self._waiters, [], True
+        waiters, self._waiters = self._waiters, []
+        self._is_reading = True
         self._submitter.submit(0, self, LeaseTimeToLive(0), LINEARIZABLE, self._on_read, waiters)
 
     def _on_read(self, waiters: list[Callable[[Failure | None], None]], result: object) -> None:

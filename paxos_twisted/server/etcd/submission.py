@@ -212,12 +212,13 @@ class _Source:
     def _make_run(self, batch: _Batch) -> Request | None:
         """Build the commands or reads of a batch that is being admitted, without those that have ended meanwhile."""
         if self._open_batches.get(batch.route) is batch:
-            del self._open_batches[batch.route]
-        if batch.route is not None:
+            del self._open_batches[batch.route]  # A request that joined it from now on would never be submitted.
+        if batch.route is not LOGGED:
             client = self.session.client
             pending = self._reads
             reads = [ReadRequest(client, seq, pending[seq].op) for seq in batch.seqs if seq in pending]
             return ReadRun(reads, batch.route, batch.cost) if reads else None
+        # The session forgets the results below the oldest unanswered command, and accepts only a window above it.
         ack = next(iter(self._commands), 0)
         commands = []
         for seq in batch.seqs:
@@ -241,6 +242,7 @@ class _Source:
 
     def send(self, reply: Reply, *, is_read: bool = False) -> Reply:
         request = self._select_table(reply.seq).get(reply.seq)
+        # A reply for an expired session concerns an earlier attempt, and must not end or repeat the current one.
         if request is None or (request.route is LOGGED and request.session.client != reply.client):
             return reply
         if type(reply) is OpReply:
@@ -254,6 +256,7 @@ class _Source:
 
     def _on_rejected(self, request: _Request, reply: RequestRejected) -> None:
         if reply.reason == "expired" and request.session is self.session:
+            # Only the first of the rejected requests opens a session. It continues the numbers, which key `_commands`.
             self.session = self._open_session(self.user_id)
             self.session.last_seq, self.session.last_read_seq = request.session.last_seq, request.session.last_read_seq
         if request.may_be_applied and reply.reason in ("expired", "disk-full"):

@@ -52,7 +52,8 @@ class _PacedEvents:
     def __iter__(self) -> Iterator[LazyMessage]:
         while self.events or self.rest:
             yield LazyMessage(pb.WatchResponse, self._generate_parts)
-            self.events, self.rest, self.next_fragment = [], self.next_fragment, range(0)
+            self.events = []
+            self.rest, self.next_fragment = self.next_fragment, range(0)
 
     def _generate_parts(self) -> Iterator[Part]:
         yield lambda: self.head

@@ -189,7 +189,7 @@ class PeerManager:
             self._reject(connection, node, rejection)
             if rejection.reason == "epoch" and hello.epoch > self.local_node.epoch:
                 self._newer_hello = hello
-                (tracked_node, expires_s) = self._unknown_peer
+                tracked_node, expires_s = self._unknown_peer
                 now_s = self.connections.clock.seconds()
                 if node not in self.links and (node == tracked_node or now_s >= expires_s):
                     self._unknown_peer = node, now_s + 3 * REDIAL_MAX_S

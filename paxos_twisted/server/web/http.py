@@ -601,7 +601,7 @@ def _authorize(authorizer: RequestAuthorizer | None, request: Request, action: s
     if authorizer is None:
         return succeed(None)
     connection = cast(_HttpConnection, request.channel.transport)
-    (principal, token) = _get_credentials(request)
+    principal, token = _get_credentials(request)
     result = Deferred.fromCoroutine(
         authorizer.authorize(principal, token, action, partial(connection.catch_up, request))
     )

@@ -211,8 +211,8 @@ def check_version_history(newest_class: type[StateMachine]) -> None:
 
 
 def _can_take_over(new: Table[Any, Any], old: Table[Any, Any]) -> bool:
-    (new_key, new_row) = get_args(new.row_type)
-    (old_key, old_row) = get_args(old.row_type)
+    new_key, new_row = get_args(new.row_type)
+    old_key, old_row = get_args(old.row_type)
     try:
         if new_row != old_row:
             check_extension(old_row, new_row)

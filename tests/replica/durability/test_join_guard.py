@@ -548,7 +548,7 @@ def test_node_fenced_after_participating_stops() -> None:
     cluster.start(THREE)
     cluster.start(ONE)
     assert cluster.members() == [ONE, TWO], "its log is longer, but its boots differ"
-    assert "is missing boot 2" in cluster.nodes[THREE].stop_reason
+    assert "is missing incarnation 2" in cluster.nodes[THREE].stop_reason
 
 
 def test_node_fenced_on_a_full_disk_stops_without_waiting_for_the_write() -> None:
@@ -688,8 +688,8 @@ def make_handshake(boots: Iterable[str], progress: int) -> JoinHandshake:
         pytest.param("abcde", 99, "it had written 100 records", id="fewer records"),
         pytest.param(["a@0", "b@7", "c", "d@100", "d@100.x"], 170, "", id="restarted with all records"),
         pytest.param([*"abc", "d@99", "e@170"], 170, "it had written 100 records", id="restarted with fewer records"),
-        pytest.param("ab", 170, "its boot number has dropped from 3", id="rolled back"),
-        pytest.param("abxyz", 170, "its history is missing boot 3", id="rolled back and restarted"),
+        pytest.param("ab", 170, "its incarnation number has dropped from 3", id="rolled back"),
+        pytest.param("abxyz", 170, "its history is missing incarnation 3", id="rolled back and restarted"),
     ],
 )
 def test_state_loss_detection(boots: Iterable[str], progress: int, expected: str) -> None:

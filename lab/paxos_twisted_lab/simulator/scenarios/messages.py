@@ -88,7 +88,7 @@ def mixed_round_learns(harness: Harness) -> None:
     cluster = harness.start_cluster(5)
     leader = cluster.wait_for_leader()
     first_round = get_multipaxos_engine(cluster, leader).round
-    (slow_voter, other_voter) = harness.rng.sample(cluster.followers(), 2)
+    slow_voter, other_voter = harness.rng.sample(cluster.followers(), 2)
 
     def filter_message(src: NodeId, dst: NodeId, message: Any) -> int | None:
         if isinstance(message, Accept):

@@ -197,7 +197,7 @@ def one_of_two_votes_is_lost(harness: Harness, *, is_leader_slow: bool) -> None:
     cluster = harness.start_cluster(3)
     cluster.run(1000)
     leader = cluster.wait_for_leader()
-    (follower, bystander) = cluster.followers()
+    follower, bystander = cluster.followers()
     slow, fast = (leader, follower) if is_leader_slow else (follower, leader)
     cluster.network.filter = lambda src, dst, message: (
         None if dst == bystander and isinstance(message, Accept | CatchUpReply) else 0

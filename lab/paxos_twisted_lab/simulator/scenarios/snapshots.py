@@ -241,7 +241,7 @@ def snapshot_unreadable(harness: Harness) -> None:
     """Leave a lagging node with one peer, whose snapshot includes its last slot and has become corrupt on the disk."""
     cluster = harness.start_cluster(3, snapshot_interval_slots=10**9)
     source = cluster.wait_for_leader()
-    (lagging, lost) = cluster.followers()
+    lagging, lost = cluster.followers()
     cluster.kill(lagging)
     cluster.add_clients(1, WorkloadProfile(requests=20, reads=False, restart_share=0))
     harness.wait_for_replies(cluster, 20, 2 * cluster.liveness_timeout_ms())
