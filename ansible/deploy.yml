@@ -8,6 +8,9 @@
 #   ansible-playbook deploy.yml --tags verify         verify the deployment without changing any host
 #   ansible-playbook deploy.yml -e deploy_stop_all=yes   stop all nodes to change a cluster-wide setting
 #   ansible-playbook deploy.yml -e ansible_become=false  deploy without root; better set in the inventory
+#
+# A host that is down may hold the only copy of the data, or a newer membership. A deployment without it therefore
+# creates no data directory and changes no membership. It still succeeds, because a lab rarely has all of its hosts up.
 
 - name: Install and configure
   ansible.builtin.import_playbook: prepare.yml

@@ -43,7 +43,11 @@ _IF_ANY_SCRAPED: Final = f'and on () up{{{CLUSTER}, job="{JOB}"}} == 1'
 _IF_SCRAPED: Final = f'and on (node) up{{{NODES}, job="{JOB}"}} == 1'
 """The same filter for each node."""
 _AVAILABLE: Final = f"max({HEALTH}{{{CLUSTER}}} > {DOWN})"
-"""Evidence that the rules are evaluated and the cluster serves. Without it, a lack of failures means nothing."""
+"""Evidence that the rules are evaluated and the cluster serves. Without it, a lack of failures means nothing.
+
+A dead cluster reports no errors, so a panel that only counted them would be green. Requiring evidence means that one
+failed scrape can blank a panel briefly, which is the lesser harm.
+"""
 
 
 class Query(msgspec.Struct, frozen=True):

@@ -38,6 +38,8 @@ scrape_configs:
       - {regex: exported_node, action: labeldrop}
 
   # Benchmarks that run with --metrics-port. These targets are down between runs, which triggers no alert.
+  # A benchmark has only a user's credentials, which do not identify a server, so these targets are not authenticated.
+  # The job therefore keeps only the names that benchmarks export, and no alert uses them.
   - job_name: bankclient
     follow_redirects: false
     honor_timestamps: false

@@ -41,7 +41,10 @@ MODULE_STAGE = re.compile(rf"^pytestmark = (\[\n)?.*mark\.(stage|{'|'.join(DEFAU
 """Matches a marker that assigns a whole file to a stage."""
 
 SLOW_FUNCTION_S = 2.0
-"""The quick stage lists the test functions whose cases take longer than this in total."""
+"""The quick stage lists the test functions whose cases take longer than this in total.
+
+It does not fail them, because a time limit would also fail correct tests on a busy host.
+"""
 
 OLD_RELEASE_COMMIT = "10d2954f57c7aadfa1bf58652b65190cbe065ed6"
 """Version 0.5.0, from which the `lab-upgrade` stage upgrades."""

@@ -3,6 +3,7 @@
 from hypothesis import settings
 
 DEFAULT_EXAMPLES = 100
+# `make test` only samples, so that it is quick enough for every commit. The other stages search for rare failures.
 QUICK_EXAMPLES = 10
 
 

@@ -1,5 +1,10 @@
 #!/usr/bin/python
-"""An Ansible module that inspects a host and decides where a cluster's files go. It must run on Python 3.8."""
+"""An Ansible module that inspects a host and decides where a cluster's files go. It must run on Python 3.8.
+
+`ansible_become` alone selects between a deployment with root and one without. A separate variable could contradict it,
+and falling back when sudo fails would turn a forgotten password into a second cluster. This module derives all paths
+and unit names from the user that it runs as, so the roles need no mode of their own.
+"""
 
 from __future__ import annotations
 
@@ -257,7 +262,11 @@ def read_certificates(directories: list[str]) -> list[tuple[str, str]]:
 
 
 def find_obsolete_dir(name: str, directories: list[str]) -> str:
-    """Return a directory that configures the named cluster but has no deployment record, or ""."""
+    """Return a directory that configures the named cluster but has no deployment record, or "".
+
+    A version older than 0.5.0 deployed such a directory. Unlike the format of the data, the missing record also shows
+    on client and monitoring hosts, and before anything is installed. Later releases check the format themselves.
+    """
     for directory in directories:
         if read_cluster_name(directory) == name and not os.path.exists(f"{directory}/{RECORD_FILE}"):
             return directory

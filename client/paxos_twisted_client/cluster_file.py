@@ -26,7 +26,11 @@ class ClusterTarget(NamedTuple):
     bench_metrics_port: int | None = None
     """The default for `--metrics-port`."""
     tunnel: Mapping[Address, Address] = {}
-    """The local address through which to reach each tunneled address."""
+    """The local address through which to reach each tunneled address.
+
+    Clients apply this table only when they dial, so redirects and member lists keep the nodes' real addresses. A SOCKS
+    proxy would need a handshake in each of the three transports, and a setting in the browser.
+    """
 
 
 def read_cluster_file(path: Path, first_node: int | None = None, app: App | None = None) -> ClusterTarget:

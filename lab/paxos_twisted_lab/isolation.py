@@ -2,6 +2,9 @@
 
 The caller forks a monitor, which forks the worker. The monitor runs none of the work, so it can enforce limits on a
 worker that is stuck, and kill whatever the worker leaves behind. This contains accidents, but it is not a sandbox.
+
+Catching exceptions would not contain `os._exit`, a loop in C code or a detached child, and a shared event loop would
+let one submission's messages delay another's. A process pool neither enforces limits nor kills a worker's descendants.
 """
 
 import os

@@ -2,6 +2,9 @@
 
 This model can verify linearizability and exactly-once execution. It cannot find bugs in the state machine itself,
 and cannot check one whose results depend on more than the history.
+
+That includes an application that uses `context`. A history contains neither the proposers' times nor the timers, and
+guessing them would produce false verdicts. The simulator knows the log, so it checks such applications in full.
 """
 
 from collections.abc import Callable, Hashable, Sequence

@@ -20,7 +20,10 @@ from typing import Final
 from paxos_twisted import __version__
 
 OLDEST_FORMAT: Final = 8
-"""Oldest format that this version can read. Older data is refused and left unchanged."""
+"""Oldest format that this version can read. Older data is refused and left unchanged.
+
+Version 0.5.0 can migrate the data of its predecessor, so later versions need no code to convert older logs or backups.
+"""
 
 LATEST_FORMAT: Final = 9
 """Format of newly created clusters. `paxos_twisted.statemachine.rules` lists how it differs from format 8."""

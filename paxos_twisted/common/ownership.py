@@ -2,6 +2,10 @@
 
 The Ansible modules import this file, and every deployed service runs a copy of it before it starts. It must therefore
 run on Python 3.8, with only the standard library.
+
+That copy is installed apart from the release. A check inside the node would come too late if another user had planted
+the release itself, and would not cover Prometheus or Grafana. The paths are taken from each unit's arguments and
+environment, so a new service needs no list of its own.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ control sequences, bidirectional overrides, newlines or invisible characters. Al
 `escape_control_chars`.
 
 Input that a node rejects may be a misplaced credential, so its errors and log messages do not quote it at all.
+They name the field and the expected form instead, because no filter can recognize a password. Redacting tokens by their
+form is only a fallback, for text such as file names and an application's exceptions.
 """
 
 import html

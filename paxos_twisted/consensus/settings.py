@@ -6,7 +6,11 @@ from paxos_twisted.common.limits import LIMITS, Limits
 from paxos_twisted.common.types import Label
 
 TICK_MS = 20
-"""Interval between calls to `on_tick`."""
+"""Interval between calls to `on_tick`.
+
+An idle node ticks at the same rate. Ticking every 100 ms would halve its CPU time, but failures would be detected
+later, and the ticks would be too coarse for elections, which are staggered by 40 ms.
+"""
 
 
 class ElectionMode(Label):

@@ -161,6 +161,8 @@ class ReadRequest(msgspec.Struct, Generic[Op], array_like=True, frozen=True, gc=
     op: Op
 
 
+# Reserved values of `max_staleness_ms`, which cannot be mistaken for a duration. A separate field would be clearer, but
+# would need a new protocol version, which would lock out every existing client.
 ANY_STALENESS: Final = -1
 LEADER_ONLY: Final = -2
 

@@ -243,7 +243,9 @@ def _issue_certificate(
     ca_certificate, ca_key, trust_domain = authority
     private_key = ec.generate_private_key(ec.SECP256R1())
     uri = f"spiffe://{trust_domain}/{uri_path}"
-    # Without a DNS name, OpenSSL matches host names against the common name. No host name contains a space.
+    # A user must not be able to pose as a server. Without a DNS name, OpenSSL matches host names against the common
+    # name, so a user's common name contains a space, which no host name does. Restricting the certificate to client
+    # authentication would break released clients, which validate their credentials in a handshake with themselves.
     subject = _make_x509_name(name if hosts else f"{USER} {name}")
     builder = _make_builder(subject, ca_certificate.subject, private_key.public_key(), uri, hosts, days)
     builder = builder.add_extension(x509.BasicConstraints(False, None), True)

@@ -73,6 +73,8 @@ class Topics(Generic[Event]):
     def __delitem__(self, name: str) -> None:
         """Delete a topic. Its positions are not reused, so that subscribers cannot mistake new events for old ones."""
         topic = self[name]
+        # Only a command without keys may delete a topic. All topics share the horizon, so EPaxos has to order the
+        # deletion with every command that uses any of them.
         self.events.scope.check_all(self.events)
         if positions := self.ranges.pop(topic.name, None):
             self.events.delete_range((topic.name, positions[0]), (topic.name, positions[1]))

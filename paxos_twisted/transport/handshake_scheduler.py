@@ -17,6 +17,10 @@ for the cluster's members, so a storm of clients cannot take their places.
 
 The order matters during overload. If the oldest connection were served first, every client would wait until just
 before its timeout, and then abandon the handshake that the node had started (Maurer, "Fail at Scale", ACM Queue 2015).
+
+The time that handshakes take is measured, because limits on their number or size would miss the next kind of expensive
+input. The cost of this policy is that an anonymous flood can keep an idle node's processor busy, and that each message
+may then wait for one step of a handshake.
 """
 
 import random

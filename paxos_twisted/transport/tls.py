@@ -2,6 +2,10 @@
 
 OpenSSL performs the handshake and the encryption, and checks the CA's signature. This module adds the check of the
 peer's name, expiry and revocation (see `paxos_twisted.security.identity`), and limits unauthenticated clients.
+
+Twisted's own TLS layer needs pyOpenSSL, which takes more CPU time per message and cannot serve the etcd port: gRPC
+requires ALPN, and pyOpenSSL offers it only through a callback that fails under systemd's `MemoryDenyWriteExecute`. This
+module therefore moves the bytes between OpenSSL and Twisted itself.
 """
 # mypy: disallow-untyped-calls=False
 # twisted.protocols and Failure are mostly unannotated.
@@ -306,6 +310,9 @@ class OptionalTlsServerFactory(TlsServerFactory):
     """Server factory for the HTTP port, which also accepts plaintext from health checks and browsers.
 
     Plaintext connections have no principal.
+
+    A browser cannot open `/live` over TLS unless it trusts the cluster's CA. Plaintext requests reach only the health
+    endpoints, unless `http_anonymous_read` is set.
     """
 
     allows_plaintext = True

@@ -1,4 +1,10 @@
-"""`paxoscluster auction-server`, the one command with which the auction assignments start every server."""
+"""`paxoscluster auction-server`, the one command with which the auction assignments start every server.
+
+The assignments ask for servers that join at any time, and for a last survivor that finishes the auction. That needs no
+protocol of its own: this command combines primary-backup without a quorum, membership changes and a shared service
+address. It writes these settings into the configuration file. If the `lab` profile implied them, an existing cluster
+with that profile would silently lose its quorum.
+"""
 
 import sys
 from pathlib import Path

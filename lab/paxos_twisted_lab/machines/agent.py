@@ -11,6 +11,10 @@ The agent usually runs as root, and must not lend that power to two other accoun
   checked already, and the agent decides from root's files which ports and which disk a fault may affect.
 - The node's account owns the state directory, and can replace anything in it at any moment. The agent therefore opens
   no existing file there, and follows no symbolic link.
+
+The agent is a service to which an SSH session connects. If the session ran the agent itself, the test would have to
+store the sudo password and repeat Ansible's privilege escalation, and nothing would heal the host if the agent were
+killed.
 """
 
 import json

@@ -5,6 +5,8 @@
 The session runs this module, which connects its standard streams to the service's abstract Unix socket NAME. Each line
 is a JSON request or reply, or an empty heartbeat. SSH authenticates the controller, and the kernel tells each end of
 the socket which user runs the other.
+
+The socket is abstract because a home directory may have too long a path for a socket, or a file system without sockets.
 """
 
 import json

@@ -3,6 +3,10 @@
 The engine works on runs of slots, and reads its roles' state to persist and compact it. A custom role sees one slot per
 message, and its state is private. Each adapter therefore extends the built-in role for its bookkeeping, and leaves
 every choice to the custom one. It corrects nothing: the node acts on a result, or stops with a `RoleError`.
+
+Custom roles use the engine's own message classes. The built-in roles therefore satisfy the student's interface, and
+supply the expected results without a second implementation. A custom acceptor recovers by replaying its votes, so it
+needs no methods to save or compact its state.
 """
 
 from collections.abc import Callable, Iterable, Iterator

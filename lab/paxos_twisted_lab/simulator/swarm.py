@@ -1,4 +1,9 @@
-"""Swarm testing: many short runs, each with a cluster, workload and fault mix derived from its seed."""
+"""Swarm testing: many short runs, each with a cluster, workload and fault mix derived from its seed.
+
+An experiment scripts one sequence of faults, and runs on any backend. Swarm tests are separate because they overlap
+many random faults, including torn writes and others that only a simulator can inject, and check invariants after every
+event.
+"""
 
 import gc
 import multiprocessing

@@ -5,6 +5,9 @@ Instead, it reserves a history position for each key and leaves a tombstone, whi
 leader's `Purge` commands then remove them a few at a time. Purging changes no result, but it frees their quota.
 
 Tombstones never overlap, and cover only deleted keys. A put inside a tombstone therefore splits it.
+
+Spreading the delete itself over many reactor turns would delay all later commands, and every reader of the state would
+have to allow for a half-applied command.
 """
 
 from bisect import bisect_left, bisect_right, insort

@@ -2,6 +2,8 @@
 
 Commit and recovery follow EPaxos* (Ryabinin, Gotsman and Sutra, 2025), whose recovery is proven correct. Comments cite
 it as [EP*] and the original paper as [EP]. `docs/protocol-rules.md` lists the differences.
+
+The original recovery procedure is not used because it has a published safety bug.
 """
 
 from paxos_twisted.consensus.epaxos.execution import execution_order

@@ -226,6 +226,10 @@ class Proposer:
 
         Bound slots are merged and sent at once, even beyond the window, because no later slot can be applied before
         them [rule 19].
+
+        This also applies with `alpha: 1`. A returning node lacks the slots that were decided while its Prepare was in
+        flight, and one round trip for each would stall the clients for seconds on a slow link. Rejecting its Prepare
+        would not help, because the higher round deposes the leader anyway. New commands still respect the window.
         """
         if not self.phase1_done or not (self._queue.count or self._bound_accepts):
             return []

@@ -9,6 +9,10 @@
 
 `PaxosViewService` embeds an unmodified Multi-Paxos engine and wraps its records and messages. A message that waits for
 one of its writes is held until the enclosing engine's write is durable.
+
+Both modes of the engine run the same replica, and differ only in this policy. `LocalViewService` implements the
+no-partitions mode, which is in effect a quorum of one and survives only crashes. A backup cannot tell a crashed primary
+from an unreachable one, so surviving a partition would take an agreement protocol, which is the other mode.
 """
 
 from abc import ABC, abstractmethod

@@ -59,6 +59,8 @@ PERMITTED_OUTLETS: Final[Mapping[StateStatus, frozenset[Outlet]]] = {
     StateStatus.LOST: frozenset(),
     # Members may depend on these nodes to enter the next epoch. Suppose that a change removes the only nodes that have
     # applied it. If they refused to send their state, the new members could never start [rule 38].
+    # A stale backup of an unreplayed log would lack the commands in that log, and replaying it would run the engine on
+    # a node that must not participate. `paxosctl force-new-cluster` reads such a log offline instead.
     StateStatus.UNREPLAYED: _WITHOUT_ENGINE,
     StateStatus.EMPTY: _WITHOUT_ENGINE,
     StateStatus.DETACHED: _WITHOUT_ENGINE | {Outlet.STALE_BACKUP},

@@ -4,6 +4,10 @@ A new leader holds client commands until it has applied every slot that phase 1 
 which of them are in the log. A retry is dropped only if its first copy has been applied, so none can be lost.
 
 Exactly-once execution does not depend on this module. The state machine discards the duplicates that get past it.
+
+Holding the commands delays the first of them by one commit if phase 1 recovered anything. The alternative is to look
+for retries among the recovered slots, which would need a second index beside the session table. It would also let a
+retry depend on a copy that might never be chosen.
 """
 
 from collections.abc import Callable, Container, Sequence

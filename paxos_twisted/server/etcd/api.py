@@ -345,7 +345,10 @@ class EtcdApi:
                 self._check_available(call)
                 self._reauthorize(call, authorization)
             except RpcError as error:
-                # The access may have been restored since. Only a new call can get a denial from current state.
+                # The stream must end now, or it would reveal the next write to a user who has lost access. But this
+                # node may be lagging: it may have just applied a revocation that an administrator has since undone. A
+                # denial would make the client give up for good. UNAVAILABLE makes it repeat the call, and a new call
+                # can wait for current state before it is denied.
                 suffix = "" if error.code is Code.UNAVAILABLE else "; repeat the call"
                 call.finish(Code.UNAVAILABLE, error.message + suffix)
         for stream in list(self._health_streams):

@@ -26,7 +26,11 @@ class TentativeError(RpcError):
 
 @dataclass(slots=True)
 class LazyMessage:
-    """A message that is never in memory as a whole. It is generated twice, because its length precedes it."""
+    """A message that is never in memory as a whole.
+
+    Its length must be sent first, but keeping the encoded message until the client has read it would take memory in
+    proportion to the number of clients. It is therefore generated twice: once to measure it, and once to send it.
+    """
 
     message_type: type[Message]
     generate_parts: Callable[[], Iterator["Part"]]

@@ -26,6 +26,9 @@ def compute_term(incarnation: str, epoch: int, rnd: int) -> int:
 
     Rounds restart in each epoch, and epochs in each incarnation. An epoch has room for a million elections, and an
     incarnation for four epochs per second of its life.
+
+    The term is computed because a replicated counter would need a command after each election, and a restore would set
+    it back.
     """
     age_ms = max(extract_start_ms(incarnation) - TIME_ORIGIN_MS, 0)
     return min(age_ms * TERMS_PER_MS + epoch * TERMS_PER_EPOCH + min(rnd + 2, TERMS_PER_EPOCH), 2**63 - 1)

@@ -64,7 +64,8 @@ PREFIX_BYTES: Final = 5
 _CONFIGURATION: Final = ngh2.Configuration(
     auto_window_update=False,
     # At this limit, libnghttp2 would queue a GOAWAY frame without an event, and still deliver the streams that the
-    # frame excludes. After its other GOAWAY frames, it ignores all input.
+    # frame excludes. The client would resend those calls, so a write could be applied twice. `_count_reset` enforces
+    # the limit instead. After its other GOAWAY frames, libnghttp2 ignores all input.
     stream_reset_rate_limit=(2**63, 0),
     max_inbound_header_list_size=HEADER_BYTES_MAX,
     max_inbound_header_count=HEADERS_MAX,

@@ -1,6 +1,9 @@
 """The message classes of etcd.proto, as in `pb.PutRequest(key=b"k")`. Their types are declared in pb.pyi.
 
 The descriptor pool is private, which avoids conflicts with an etcd client library in the same process.
+
+The classes are built from a descriptor set, because a `_pb2.py` module from protoc would register its names in the
+global pool, and would reject protobuf versions that are older than its compiler.
 """
 
 from importlib.resources import files

@@ -64,6 +64,8 @@ class TurnScheduler:
         """Request a flush at the end of this turn. Repeated calls are cheap."""
         if not self._scheduled:
             self._scheduled = True
+            # A custom reactor could flush directly after polling. That lowered one client's latency by only 4%, and a
+            # program that embeds a node could not share such a reactor.
             self._clock.callLater(0, self._end_turn)
 
     def has_work(self) -> bool:

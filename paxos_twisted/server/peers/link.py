@@ -19,6 +19,10 @@ redial thus distinguishes a crash from a broken connection without waiting for t
 A peer has two addresses while the configuration file differs from the recorded membership. Either may be the stale one,
 so the link alternates between them until one works.
 
+The link never dials an address that the peer itself announces. A cloned virtual machine has a member's certificate and
+data, so it could announce its own address and replace the original during a partition. For the same reason, `JoinGuard`
+treats a node that starts at a new address like a copied data directory.
+
 A connection that breaks although the peer is running may have met a path that silently drops large packets (RFC 2923).
 The next ones therefore use small segments.
 """

@@ -493,6 +493,9 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         try:
             self._run_upgrade_hooks(previous_version)
         except Exception as error:  # The upgrade is decided. Stopping would take down every node, also after a restart.
+            # Canceling the upgrade is no better. Every later replay would have to fail in the same way to reach the
+            # same state, so the faulty hook could never be replaced. The version becomes active without the hook's
+            # writes.
             reraise_if_nondeterministic(error)
             self._roll_back()
             self.on_failure(ApplicationFailed.from_exception("upgrade", error, f"version {self.version}"))

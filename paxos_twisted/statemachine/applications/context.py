@@ -3,6 +3,9 @@
 The proposer writes its time into the log entry. To keep that time from going back, a command that reads it also stores
 it in a row. A command with declared keys cannot write that row, because EPaxos would then have to order it with all
 others. Timers are rows as well, and a node proposes a `FireTimer` for each one that is due.
+
+A timer's row is keyed by its time and its call. A counter would be a row that every command with a timer writes, so
+EPaxos would have to order all of those commands too.
 """
 
 from collections.abc import Callable

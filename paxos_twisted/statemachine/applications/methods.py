@@ -2,6 +2,10 @@
 
 Each signature has an operation, whose fields are the parameters, and a result. A new version that changes a signature
 gets new messages. The old ones remain valid and run the new method, so that old clients, retries and timers still work.
+
+Adding fields to the old messages would make replicas differ. A result that one replica has cached in memory would be
+encoded without the new fields, and the same result restored from a snapshot with them, so their digests would not
+match.
 """
 
 import inspect

@@ -10,6 +10,10 @@ the methods that can reach a cycle in the application's call graph.
 
 That graph is built from the names in the source. If it has a false cycle, a method is merely slower. It misses a cycle
 through an operator, a lambda or a callback, and recursion within a library. Those still end in a `RecursionError`.
+
+Recursion within a library therefore still stops the node. Suppose that a command passes a deeply nested value to
+`copy.deepcopy`. None of those frames is one of the application's functions, so only Python's limit ends the recursion.
+Rejecting the command at that point would be unsafe, because a replica with a few more frames to spare may apply it.
 """
 
 import ast

@@ -5,6 +5,9 @@ is therefore the same on all replicas, whatever the application does, and is nei
 
 An index is declared by the names of fields, not by a function. A function could raise an exception for a row that
 already exists, or return values that cannot be compared, and no replica could then load its state.
+
+For example, `lambda row: (row.owner, row.due)` would fail on a single row whose `due` is None. The types of fields are
+known, so their order is total. The cost is that a computed value must be stored in a field before it can be indexed.
 """
 
 from collections.abc import Callable, Iterator

@@ -36,7 +36,11 @@ prometheus_alertmanager_state: "{{ prometheus_alertmanager_inspection.stdout | f
 prometheus_service:
   name: paxos-prometheus
   description: Prometheus for Paxos-Twisted cluster {{ cluster_name }}
-  # The size limit can delete only finished blocks, which by default leaves three hours unlimited. See docs/decisions.md.
+  # The size limit can delete only finished blocks, which by default leaves three hours unlimited. In that time, forged
+  # benchmark metrics could fill a student's disk quota, which the node's log shares. Prometheus has no limit on new
+  # series, and a list of permitted labels cannot cover the names of runs and applications. This server therefore writes
+  # a block every five minutes. Short blocks cost more compaction, and the maintainers of Prometheus do not support
+  # them, so packaged servers keep the default.
   argv: >-
     {{ [prometheus_executable, '--config.file=' ~ prometheus_directory ~ '/prometheus.yml', '--storage.tsdb.path=' ~ prometheus_directory ~ '/data',
         '--log.level=warn', '--storage.tsdb.min-block-duration=5m'] + prometheus_flags }}

@@ -2,6 +2,8 @@
 
 Compaction is replicated, so it cannot wait for one node's clients. Instead, a node retains the freed changes that its
 own readers still need. A reader that falls behind by more than the state quota loses them.
+
+Delaying the compaction itself would need a report from every node, and one slow client would enlarge every snapshot.
 """
 
 from bisect import bisect_left

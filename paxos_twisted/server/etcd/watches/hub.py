@@ -11,6 +11,10 @@ when the turn's budget is spent, so the store and the set of watchers may change
 
 Watchers that are *catching up* wait in separate queues. They get one short slice of work per reactor turn, after the
 *current* watchers have been served or have used a whole turn's budget.
+
+A request takes several turns and waits for a slice in each, so slices must be short. But with a small fixed size, or
+with strict priority for current watchers, a watcher on a busy node would never catch up. A slice therefore grows with
+the load: it takes half as long as the other work since the previous one, between `CATCH_UP_COST_MIN` and `TURN_COST`.
 """
 
 from abc import ABC, abstractmethod
