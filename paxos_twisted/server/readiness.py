@@ -9,6 +9,7 @@ from paxos_twisted.server.clients.availability import DrainCause
 from paxos_twisted.server.epoch.assemble import NodeComponents
 from paxos_twisted.server.lifecycle import Lifecycle
 from paxos_twisted.server.peers.manager import PeerManager
+from paxos_twisted.statemachine.optional import Watchable
 
 STALENESS_MS_MAX: Final = 5000
 """A ready etcd node has applied all writes that were acknowledged this long ago, or before it started."""
@@ -39,7 +40,7 @@ def diagnose(lifecycle: Lifecycle, components: NodeComponents | None) -> NotRead
     if driver.not_ready_reason or _get_rejection(links):
         return _explain(driver.status, links)
     # A native read has its own staleness bound, but etcd's watches and serializable reads have none.
-    if components.clients.application.name == "etcd" and not driver.reads.is_fresh(STALENESS_MS_MAX):
+    if isinstance(components.clients.application, Watchable) and not driver.reads.is_fresh(STALENESS_MS_MAX):
         return NotReady(NotReadyCause.BEHIND, "the node has not caught up with the leader")
     return None
 

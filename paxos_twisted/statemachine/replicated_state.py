@@ -279,6 +279,7 @@ class ReplicatedState:
         execute = self._select_executor()
         # Without a total order, slots differ between replicas, so the state may depend only on the generation.
         generation = NO_SLOT if is_ordered else self.sessions.generation
+        # This rounds the slot up to a multiple of the number of shards.
         maintenance_slot = slot + -slot % self.limits.shards if is_ordered else NO_SLOT
         results: list[Any] = []
         for command in commands:
@@ -368,17 +369,18 @@ class ReplicatedState:
         """Apply a client's command at a slot or generation, unless it is a duplicate or a read that nobody awaits."""
         op = command.op
         undo_log = self._undo_log
-        should_cache = type(op) not in self.application.read_types
+        is_write = type(op) not in self.application.read_types
         is_keyed = isinstance(command, KeyedCommand)
-        # The shortcut halves the cost. It does not count results, which is needed to schedule barriers.
-        claimed = self.sessions.claim(position, command) if should_cache and self.is_ordered and not is_keyed else None
+        # `claim` recognizes a new command and reserves the place for its result in one step, at half the cost of `find`
+        # and `store`. It does not count results, which an unordered engine needs to schedule barriers.
+        claimed = self.sessions.claim(position, command) if is_write and self.is_ordered and not is_keyed else None
         if claimed is not None:
             op_checksum = crc32(_encode(op))
         elif (result := self.sessions.find(command)) is not None:
             self.duplicates += 1
             return self._permissions.annotate_rejection(command, result)
         self.commands_applied += 1
-        if not should_cache:
+        if not is_write:
             self._recent_reads[_encode((command.client, command.seq))] = None
             if len(self._recent_reads) > RECENT_READS_MAX:
                 self._recent_reads.popitem(last=False)
@@ -392,19 +394,20 @@ class ReplicatedState:
             else:
                 result = execute(op, command.client)
             # Other replicas skip this read, so its writes must be rolled back.
-            assert should_cache or not undo_log, "a read-only operation modified the state"
-            cached = result if self._retain_result is None or not should_cache else self._retain_result(result)
+            assert is_write or not undo_log, "a read-only operation modified the state"
+            cached = result if self._retain_result is None or not is_write else self._retain_result(result)
         except Exception as error:
+            # The retry of a read that has failed must run again, instead of counting as applied.
             self._recent_reads.pop(_encode((command.client, command.seq)), None)
             code = _REFUSALS.get(type(error), RejectionCode.FAILED)
             cached = code.value
             if code != RejectionCode.FAILED:
                 result = self._permissions.annotate_rejection(command, CACHED_REJECTIONS[cached])
-            elif should_cache:
+            elif is_write:
                 result = self._handle_failed_command(command, error)
             else:
                 result = self._handle_failed_read(op, error)
-        if should_cache:
+        if is_write:
             self.checksum += checksum_effects(command.client + command.seq, cached, undo_log)
             if claimed is None:
                 self.sessions.store(position, command, cached)

@@ -1,4 +1,4 @@
-"""Eventually perfect failure detector with an increasing timeout.
+"""Eventually perfect failure detector with an increasing timeout. This is what Raft calls the election timeout.
 
 Every node sends heartbeat requests to its peers and suspects a peer that has not replied for `delay_ms`. A reply proves
 that the link works in both directions, so one-way partitions are also detected. Each false suspicion increases the

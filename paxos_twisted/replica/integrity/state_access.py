@@ -144,7 +144,7 @@ class StateAccess:
 
     @property
     def unchecked_state(self) -> ReplicatedState:
-        """The state, whatever its status. This is for handing it to the next epoch, and for the simulator's checks.
+        """The state, whatever its status. This is for components that outlive a check, such as the next epoch's.
 
         Nothing that is derived from it may leave the node, unless `permits` allows that at the time.
         """

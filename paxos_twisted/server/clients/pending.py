@@ -148,7 +148,7 @@ class PendingRequests:
         last_client = -1
         for command in commands:
             client = command.client
-            if client != last_client:
+            if client != last_client:  # A run has long stretches from one client, for which one lookup is enough.
                 session = self.sessions.get(client ^ self.hash_mask)
                 if session is None or session.channel is not channel:
                     session = self.attach_session(channel, client)
