@@ -18,9 +18,10 @@ from paxos_twisted_lab.simulator.adapters import ADAPTERS
 from paxos_twisted_lab.simulator.scenario import run_scenario
 from paxos_twisted_lab.simulator.scenarios import SCENARIOS
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
-from paxos_twisted_lab.simulator.tracing.trace import Trace
+from paxos_twisted_lab.simulator.tracing.trace import Trace  # noqa: F401 - for the runner
 
 ROOT = Path(__file__).parents[3]
+RUNNER = Path(__file__).with_name("digest_runner.py")
 
 SEEDS = range(8)
 
@@ -43,14 +44,8 @@ def compute_digests(checkout: Path, names: Sequence[str], hash_seed: int = 0) ->
     """Perform the named runs in a new process that imports the code in `checkout`, omitting those that it lacks."""
     path = os.pathsep.join(str(checkout / directory) for directory in (".", "client", "lab"))
     env = os.environ | {"PYTHONPATH": path, "PYTHONHASHSEED": str(hash_seed)}
-    script = checkout / Path(__file__).relative_to(ROOT)  # Its own copy, because modules may have moved since.
-    return json.loads(subprocess.check_output([sys.executable, script, "run", *names], env=env))
-
-
-def _digest_run(name: str) -> str:
-    trace = Trace()
-    error = RUNS[name](trace).error
-    return f"{trace.digest()} {error}"
+    command = sys.executable, RUNNER, checkout / Path(__file__).relative_to(ROOT), *names
+    return json.loads(subprocess.check_output(command, env=env))
 
 
 def _compare_with(revision: str) -> int:
@@ -69,7 +64,5 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["compare", revision]:
             sys.exit(_compare_with(revision))
-        case ["run", *names]:
-            print(json.dumps({name: _digest_run(name) for name in names if name in RUNS}))
         case _:
             sys.exit("usage: make same-behavior BASE=REV")
