@@ -12,6 +12,7 @@ from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyV
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.apps.registry import APPLICATIONS, App
 from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.statemachine.optional import Upgradable
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.tables.table import Table
 
@@ -45,7 +46,7 @@ class FaultyStore(KeyValueStore):
         return result
 
 
-class StoreVersion1(KeyValueStore):
+class StoreVersion1(KeyValueStore, Upgradable):
     """The first version of a custom key-value store, which has only the basic operations."""
 
     op_type: Any = Get | Put | Delete | List
