@@ -15,7 +15,6 @@ from typing import Any
 from unittest.mock import patch
 
 import msgspec
-from paxos_twisted_lab.simulator.network import SimNetwork
 
 from paxos_twisted import __version__
 from paxos_twisted.admin.admin_client import find_leader
@@ -23,6 +22,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
+from paxos_twisted_lab.simulator.world.network import SimNetwork
 from tests.golden import HERE
 from tests.golden.transcripts import (
     ACCOUNT,

@@ -64,7 +64,7 @@ def is_running(pid: str) -> bool:
 def test_exit_codes(cluster: LocalCluster) -> None:
     code, token = run(cluster, "codes", "echo $PAXOS_LOCK_TOKEN; exit 7")
     assert (code, int(token) > 0) == (7, True)
-    assert run(cluster, "codes", "kill -HUP $$")[0] == 128 + signal.SIGHUP
+    assert run(cluster, "codes", "kill -KILL $$")[0] == 128 + signal.SIGKILL
     with start(cluster, "codes --identifier ann --ttl 600", "trap 'exit 3' TERM; echo; sleep 600 & wait") as holder:
         holder.stdout.readline()
         assert run(cluster, "codes --no-wait", "true") == (75, "lock 'codes' is held by 'ann'\n")
