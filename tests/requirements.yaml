@@ -75,7 +75,7 @@
   says: "Phase 1 runs once per leader change; afterwards only Phase 2 per value"
   tests:
     - tests/lab/simulator/test_swarm.py::test_leader_is_stable_without_faults
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[1 leader-crash-idle*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[leader-crash-idle*
   documents:
     - docs/engines.md
 - id: L5-03
@@ -105,7 +105,7 @@
   says: "For each slot above the prepare's slot the proposer is bound to the value with the highest vrnd in the quorum"
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_28_to_36_phase1_binds_values
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[2 leader-crash-one-vote*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[leader-crash-one-vote*
 - id: L5-08
   kind: M
   says: "Three role modules (proposer, acceptor, learner), each with constructor and one handler per message type"
@@ -187,7 +187,7 @@
   kind: C
   says: "A slot learnt as decided may be proposed and decided again after a leader change; the value must come out the same"
   tests:
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[22 decided-again*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[decided-again*
 - id: L5-21
   kind: M
   says: "One `rnd` per acceptor over all slots; only vrnd/vval are per slot"
@@ -307,7 +307,7 @@
   says: "The reason for that timer must be covered: the new leader's crnd may still be below the old leader's, and acceptors are silent about lower rounds"
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_43_proposer_increases_round_until_promised
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[7 duel*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[duel*
 - id: L5-44
   kind: M
   says: "Trust event: remember the new leader; start Phase 1 if it is this node"
@@ -318,7 +318,7 @@
   says: "Phase 2 progress check (re-send an accept that is not decided) is optional in the text; we need it, since the chat text demands liveness under loss"
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_45_undecided_accept_is_retransmitted_unchanged
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[19 loss-20*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[loss-20*
 - id: L5-46
   kind: M
   says: "An accept may be sent only if this node is leader and the previous slot is decided: alpha = 1"
@@ -799,7 +799,7 @@
     - tests/consensus/epaxos/test_replica.py::test_thrifty_pre_accepts_at_quorum_and_broadcasts_commit
     - tests/consensus/epaxos/test_replica.py::test_disconnected_peer_is_not_selected
     - tests/consensus/epaxos/test_replica.py::test_unresponsive_peer_costs_one_timeout
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[59 thrifty-peer-down*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[thrifty-peer-down*"
 - id: EP-05
   kind: M
   says: "Communication efficiency: batching"
@@ -817,11 +817,11 @@
   says: "Fault tolerance and recovery are non-goals of the text (the user's crash tests make them a goal for us)"
   tests:
     - tests/consensus/epaxos/test_recovery.py
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[59 crash-elsewhere*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[59 power-cut-elsewhere*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[55 *"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[56 *"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[60 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[crash-elsewhere*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[power-cut-elsewhere*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
   documents:
     - docs/engines.md
 - id: EP-08
@@ -1047,7 +1047,7 @@
   says: "(protocol) execution: strongly connected components in dependency order, inside a component by sequence number, deterministic tie-break"
   tests:
     - tests/consensus/epaxos/test_execution.py
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[63 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
 - id: EP-43
   kind: M
   says: "(protocol) reply on commit for writes that return nothing, reply on execution for reads"
@@ -1061,15 +1061,15 @@
   tests:
     - tests/consensus/epaxos/test_recovery.py::test_joining_higher_ballot_does_not_promote_old_vote
     - tests/consensus/epaxos/test_recovery.py::test_single_ballot_variable_violates_agreement
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[57 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
 - id: EP-45
   kind: M
   says: "(protocol) explicit prepare / recovery of another replica's instance, no-op when nothing was seen"
   tests:
     - tests/consensus/epaxos/test_recovery.py
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[55 *"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[56 *"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[60 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
   documents:
     - docs/engines.md
 - id: EP-46
@@ -1138,7 +1138,7 @@
   says: "A replica notices the master's death by missing heartbeat answers"
   tests:
     - tests/consensus/multipaxos/test_roles.py::test_l5_66_false_suspicion_increases_timeout
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[41 event-loop-stall*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[event-loop-stall*
 - id: CH-10
   kind: C
   says: "Start order: master first, otherwise replicas start a view change; we should lift this restriction and keep a test that any order works"
@@ -1172,7 +1172,7 @@
   tests:
     - tests/integration/test_cluster.py::test_state_survives_crash_of_all_nodes
     - tests/integration/test_power_loss.py::test_acknowledged_writes_survive_power_loss
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[42 power-cut-all*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[power-cut-all*"
 - id: CH-16
   kind: M
   says: "A client sends messages continuously, one after another"
@@ -1268,7 +1268,7 @@
   says: "Test 5, message loss with small p: the system stays live"
   tests:
     - tests/integration/test_chat.py::test_course_experiments_pass
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[19 loss-20*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[loss-20*
 - id: CH-33
   kind: M
   says: "Readable per-process logs"
@@ -1679,13 +1679,13 @@
     - tests/replica/test_driver.py::test_request_without_leader_gets_no_leader_reply
     - tests/client/test_leader_discovery.py::test_redirect_loop_backs_off
     - tests/client/test_leader_discovery.py::test_round_ends_at_hop_limit
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[24 redirect-loop*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[redirect-loop*
 - id: TR-05
   kind: M
   says: "Lab 5 + course: the monarchical detector hands leadership back as soon as a higher id recovers: a rejoin causes a second leader change, a flapping high id causes endless ones (compare LS-12) → keep the lab detector as the default \"lab\" policy, offer \"sticky\" policy as production default; failover test asserts the number of leader changes for each"
   tests:
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[52 rolling-restart*
-    - tests/lab/simulator/test_swarm.py::test_scenario_passes[9 isolated-node-rejoins*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[rolling-restart*
+    - tests/lab/simulator/test_swarm.py::test_scenario_passes[isolated-node-rejoins*
     - tests/integration/test_course_scenarios.py
   documents:
     - docs/decisions.md
@@ -1725,7 +1725,7 @@
   tests:
     - tests/consensus/primary_backup/test_no_partitions.py::test_single_surviving_node_keeps_serving
     - tests/consensus/primary_backup/test_no_partitions.py::test_partition_causes_split_brain
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[71 *"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
   documents:
     - docs/engines.md
 - id: TR-11

@@ -16,6 +16,7 @@ ROOT = Path(__file__).parents[2]
 SOURCE_DIRS = ("paxos_twisted", "client", "lab", "ansible", "benchmarks", "grafana", "prometheus", "docs")
 
 ALLOWED_USES = {
+    ("client/paxos_twisted_client/etcd/periods.py", "time.time_ns"): "assigns a job to its period, as cron does",
     ("ansible/filter_plugins/rollback.py", "time.gmtime"): "displays the dates of certificates and commits",
     ("lab/paxos_twisted_lab/simulator/checks/determinism.py", "time.ctime"): "detects calls by applications",
     ("lab/paxos_twisted_lab/simulator/checks/determinism.py", "time.gmtime"): "detects calls by applications",

@@ -21,6 +21,7 @@ from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KeyV
 from paxos_twisted.common.types import ClientId, Slot
 from paxos_twisted.protocol.command import Command, Rejection
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
+from paxos_twisted.statemachine.optional import HasDeadlines
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.state_machine import StateMachine
 from tests.apps.helpers import make_auction_house, make_chat, stamp
@@ -145,7 +146,8 @@ def test_exception_on_any_line_is_rolled_back(
         assert line > 1
         assert apply_commands(reference, stamp(make_command(seq, op, ack=seq), 200)) == [result]
         assert encode_rows(state.application) == encode_rows(reference.application)
-        assert state.application.due_operations(10**12) == reference.application.due_operations(10**12)
+        if isinstance(state.application, HasDeadlines):
+            assert state.application.due_operations(10**12) == reference.application.due_operations(10**12)
         assert "InjectedError" in state.failures[-1].text
         assert type(op).__name__ in state.failures[-1].text
 
