@@ -819,9 +819,9 @@
     - tests/consensus/epaxos/test_recovery.py
     - "tests/lab/simulator/test_swarm.py::test_scenario_passes[crash-elsewhere*"
     - "tests/lab/simulator/test_swarm.py::test_scenario_passes[power-cut-elsewhere*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[command-leader-crash-early*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[command-leader-crash-after-commit*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[recovered-as-noop*"
   documents:
     - docs/engines.md
 - id: EP-08
@@ -1047,7 +1047,7 @@
   says: "(protocol) execution: strongly connected components in dependency order, inside a component by sequence number, deterministic tie-break"
   tests:
     - tests/consensus/epaxos/test_execution.py
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[tie-in-component*"
 - id: EP-43
   kind: M
   says: "(protocol) reply on commit for writes that return nothing, reply on execution for reads"
@@ -1061,15 +1061,16 @@
   tests:
     - tests/consensus/epaxos/test_recovery.py::test_joining_higher_ballot_does_not_promote_old_vote
     - tests/consensus/epaxos/test_recovery.py::test_single_ballot_variable_violates_agreement
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[two-recoverers*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[sutra*"
 - id: EP-45
   kind: M
   says: "(protocol) explicit prepare / recovery of another replica's instance, no-op when nothing was seen"
   tests:
     - tests/consensus/epaxos/test_recovery.py
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[command-leader-crash-early*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[command-leader-crash-after-commit*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[recovered-as-noop*"
   documents:
     - docs/engines.md
 - id: EP-46
@@ -1725,7 +1726,7 @@
   tests:
     - tests/consensus/primary_backup/test_no_partitions.py::test_single_surviving_node_keeps_serving
     - tests/consensus/primary_backup/test_no_partitions.py::test_partition_causes_split_brain
-    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[*"
+    - "tests/lab/simulator/test_swarm.py::test_scenario_passes[pb-partition*"
   documents:
     - docs/engines.md
 - id: TR-11
