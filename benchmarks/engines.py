@@ -24,6 +24,7 @@ import click
 from rich.console import Console
 
 from benchmarks.clusters import run_cluster, scratch_directory
+from benchmarks.interpreter import describe_interpreter
 from benchmarks.measure import describe_host
 from benchmarks.report import ResultTable, format_markdown_table, print_table
 from benchmarks.sample import Summary, summarize
@@ -259,7 +260,7 @@ def main(quick: bool, only: str | None, markdown: Path | None) -> None:
     console = Console()
     tables: list[ResultTable] = []
     with scratch_directory() as directory:
-        host_description = describe_host(directory)
+        host_description = f"{describe_host(directory)}; {describe_interpreter()}"
         console.print(host_description)
         if only != "wide":
             for nodes in (3, 5):

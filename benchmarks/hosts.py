@@ -27,6 +27,9 @@ CLIENT_ADDRESS: Final = "10.92.1.1"
 QUEUE_MS: Final = 50
 """The queuing delay at which a limited link drops packets."""
 
+_SYNC_CALLS: Final = "fsync,fdatasync"
+_STRACE: Final = ("strace", "-f", "-o", "/dev/null", f"--trace={_SYNC_CALLS}")
+
 _CLONE_NEWNET: Final = 0x40000000
 _TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _TAP_FLAGS: Final = 0x5002  # IFF_TAP | IFF_NO_PI | IFF_VNET_HDR
@@ -60,9 +63,35 @@ class SlowDisks(Hosts):
 
     def wrap(self, node: int, command: Sequence[str]) -> list[str]:
         del node
-        calls = "fsync,fdatasync"
-        options = f"-D -f -o /dev/null --seccomp-bpf --trace={calls} --inject={calls}:delay_exit={self._delay_ms}ms"
-        return ["strace", *options.split(), *command]
+        return [*_STRACE, "-D", "--seccomp-bpf", f"--inject={_SYNC_CALLS}:delay_exit={self._delay_ms}ms", *command]
+
+
+def get_hung_disk_unavailable_reason() -> str | None:
+    """Return why `hang_disk` cannot work on this host, or None if it can."""
+    if not shutil.which("strace"):
+        return "a hung disk needs strace"
+    with suppress(FileNotFoundError):  # Without Yama, users may trace all their own processes.
+        if os.geteuid() != 0 and int(Path("/proc/sys/kernel/yama/ptrace_scope").read_text(encoding="ascii")) > 0:
+            return "a hung disk needs root, because this host restricts ptrace"
+    return None
+
+
+@contextmanager
+def hang_disk(pid: int) -> Iterator[None]:
+    """Within the context, no `fsync` of a running process returns. Its other threads keep running.
+
+    Raises:
+        OSError: `strace` is missing, or may not attach to the process.
+    """
+    command = [*_STRACE, f"--inject={_SYNC_CALLS}:delay_enter=3600s", f"--attach={pid}"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as strace:
+        try:
+            assert strace.stderr is not None
+            if "attached" not in (message := strace.stderr.readline()):
+                raise OSError(f"cannot hang a disk: {message.strip()}")
+            yield
+        finally:
+            strace.kill()
 
 
 class VirtualHosts(Hosts):

@@ -15,7 +15,7 @@ from benchmarks.plan import Plan
 from benchmarks.results import Case, Metrics, Record, Results
 from benchmarks.sample import format_number, has_leveled_off
 from benchmarks.systems.etcd import Etcd
-from benchmarks.systems.paxos_cluster import PaxosTwisted
+from benchmarks.systems.paxos_cluster import EtcdApplication, PaxosTwisted
 from benchmarks.systems.system import System, WireSystem
 from benchmarks.systems.zookeeper import ZooKeeper
 from paxos_twisted.admin.admin_client import NodeError
@@ -36,13 +36,18 @@ class Runner:
     def __init__(self, plan: Plan, path: Path, started_at: float) -> None:
         self.plan = plan
         self.results = Results()
+        self._checkouts = (None, plan.baseline) if plan.baseline else (None,)
         self._path = path
         self._started_at = started_at
 
     def create_ours(self, **options: Any) -> list[PaxosTwisted]:
         """Return a cluster of this checkout, and one of the baseline if there is one."""
         options.setdefault("config", self.plan.config)
-        return [PaxosTwisted(baseline=checkout, **options) for checkout in dict.fromkeys((None, self.plan.baseline))]
+        return [PaxosTwisted(baseline=checkout, **options) for checkout in self._checkouts]
+
+    def create_etcd_servers(self) -> list[WireSystem]:
+        """Return a cluster of each system that serves the etcd API, at any of its nodes."""
+        return [*(EtcdApplication(baseline=checkout, config=self.plan.config) for checkout in self._checkouts), Etcd()]
 
     def create_servers(self, timeout_ms: int | None = None) -> list[WireSystem]:
         """Return a cluster of each system that has a client protocol."""

@@ -14,6 +14,7 @@ from rich.console import Console
 from benchmarks.clusters import scratch_directory
 from benchmarks.compiled import describe_compiler
 from benchmarks.goals import GOAL_PLANS, build_goal_table
+from benchmarks.interpreter import get_interpreter_warning
 from benchmarks.measure import describe_host
 from benchmarks.options import COUNT, DURATION, directory_option
 from benchmarks.plan import SYSTEMS, Plan
@@ -24,6 +25,21 @@ from benchmarks.runner import Runner
 from benchmarks.sections.registry import SECTIONS
 
 EXISTING_DIRECTORY = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
+COMPARISON_SECTIONS = (
+    "capacity",
+    "python",
+    "locks",
+    "etcd-api",
+    "failover",
+    "latency",
+    "state",
+    "sites",
+    "slow-link",
+    "slow-disk",
+    "storm",
+    "hung-disk",
+    "memory",
+)
 
 
 def _make_command(plans: Mapping[str, Plan], default_output: str, summary: str) -> click.Command:
@@ -71,10 +87,7 @@ def _make_command(plans: Mapping[str, Plan], default_output: str, summary: str) 
 
 
 run_comparison = _make_command(
-    dict.fromkeys(
-        ("capacity", "python", "locks", "etcd-api", "failover", "latency", "state", "sites", "slow-link", "slow-disk"),
-        Plan(),
-    ),
+    dict.fromkeys(COMPARISON_SECTIONS, Plan()),
     "build/bench",
     "Compare Paxos-Twisted with etcd, ZooKeeper and PySyncObj.",
 )
@@ -99,7 +112,11 @@ def _run_sections(plans: Mapping[str, Plan], output: Path, *, with_goals: bool) 
             f"`{shlex.join(['python', '-m', 'benchmarks', *sys.argv[1:]])}`",
             f"{describe_host(directory)}; load average {os.getloadavg()[0]:.1f} at the start; {describe_compiler()}",
         ]
-    started_at, failures = time.monotonic(), 0
+    if warning := get_interpreter_warning():
+        click.secho(warning, fg="yellow", err=True)
+        environment.append(warning)
+    started_at = time.monotonic()
+    failures = 0
     try:
         for number, (name, plan) in enumerate(plans.items(), 1):
             click.secho(f"[{number}/{len(plans)}] {SECTIONS[name].title}", bold=True)

@@ -38,6 +38,24 @@ def read_usage(pids: Iterable[int]) -> Usage:
     return Usage(cpu / _TICKS_PER_S, written, peak_kib * 1024)
 
 
+class Memory(NamedTuple):
+    """The current memory of one process."""
+
+    resident_bytes: int
+    anonymous_bytes: int
+    """The part that is not mapped from files. Without swap, the kernel cannot reclaim it."""
+
+
+def read_memory(pid: int) -> Memory:
+    """Return the memory of a running process.
+
+    Raises:
+        OSError: The process does not exist.
+    """
+    status = Path("/proc") / str(pid) / "status"
+    return Memory(_read_field(status, "VmRSS") * 1024, _read_field(status, "RssAnon") * 1024)
+
+
 def _read_field(path: Path, name: str) -> int:
     lines = path.read_text(encoding="utf-8", errors="replace").splitlines()
     return next((int(line.split()[1]) for line in lines if line.startswith(f"{name}:")), 0)

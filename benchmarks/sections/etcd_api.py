@@ -15,7 +15,6 @@ from benchmarks.measure import wait_until_idle
 from benchmarks.results import Metrics
 from benchmarks.runner import Runner
 from benchmarks.systems.daemons import PINNED_DIR, run_program
-from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.system import WireSystem
 from benchmarks.usage import read_usage
 from paxos_twisted.security.identity import load_credentials
@@ -52,7 +51,7 @@ def run_etcd_api(runner: Runner, workloads: Sequence[str] = tuple(WORKLOADS)) ->
         runner.skip("etcd's benchmark tool is not built; install Go and run `make .venv/peers/benchmark`")
         return
     run_tool = partial(_run_tool, fraction=runner.plan.request_fraction)
-    with runner.start([*runner.create_ours(application="etcd"), Etcd()], warm_up=False) as systems:
+    with runner.start(runner.create_etcd_servers(), warm_up=False) as systems:
         prepared = []
         for system in systems:
             with runner.step(f"{system.title}: warm-up"):

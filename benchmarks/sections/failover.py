@@ -1,7 +1,10 @@
 """The section that measures the outage after a leader fails."""
 
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
-from signal import SIGKILL, SIGSTOP
+from signal import SIGKILL, SIGSTOP, Signals
 from typing import Final
 
 from benchmarks.outage import measure_outage
@@ -31,4 +34,10 @@ def run_failover(runner: Runner) -> None:
 
 
 def _fail_leader(system: WireSystem, fault: str) -> Metrics:
-    return {"outage_ms": measure_outage(system, SIGNALS[fault]) * 1e3}
+    return {"outage_ms": measure_outage(system, partial(_send_signal, SIGNALS[fault])) * 1e3}
+
+
+@contextmanager
+def _send_signal(signal: Signals, pid: int) -> Iterator[None]:
+    os.kill(pid, signal)
+    yield

@@ -14,12 +14,11 @@ from typing import Final
 
 from benchmarks.compiled import pack_ragged
 from benchmarks.hosts import Hosts, SlowDisks, VirtualHosts
-from benchmarks.load import REQUEST_TIMEOUT_S, VALUE_BYTES, run_load
+from benchmarks.load import REQUEST_TIMEOUT_S, VALUE_BYTES, Session, run_load
 from benchmarks.results import Metrics
 from benchmarks.runner import Runner
 from benchmarks.sample import Sample
-from benchmarks.systems.etcd import Etcd
-from benchmarks.systems.grpc import GET_HEADERS, PUT_HEADERS, GrpcSession, encode_put, encode_range, pack_call
+from benchmarks.systems.grpc import GET_HEADERS, PUT_HEADERS, encode_put, encode_range, pack_call
 from benchmarks.systems.system import WireSystem
 
 ROUND_TRIP_MS: Final = 80
@@ -111,7 +110,7 @@ def _measure_writes(system: WireSystem, writers: int, seconds: float) -> Metrics
 
 @contextmanager
 def _start(runner: Runner, hosts: Hosts) -> Iterator[list[WireSystem]]:
-    systems: list[WireSystem] = [*runner.create_ours(application="etcd"), Etcd()]
+    systems = runner.create_etcd_servers()
     for system in systems:
         system.hosts = hosts
     with runner.start(systems, warm_up=False) as running:
@@ -122,8 +121,8 @@ def _make_write(value_bytes: int = VALUE_BYTES) -> bytes:
     return pack_call(PUT_HEADERS, encode_put(b"key", randbytes(value_bytes)))
 
 
-def _dial(system: WireSystem, node: int, request: bytes) -> GrpcSession:
-    return GrpcSession(system.addresses()[node], REQUEST_TIMEOUT_S, pack_ragged([request]), 0, system.certificate)
+def _dial(system: WireSystem, node: int, request: bytes) -> Session:
+    return system.dial(system.addresses()[node], REQUEST_TIMEOUT_S, pack_ragged([request]), 0)
 
 
 def _send(system: WireSystem, node: int, request: bytes, connections: int, seconds: float, rate: int = 0) -> Sample:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from benchmarks import fairness
 from benchmarks.runner import Runner
-from benchmarks.sections import clients, etcd_api, failover, light_use, links, servers
+from benchmarks.sections import clients, etcd_api, failover, light_use, links, servers, stress
 
 
 class Section(NamedTuple):
@@ -109,6 +109,30 @@ SECTIONS: Final = {
         "Writers",
         CLIENT_METRICS,
         bars="rate",
+    ),
+    "storm": Section(
+        stress.run_storm,
+        "A reconnect storm",
+        "A follower is killed, and all clients connect to the other follower at once, from one address. The time lasts "
+        "until each has completed a mutual TLS handshake, a write and a read through the etcd API.",
+        "Clients",
+        ("elapsed_ms", "attempts", "bystander_ms"),
+    ),
+    "hung-disk": Section(
+        stress.run_hung_disk,
+        "A hung disk",
+        "`strace` keeps the leader's `fsync` from returning, while its process lives. The outage is the longest time "
+        f"without an acknowledged write at the followers, which are observed for at least {stress.HUNG_DISK_S:g} s.",
+        "Fault",
+        ("outage_ms",),
+    ),
+    "memory": Section(
+        stress.run_memory,
+        "Memory per key",
+        "The growth of a node while the operator creates keys through the etcd API. etcd keeps its values in a mapped "
+        "file, whose pages the kernel can reclaim.",
+        "State",
+        ("resident_per_key", "anonymous_per_key", "resident_mib"),
     ),
     "deposit": Section(
         light_use.run_deposit,

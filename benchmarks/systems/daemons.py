@@ -48,13 +48,17 @@ class Daemons:
         """Return whether the node's process exists."""
         return node in self._children and self._children[node][1].state != EXITED
 
+    def pid(self, node: int) -> int:
+        """Return the process ID of a node."""
+        return self._children[node][1].pid
+
     def pids(self, exclude: int | None = None) -> list[int]:
         """Return the process IDs of all running nodes except `exclude`."""
-        return [self._children[node][1].pid for node in self._children if node != exclude and self.is_alive(node)]
+        return [self.pid(node) for node in self._children if node != exclude and self.is_alive(node)]
 
     def cpu_s(self, node: int) -> float:
         """Return the cumulative CPU time of a running node."""
-        return read_usage([self._children[node][1].pid]).cpu_s
+        return read_usage([self.pid(node)]).cpu_s
 
     def send_signal(self, node: int, signal: Signals) -> None:
         """Send a signal to a node without waiting for its effect."""

@@ -22,7 +22,22 @@ def _find_executable() -> str | None:
     return str(pinned) if pinned.exists() else shutil.which("etcd")
 
 
-class Etcd(WireSystem):
+class EtcdApiSystem(WireSystem):
+    """A system that the load generator reaches through etcd's gRPC API."""
+
+    _tls = True
+
+    def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> GrpcSession:
+        return GrpcSession(address, timeout_s, bodies, first_body, self.certificate if self._tls else None)
+
+    def encode_write(self, key: str, value: bytes) -> bytes:
+        return pack_call(PUT_HEADERS, encode_put(key.encode(), value))
+
+    def encode_read(self, key: str) -> bytes:
+        return pack_call(GET_HEADERS, encode_range(key.encode()))
+
+
+class Etcd(EtcdApiSystem):
     """An etcd cluster with default settings. Clients connect to the leader over gRPC."""
 
     name = "etcd"
@@ -110,15 +125,6 @@ class Etcd(WireSystem):
 
     def addresses(self) -> dict[int, Address]:
         return {node: (self.hosts.get_address(node), port) for node, port in self._client_ports.items()}
-
-    def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> GrpcSession:
-        return GrpcSession(address, timeout_s, bodies, first_body, self.certificate if self._tls else None)
-
-    def encode_write(self, key: str, value: bytes) -> bytes:
-        return pack_call(PUT_HEADERS, encode_put(key.encode(), value))
-
-    def encode_read(self, key: str) -> bytes:
-        return pack_call(GET_HEADERS, encode_range(key.encode()))
 
     def _probe_health(self, node: int) -> bool | None:
         """Return True if the node is healthy, otherwise None."""

@@ -11,10 +11,12 @@ from pathlib import Path
 import msgspec
 import yaml
 
+from benchmarks import interpreter
 from benchmarks.compiled import ByteArray
-from benchmarks.load import REQUEST_TIMEOUT_S, Load, connect, disconnect, run
+from benchmarks.load import REQUEST_TIMEOUT_S, Load, Session, connect, disconnect, run
 from benchmarks.sample import Sample
 from benchmarks.systems.daemons import run_program
+from benchmarks.systems.etcd import EtcdApiSystem
 from benchmarks.systems.paxos_protocol import PaxosSession
 from benchmarks.systems.system import CLUSTER, HEARTBEATS_PER_TIMEOUT, Address, WireSystem
 from paxos_twisted.admin.admin_client import AdminClient, fetch_statuses, find_leader
@@ -33,10 +35,7 @@ import json, sys
 from paxos_twisted_lab.local.cluster import LocalCluster
 LocalCluster.create(sys.argv[1], **json.loads(sys.argv[2]))
 """
-PRINT_VERSION = """
-import platform, paxos_twisted
-print(f"{paxos_twisted.__version__}, Python {platform.python_version()}")
-"""
+PRINT_VERSION = "import paxos_twisted; print(paxos_twisted.__version__)"
 
 
 class PaxosTwisted(WireSystem):
@@ -47,7 +46,7 @@ class PaxosTwisted(WireSystem):
         timeout_ms: The failure detector's timeout, or None for the default.
         baseline: Another checkout, whose `.venv` creates and runs the nodes. It must use the same client protocol.
         engine: The consensus engine.
-        application: The application. The load generator supports only "kv".
+        application: The application. The load generator supports only "kv"; see also `EtcdApplication`.
         config: Extra YAML for the cluster configuration.
     """
 
@@ -92,7 +91,7 @@ class PaxosTwisted(WireSystem):
         version = run_program([*self.python, "-c", PRINT_VERSION])
         with suppress(ClusterError):  # The source may not be a Git checkout.
             version += ", commit " + run_program(["git", "-C", str(self._checkout), "describe", "--always", "--dirty"])
-        return version
+        return f"{version}, {run_program([*self.python, interpreter.__file__])}"
 
     def settings(self) -> list[str]:
         return ["mutual TLS", "the log is fsynced before acknowledgment", "linearizable reads"]
@@ -126,7 +125,7 @@ class PaxosTwisted(WireSystem):
         rtts_s = [rtt_s for sample in samples for rtt_s in sample.rtts_s]
         return Sample(len(rtts_s), elapsed_s, rtts_s)
 
-    def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> PaxosSession:
+    def dial(self, address: Address, timeout_s: float, bodies: ByteArray, first_body: int) -> Session:
         return PaxosSession(address, timeout_s, CLUSTER, "kv", bodies, first_body, self.certificate)
 
     def encode_write(self, key: str, value: bytes) -> bytes:
@@ -157,6 +156,13 @@ class PaxosTwisted(WireSystem):
 
     def _probe_readiness(self, node: NodeId) -> bool | None:
         return self.cluster.apis[node].readiness_error() is None or None
+
+
+class EtcdApplication(EtcdApiSystem, PaxosTwisted):
+    """A Paxos-Twisted cluster that runs the etcd application, and receives the same requests as etcd."""
+
+    def __init__(self, *, baseline: Path | None = None, config: str = "") -> None:
+        super().__init__(baseline=baseline, application="etcd", config=config)
 
 
 def _load_until_snapshot(send: Callable[[], Sample], node: AdminClient) -> list[Sample]:

@@ -101,6 +101,10 @@ class System(ABC):
         """Send a signal to a node."""
         self._daemons.send_signal(node, signal)
 
+    def pid(self, node: int) -> int:
+        """Return the process ID of a node."""
+        return self._daemons.pid(node)
+
     def pids(self) -> list[int]:
         """Return the process IDs of the running nodes."""
         return self._daemons.pids()
