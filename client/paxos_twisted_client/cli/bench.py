@@ -254,6 +254,14 @@ class Bench:
         return sum(client.completed for client in self.clients)
 
     @property
+    def unfinished(self) -> int:
+        """The number of planned requests that were not sent, or were still in flight when the run stopped.
+
+        Closing the pools afterward completes the latter, so `completed` would count them although they have no outcome.
+        """
+        return self.total - sum(client.answered + client.failed + client.unknown for client in self.clients)
+
+    @property
     def seconds(self) -> float:
         """The elapsed time so far, or the total duration once stopped."""
         return ((self.stopped_ns if self._is_stopped else self.now_ns()) - self.started_ns) / NS_PER_S

@@ -105,8 +105,7 @@ def get_bench_exit_code(bench: Bench) -> int:
     """
     if bench.write_errors:
         return EXIT_OUTPUT_FAILED
-    unfinished = bench.total - bench.completed
-    if unfinished or bench.give_up_reason or any(client.unknown for client in bench.clients):
+    if bench.unfinished or bench.give_up_reason or any(client.unknown for client in bench.clients):
         return EXIT_UNKNOWN
     return EXIT_FAILED if any(client.failed for client in bench.clients) else EXIT_OK
 
@@ -153,7 +152,7 @@ def _print_summary(bench: Bench, console: Console, completed: int) -> None:
     unknown = sum(client.unknown for client in bench.clients)
     grid.add_row("failed", Text(f"{failed:,} (not executed)", "red") if failed else "0")
     grid.add_row("outcome unknown", Text(f"{unknown:,} (may have been executed)", "red") if unknown else "0")
-    if unfinished := bench.total - bench.completed:
+    if unfinished := bench.unfinished:
         grid.add_row("interrupted", Text(f"{unfinished:,} (not sent, or still in flight)", "red"))
     gap = _summarize_longest_gap(bench)
     timeouts = f", {gap['timeout_share']:.0%} in timeouts" if gap["timeout_share"] else ""

@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import subprocess
 from array import array
 from errno import ENOSPC
@@ -388,6 +389,18 @@ def test_stalled_benchmark_says_why_and_gives_up(options: dict[str, Any], health
     assert report["exit_code"] == 4
     assert report["totals"]["answered"] == len(scenario.received)
     assert report["totals"]["longest_gap"]["ms"] >= 19_000
+
+
+def test_summary_of_an_interrupted_benchmark_accounts_for_every_request() -> None:
+    scenario = BenchScenario(BenchPlan(requests=500, outstanding=3)).run(0.02)
+    scenario.bench.stop()
+    scenario.harness.end()  # This completes the three requests in flight.
+    console = Console(record=True, file=io.StringIO())
+    print_tables(scenario.bench, console)
+    counts = re.findall(
+        r"^(?:completed|failed|outcome unknown|interrupted) +(\d+)", console.export_text(), re.MULTILINE
+    )
+    assert sum(map(int, counts)) == 500
 
 
 @pytest.mark.parametrize(
