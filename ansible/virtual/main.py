@@ -65,6 +65,7 @@ def _down(options: argparse.Namespace, report: Callable[[str], None]) -> None:
     lab = Lab.existing(options.subnet)
     with exclusive_lock():
         for machine in lab.machines:
+            report(f"removing {machine.name}")
             machines.destroy(machine)
         network.remove_network(lab)
         remove_tree(lab.state_dir)

@@ -54,7 +54,8 @@ def check_exactly_once(before: Statuses, after: Statuses, counts: CommandCounts)
         return CheckResult(name, Verdict.SKIPPED, "every node loaded a snapshot, so the counts are not comparable")
     observed = " and ".join(f"{count:,}" for count in sorted(set(applied.values())))
     range_suffix = f" to {counts.completed + counts.indeterminate:,}" if counts.indeterminate else ""
-    text = f"{counts.completed:,}{range_suffix} commands, {observed} on {len(applied)} nodes"
+    nodes = "1 node" if len(applied) == 1 else f"{len(applied)} nodes"
+    text = f"{counts.completed:,}{range_suffix} commands, {observed} on {nodes}"
     if duplicates := count_duplicates(before, after):
         text += f"; duplicate slots: {duplicates:,}"
     statuses = [status for status in after.values() if isinstance(status, NodeStatus)]

@@ -160,7 +160,7 @@ def _check_reachability(statuses: Statuses) -> CheckResult:
             Verdict.UNKNOWN,
             "; ".join(f"node {node}: {error}" for node, error in unreachable.items()),
         )
-    return CheckResult("all nodes reachable", Verdict.OK, f"{len(statuses)} nodes")
+    return CheckResult("all nodes reachable", Verdict.OK, "1 node" if len(statuses) == 1 else f"{len(statuses)} nodes")
 
 
 def _check_single_leader(reachable: Mapping[NodeId, NodeStatus]) -> CheckResult:

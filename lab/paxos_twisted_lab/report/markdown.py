@@ -81,11 +81,12 @@ def _render_scenario(scenario: ScenarioResult) -> list[str]:
 
 def _render_phase_table(breakdowns: list[FailoverBreakdown]) -> list[str]:
     """Render a table with one row per failover and one column per phase."""
-    columns = ["outage", *(PHASE_LABELS[phase] for phase in PHASES), "in timeouts"]
+    columns = ["outage", *(PHASE_LABELS[phase] for phase in PHASES), "in timeouts", "timeouts (ms)"]
     lines = [_render_row(columns), _render_row(["---"] * len(columns))]
     for breakdown in breakdowns:
         phases = (f"{ms:.1f}" for ms in breakdown.phases_ms.values())
-        lines.append(_render_row([f"{breakdown.gap_ms:.1f} ms", *phases, f"{breakdown.timer_share:.0%}"]))
+        timers = "; ".join(f"{timer} {ms:.1f}" for timer, ms in breakdown.timers_ms.items())
+        lines.append(_render_row([f"{breakdown.gap_ms:.1f} ms", *phases, f"{breakdown.timer_share:.0%}", timers]))
     return lines
 
 

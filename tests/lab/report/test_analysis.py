@@ -158,6 +158,8 @@ def test_every_output_shows_the_outage_and_the_longer_wait(tmp_path: Path, capsy
         assert "client 1 waited 145 ms, starting 146 ms after the fault" in text
     assert "outage 60 ms, 42% in timeouts; longer wait 145 ms" in console
     assert "| 60 ms (longer wait: 145 ms) |  | 42% | 1 |" in markdown
+    for timer, ms in scenario.breakdowns[0].timers_ms.items():
+        assert f"{timer} {ms:.1f}" in markdown
     assert page.count("longer wait: 145 ms") == 2, "in the summary and in the plot of the whole run"
     (entry,) = json.loads((tmp_path / "report.json").read_text())["scenarios"]
     assert (entry["gap_ms"], entry["longer_wait_ms"]) == (60, 145)
