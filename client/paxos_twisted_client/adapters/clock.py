@@ -7,7 +7,7 @@ from functools import partial
 
 
 def _select_clock() -> Callable[[], int]:
-    if sys.platform == "linux":
+    if hasattr(time, "CLOCK_BOOTTIME"):
         return partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
     if sys.platform == "darwin":
         return partial(time.clock_gettime_ns, time.CLOCK_MONOTONIC)
