@@ -1178,7 +1178,7 @@
   kind: M
   says: "A client sends messages continuously, one after another"
   tests:
-    - tests/integration/test_chat.py::test_typed_lines_keep_their_order_under_loss_and_quitting_sends_them
+    - tests/integration/test_chat.py::test_typed_lines_keep_their_order_under_loss
     - tests/integration/test_chat.py::test_course_experiments_pass
 - id: CH-17
   kind: M

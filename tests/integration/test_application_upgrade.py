@@ -108,7 +108,7 @@ def test_upgrade_under_load_keeps_earlier_results(tmp_path: Path) -> None:
 
         def is_archived() -> bool:
             rows = [json.loads(line)["row"] for line in export_rows(read_archive(archive, None))]
-            return rows == [[totals[-1], fees]]
+            return rows == [{"total": totals[-1], "fees": fees}]
 
         cluster.wait_until(is_archived, 60, "replaying the archive gives different results")
         assert_refuses_to_start(VERSION_1, "but version 1 is installed")

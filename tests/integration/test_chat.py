@@ -183,9 +183,20 @@ def read_numbered_lines(cluster: LocalCluster) -> list[int]:
     return [int(number) for number in re.findall(r"line-(\d+)", history)]
 
 
-def test_typed_lines_keep_their_order_under_loss_and_quitting_sends_them(chat: LocalCluster) -> None:
-    with spawn_chat(chat, "--loss", "0.2", "--read-timeout", "300ms", "--timeout", "100s") as terminal:
+def test_typed_lines_keep_their_order_under_loss(chat: LocalCluster) -> None:
+    # Each loss in a row doubles the read timeout, up to half of `--timeout`. A long one would make an unlucky run slow.
+    with spawn_chat(chat, "--loss", "0.2", "--read-timeout", "300ms", "--timeout", "2s") as terminal:
+        terminal.send("".join(f"line-{number}\r" for number in range(25)))
+        chat.wait_until(lambda: 24 in read_numbered_lines(chat), 120, "the last line was not posted")
+    assert read_numbered_lines(chat) == list(range(25))
+
+
+def test_quitting_sends_the_remaining_lines(chat: LocalCluster) -> None:
+    with spawn_chat(chat) as terminal:
+        chat.pause(*chat.members)
         terminal.send("".join(f"line-{number}\r" for number in range(25)) + "/quit\r")
+        terminal.expect("sending the remaining messages")
+        chat.resume(*chat.members)
         terminal.expect(": line-24")
         terminal.expect(pexpect.EOF)
     assert terminal.exitstatus == 0

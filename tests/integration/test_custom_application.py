@@ -145,7 +145,7 @@ def test_embedded_node_restarts_and_lets_an_asyncio_program_exit(tmp_path: Path)
     assert run_python(tmp_path, "-c", EMBEDDED) == "5 True\n10 True\n['MainThread']\n"
 
 
-@pytest.mark.parametrize("statement", ["return self.add(amount)", "while True: pass"], ids=["stops", "hangs"])
+@pytest.mark.parametrize("statement", ["raise MemoryError", "while True: pass"], ids=["stops", "hangs"])
 def test_runbook_recovers_from_a_command_that_takes_down_every_node(tmp_path: Path, statement: str) -> None:
     source = tmp_path / "poison.py"
     source.write_text(POISON.replace("STATEMENT", statement))

@@ -27,7 +27,7 @@ from msgspec.structs import force_setattr
 
 from paxos_twisted.api import Application, Table, command
 from paxos_twisted.common.limits import LIMITS
-from paxos_twisted.replica import divergence
+from paxos_twisted.replica.integrity import divergence
 
 if "pytest" not in sys.modules:  # Make the nodes use frequent checkpoints, and nothing else.
     force_setattr(LIMITS, "hash_checkpoint_interval_ms", 1000)
