@@ -5,7 +5,8 @@ A state machine opts in by inheriting from one. The node checks for each with `i
 
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, ClassVar
+from inspect import isfunction
+from typing import Any, ClassVar, Final
 
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.statemachine.failures import ApplicationFailed
@@ -220,6 +221,42 @@ class UsesLocalClock(StateMachine):
         out of contact with a quorum. It must be fast and must not modify the tables.
         """
         return
+
+
+_INTERFACES_WITH_METHODS: Final = (
+    Upgradable,
+    Recoverable,
+    TrimsResults,
+    Redacts,
+    ChecksUsers,
+    Metered,
+    HasDeadlines,
+    UsesLocalClock,
+)
+_FLAGS_OF_0_5_0: Final = {"uses_time": Timestamped, "requires_leader": RequiresLeader, "has_exact_quota": HasExactQuota}
+"""The attributes with which a state machine opted in before there were interfaces."""
+
+
+def check_interfaces(application: StateMachine) -> None:
+    """Check that a state machine inherits from every interface that it means to implement.
+
+    The node would otherwise ignore the methods without notice. A `redact` that is never called exposes data, and a
+    class that ran on version 0.5.0 would compute other results from the same log.
+
+    Raises:
+        TypeError: An interface is missing. The message names it.
+    """
+    cls = type(application)
+    wanted: dict[str, type] = {
+        flag: interface for flag, interface in _FLAGS_OF_0_5_0.items() if getattr(application, flag, False)
+    }
+    for interface in _INTERFACES_WITH_METHODS:
+        # Python 3.14 gives every annotated class a private function.
+        methods = (name for name, member in vars(interface).items() if isfunction(member) and not name.startswith("_"))
+        wanted |= {name: interface for name in methods if isfunction(getattr(cls, name, None))}
+    for name, base in wanted.items():
+        if not isinstance(application, base):
+            raise TypeError(f"{cls.__name__} defines {name}, so it must inherit from {__name__}.{base.__name__}")
 
 
 def has_deadlines(application: StateMachine) -> bool:
