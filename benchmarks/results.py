@@ -17,6 +17,7 @@ METRIC_LABELS: Final = {
     "p99_ms": "p99 latency (ms)",
     "server_us": "Server CPU (µs/request)",
     "server_s": "Server CPU (s)",
+    "client_s": "Client CPU (s)",
     "client_us": "Client CPU (µs/request)",
     "written_kb": "Disk writes (KB/request)",
     "rss_mib": "Peak memory per node (MiB)",

@@ -23,8 +23,7 @@ from paxos_twisted.common.process import raise_fd_limit
 STORM_TIMEOUT_S: Final = 60.0
 RETRY_DELAY_S: Final = (0.1, 0.2)
 """The range of a client's delay after a failed attempt. It does not back off, which is the worst case for a server."""
-BYSTANDER_WRITES_PER_S: Final = 50
-BYSTANDER_RUN_S: Final = 0.5
+BYSTANDER_PAUSE_S: Final = 0.02
 FDS_PER_CLIENT: Final = 2
 """A socket, and an epoll instance while a request is in flight."""
 OTHER_FDS: Final = 100
@@ -51,11 +50,14 @@ def measure_storm(system: WireSystem, clients: int) -> Metrics:
         stack.callback(system.restart, crashed)
         longest_write = stack.enter_context(ThreadPoolExecutor(1)).submit(_write_until, bystander, finished)
         stack.callback(finished.set)
+        cpu_before_s = system.client_cpu_s()
         elapsed_s, attempts = connect_at_once(dial, clients, STORM_TIMEOUT_S)
+        client_cpu_s = system.client_cpu_s() - cpu_before_s
     return {
         "elapsed_ms": elapsed_s * 1e3,
         "attempts": attempts / clients,
         "bystander_ms": longest_write.result() * 1e3,
+        "client_s": client_cpu_s,
     }
 
 
@@ -87,8 +89,13 @@ def connect_at_once(dial: Dial, clients: int, timeout_s: float) -> tuple[float, 
 
     try:
         with ThreadPoolExecutor(clients) as threads:
-            attempts = sum(threads.map(run_client, range(clients)))
+            try:
+                attempts = sum(threads.map(run_client, range(clients)))
+            finally:
+                barrier.abort()  # If a thread could not start, the others would wait for it forever.
             elapsed_s = time.monotonic() - started_at
+    except RuntimeError as error:
+        raise LoadError(f"cannot run {clients:,} threads: {error}") from error
     finally:
         for session in sessions:
             session.close()
@@ -109,12 +116,11 @@ def _try_to_connect(dial: Dial, keep: Callable[[Session], None]) -> bool:
 
 
 def _write_until(session: Session, finished: threading.Event) -> float:
-    """Write at a steady rate, and return the longest latency in seconds.
+    """Write with short pauses, and return the longest latency in seconds.
 
     The compiled loop takes the times without the GIL, so the clients' threads do not inflate them.
     """
     longest_s = 0.0
-    while not finished.is_set():
-        sample = run([session], 1, BYSTANDER_RUN_S, REQUEST_TIMEOUT_S, BYSTANDER_WRITES_PER_S)
-        longest_s = max([longest_s, *sample.rtts_s])
+    while not finished.wait(BYSTANDER_PAUSE_S):
+        longest_s = max(longest_s, *run([session], 1, 0.0, REQUEST_TIMEOUT_S).rtts_s)
     return longest_s

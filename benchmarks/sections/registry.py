@@ -116,13 +116,14 @@ SECTIONS: Final = {
         "A follower is killed, and all clients connect to the other follower at once, from one address. The time lasts "
         "until each has completed a mutual TLS handshake, a write and a read through the etcd API.",
         "Clients",
-        ("elapsed_ms", "attempts", "bystander_ms"),
+        ("elapsed_ms", "attempts", "bystander_ms", "client_s"),
     ),
     "hung-disk": Section(
         stress.run_hung_disk,
         "A hung disk",
-        "`strace` keeps the leader's `fsync` from returning, while its process lives. The outage is the longest time "
-        f"without an acknowledged write at the followers, which are observed for at least {stress.HUNG_DISK_S:g} s.",
+        "`strace` keeps the leader's `fsync` from returning, and slows its other system calls. The outage is the "
+        "longest time in which no new connection to a follower completes two writes and a read. The followers are "
+        f"observed for at least {stress.HUNG_DISK_S:g} s.",
         "Fault",
         ("outage_ms",),
     ),

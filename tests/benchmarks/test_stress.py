@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
+from threading import Thread
 
 import pytest
 
@@ -50,6 +51,20 @@ def test_storm_with_unserved_clients_has_no_result() -> None:
 
     with pytest.raises(LoadError, match="only 0 of 3 clients"):
         connect_at_once(refuse, 3, 0.1)
+
+
+def test_storm_ends_if_its_threads_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    start = Thread.start
+    threads = count()
+
+    def start_only_two(thread: Thread) -> None:
+        if next(threads) >= 2:
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    monkeypatch.setattr(Thread, "start", start_only_two)
+    with pytest.raises(LoadError, match="cannot run 3 threads"):
+        connect_at_once(pytest.fail, 3, 60)
 
 
 def test_hung_disk_keeps_the_node_from_being_ready(system: EtcdApplication) -> None:
