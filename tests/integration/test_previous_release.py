@@ -1,14 +1,21 @@
 """Upgrade and roll back local nodes of the previous release, while the clients of both releases write."""
 
+import os
+import re
+import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack, closing
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
 
 from paxos_twisted.common.types import NodeId
+from paxos_twisted.security.identity import load_credentials
+from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
-from tests.cluster_tools import run
+from tests.cluster_tools import check_output, run
 from tests.relaxed_timeouts import RELAXED_CONFIG
 from tests.releases import CountingLoad, Release
 
@@ -148,3 +155,73 @@ def test_rolling_upgrade_under_load(old_release: Release, new_release: Release, 
             with load.paused():
                 new_release.verify(cluster.config_path, mixed.releases, new_release.format)
         assert cluster.take_failures() == []
+
+
+def put_through_etcd_port(cluster: LocalCluster, node: NodeId) -> None:
+    address = cluster.config.node(node).etcd
+    tls = load_credentials(cluster.directory / "certs/operator.crt").client_context
+    with closing(HTTPSConnection(address.host, address.port, timeout=60, context=tls)) as connection:
+        connection.request("POST", "/v3/kv/put", b'{"key": "YQ=="}')
+        assert connection.getresponse().status == 200
+
+
+def test_locks_and_watches_of_both_releases_outlast_every_step(
+    old_release: Release, new_release: Release, tmp_path: Path
+) -> None:
+    with create_cluster(old_release, tmp_path, CLUSTERS["multipaxos"]) as cluster, ExitStack() as stack:
+        start_nodes(cluster, old_release)
+        holders = []
+        for release, locks in (old_release, ["old", "new"]), (new_release, ["new", "old"]):
+            argv = [release.python, "-I", Path(__file__).parents[1] / "locking_client.py", cluster.config_path, *locks]
+            holder = stack.enter_context(
+                subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+            )
+            stack.callback(holder.kill)
+            assert holder.stdout.readline() == b"ok\n", "see the captured standard error"
+            holders.append(holder)
+
+        def check() -> None:
+            for holder in holders:
+                holder.stdin.write(b"\n")
+                assert holder.stdout.readline() == b"ok\n", "see the captured standard error"
+            for node in cluster.members:
+                put_through_etcd_port(cluster, node)
+
+        for release in new_release, old_release, new_release:
+            for node in cluster.members:
+                cluster.stop(node)
+                start_nodes(cluster, release, node)
+                check()
+        check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
+        check()
+
+
+def test_each_release_installs_the_snapshots_of_the_other(
+    old_release: Release, new_release: Release, tmp_path: Path
+) -> None:
+    with create_cluster(old_release, tmp_path, {"engine": "multipaxos", "application": "kv"}) as cluster:
+        start_nodes(cluster, old_release)
+        receiver, *senders = cluster.members
+        for sending, receiving in (old_release, new_release), (new_release, old_release):
+            for node in senders:
+                cluster.stop(node)
+                start_nodes(cluster, sending, node)
+            cluster.stop(receiver)
+            with connect(cluster.config_path, timeout=60) as client:
+                for key in range(200):  # Compaction retains 8 MiB of the log.
+                    client.put(str(key), os.urandom(60_000))
+            for node in senders:
+                take_snapshot(cluster, node)
+            start_nodes(cluster, receiving, receiver)
+            releases = dict.fromkeys(senders, sending) | {receiver: receiving}
+            new_release.verify(cluster.config_path, releases, old_release.format)
+            assert re.search(r'messages_received_total.*type="SnapshotData".* [1-9]', cluster.apis[receiver].metrics())
+
+
+def take_snapshot(cluster: LocalCluster, node: NodeId) -> None:
+    api = cluster.apis[node].with_timeout(60)
+    slot = api.status().adu
+    api.post("snapshot", {})
+    cluster.wait_until(
+        lambda: (snapshot := api.status().snapshot) is not None and snapshot.slot >= slot, 60, "no snapshot was taken"
+    )
