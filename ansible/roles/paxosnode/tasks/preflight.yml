@@ -29,7 +29,11 @@
       Set cluster_name and paxosnode_id to match the directory. If you no longer need its data, run:
       {{ 'replace.yml' | playbook_command(ansible_inventory_sources) }} -e replace_node={{ inventory_hostname }}
     quiet: true
-  when: paxosnode_dump is not skipped
+  when:
+    - paxosnode_dump is not skipped
+    # A node that keeps crashing may have been restarted since its host was inspected. It then counts as running, because
+    # refusing its directory would block the upgrade that delivers the fix.
+    - not (cluster_machine.facts.unit.active == 'activating' and 'is in use by process' in paxosnode_dump.stderr)
 
 # After `paxosctl upgrade finalize`, the cluster uses a format version that older releases do not support.
 - name: Query the running node's format version
