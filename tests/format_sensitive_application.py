@@ -34,10 +34,14 @@ class Sensitive(Application):
         self.totals = Table("totals", str, int)
         self.entries = entries
         self.inboxes = Topics("inboxes", Entry, keep=3)
+        # Version 0.5.0 does not find this table, and cannot load a snapshot that has it.
+        steps = Table("steps", str, int)
+        steps["counter"] = 1
+        self.get_step = lambda: steps["counter"]
 
     @command
     def increment(self) -> int:
-        value = self.totals["counter"] = self.totals.get("counter", 0) + 1
+        value = self.totals["counter"] = self.totals.get("counter", 0) + self.get_step()
         with suppress(Rejected):
             self.attempt(value)
         with suppress(TypeError):

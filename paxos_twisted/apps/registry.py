@@ -26,7 +26,6 @@ from paxos_twisted.statemachine.applications.adapter import get_state_machine_cl
 from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.applications.fingerprint import is_custom
 from paxos_twisted.statemachine.applications.versions import check_version_history
-from paxos_twisted.statemachine.optional import check_interfaces
 from paxos_twisted.statemachine.state_machine import StateMachine
 
 BUILTIN_APPS: Final = ("bank", "kv", "chat", "auction")
@@ -191,7 +190,6 @@ def _check_definition(definition: type[Any], name: str) -> str:
     """
     machine_class = get_state_machine_class(definition)
     application = machine_class()
-    check_interfaces(application)
     for message_type in application.op_type, application.result_type:
         msgspec.msgpack.Decoder(message_type)
     names = [table.name for table in application.tables()]

@@ -1,12 +1,12 @@
 """Optional interfaces of a `StateMachine`, as in hashicorp/raft.
 
 A state machine opts in by inheriting from one. The node checks for each with `isinstance` where it would use it.
+A user's state machine from version 0.5.0, which had no such interfaces, gets them from `implied_interfaces`.
 """
 
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from inspect import isfunction
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar
 
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.statemachine.failures import ApplicationFailed
@@ -55,11 +55,8 @@ class Recoverable(StateMachine):
         return
 
 
-class Derived(StateMachine):
-    """A state machine that is derived from an `Application`, whose code the node cannot trust."""
-
-    definition: ClassVar[type]
-    """The class of the application."""
+class Hosted(StateMachine):
+    """A state machine for which the node checks operations, reports failures, names users and serves topics."""
 
     has_nested_operations: ClassVar[bool] = False
     """Whether an operation may be nested arbitrarily deep, so that nodes must check its depth before proposing it."""
@@ -74,9 +71,16 @@ class Derived(StateMachine):
     """The topics to which clients can subscribe, or None if there are none."""
 
     @property
-    @abstractmethod
     def client_operations(self) -> Mapping[str, Any]:
-        """The operation types that clients may send, by their name in CamelCase."""
+        """The operation types that clients may send, by their name in CamelCase. By default, all of them."""
+        return _name_operations(self)
+
+
+class Derived(Hosted):
+    """A state machine that is derived from an `Application`, whose code the node cannot trust."""
+
+    definition: ClassVar[type]
+    """The class of the application."""
 
 
 # Results and users
@@ -223,42 +227,6 @@ class UsesLocalClock(StateMachine):
         return
 
 
-_INTERFACES_WITH_METHODS: Final = (
-    Upgradable,
-    Recoverable,
-    TrimsResults,
-    Redacts,
-    ChecksUsers,
-    Metered,
-    HasDeadlines,
-    UsesLocalClock,
-)
-_FLAGS_OF_0_5_0: Final = {"uses_time": Timestamped, "requires_leader": RequiresLeader, "has_exact_quota": HasExactQuota}
-"""The attributes with which a state machine opted in before there were interfaces."""
-
-
-def check_interfaces(application: StateMachine) -> None:
-    """Check that a state machine inherits from every interface that it means to implement.
-
-    The node would otherwise ignore the methods without notice. A `redact` that is never called exposes data, and a
-    class that ran on version 0.5.0 would compute other results from the same log.
-
-    Raises:
-        TypeError: An interface is missing. The message names it.
-    """
-    cls = type(application)
-    wanted: dict[str, type] = {
-        flag: interface for flag, interface in _FLAGS_OF_0_5_0.items() if getattr(application, flag, False)
-    }
-    for interface in _INTERFACES_WITH_METHODS:
-        # Python 3.14 gives every annotated class a private function.
-        methods = (name for name, member in vars(interface).items() if isfunction(member) and not name.startswith("_"))
-        wanted |= {name: interface for name in methods if isfunction(getattr(cls, name, None))}
-    for name, base in wanted.items():
-        if not isinstance(application, base):
-            raise TypeError(f"{cls.__name__} defines {name}, so it must inherit from {__name__}.{base.__name__}")
-
-
 def has_deadlines(application: StateMachine) -> bool:
     """Return whether the nodes must poll `due_operations`."""
     return isinstance(application, HasDeadlines) and application.has_deadlines
@@ -266,7 +234,7 @@ def has_deadlines(application: StateMachine) -> bool:
 
 def has_nested_operations(application: StateMachine) -> bool:
     """Return whether the depth of an operation must be checked before it is decoded or encoded."""
-    return isinstance(application, Derived) and application.has_nested_operations
+    return isinstance(application, Hosted) and application.has_nested_operations
 
 
 def get_definition(application: StateMachine) -> type | None:
@@ -276,11 +244,13 @@ def get_definition(application: StateMachine) -> type | None:
 
 def get_topics(application: StateMachine) -> TopicDirectory | None:
     """Return the topics to which clients can subscribe, or None if there are none."""
-    return application.topics if isinstance(application, Derived) else None
+    return application.topics if isinstance(application, Hosted) else None
 
 
 def get_client_operations(application: StateMachine) -> Mapping[str, Any]:
     """Return the operation types that command lines and generators use, by their name in CamelCase."""
-    if isinstance(application, Derived):
-        return application.client_operations
+    return application.client_operations if isinstance(application, Hosted) else _name_operations(application)
+
+
+def _name_operations(application: StateMachine) -> Mapping[str, Any]:
     return {struct.__name__: struct for struct in get_union_members(application.op_type)}

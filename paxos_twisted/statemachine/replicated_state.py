@@ -38,8 +38,8 @@ from paxos_twisted.statemachine.effects import ChecksumBase, ReplayMismatchError
 from paxos_twisted.statemachine.failures import ApplicationFailed, describe_for_caller, reraise_if_nondeterministic
 from paxos_twisted.statemachine.optional import (
     ChecksUsers,
-    Derived,
     HasExactQuota,
+    Hosted,
     Metered,
     Recoverable,
     Timestamped,
@@ -225,7 +225,7 @@ class ReplicatedState:
         self._permissions = PermissionFilter(application, self.users)
         if isinstance(application, ChecksUsers):
             application.attach_users(self.users)
-        if isinstance(application, Derived):
+        if isinstance(application, Hosted):
             application.get_user_name = self.users.get_name
             application.on_failure = self.failures.append
         for table in application.tables():

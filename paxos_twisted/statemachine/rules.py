@@ -21,6 +21,9 @@ class Rules(NamedTuple):
     key that would be converted. Otherwise, fields are dropped and keys are converted silently."""
     isolates_methods: bool
     """A method has a fixed recursion limit and `decimal` context, and cannot write to an unregistered table."""
+    replicates_indirect_tables: bool
+    """Every table that `__init__` creates is replicated. Otherwise, only those that are attributes of the application.
+    See `applications.indirect_tables`."""
     has_new_operations: bool
     """A table can be reversed, `scan` takes more than a start, and `replace` accepts a dataclass."""
     has_savepoints: bool

@@ -189,34 +189,3 @@ def test_reading_custom_application_backup_requires_config(counter: App, tmp_pat
     assert "unknown application counter; pass the --config" in run("").stderr
     process = run("own.yml")
     assert process.returncode == 0, process.stderr
-
-
-RAW_STATE_MACHINE = """
-import msgspec
-from paxos_twisted.statemachine.state_machine import StateMachine
-
-class Ping(msgspec.Struct): pass
-
-class Raw(StateMachine):
-    op_type = result_type = Ping
-    def apply(self, op, client): return op
-"""
-
-
-@pytest.mark.parametrize(
-    ("member", "interface"),
-    [
-        ("uses_time = True", "Timestamped"),
-        ("requires_leader = True", "RequiresLeader"),
-        ("def redact(self, op, result): return op", "Redacts"),
-        ("def due_operations(self, now_ms): return ()", "HasDeadlines"),
-    ],
-)
-def test_member_of_a_missing_interface_is_not_ignored(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, member: str, interface: str
-) -> None:
-    monkeypatch.setattr(sys, "path", [*sys.path])
-    file = tmp_path / f"{tmp_path.name}.py"
-    file.write_text(f"{RAW_STATE_MACHINE}    {member}\n")
-    with pytest.raises(ValueError, match=f"must inherit from .*{interface}"):
-        find_application(file.name, tmp_path)

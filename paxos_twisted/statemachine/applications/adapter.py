@@ -45,6 +45,8 @@ from paxos_twisted.statemachine.applications.context import Context, Request, Ti
 from paxos_twisted.statemachine.applications.contract import Contract
 from paxos_twisted.statemachine.applications.fingerprint import is_custom
 from paxos_twisted.statemachine.applications.guard import MethodGuard
+from paxos_twisted.statemachine.applications.implied_interfaces import add_implied_interfaces
+from paxos_twisted.statemachine.applications.indirect_tables import IndirectTables
 from paxos_twisted.statemachine.applications.methods import (
     Declined,
     Interface,
@@ -200,6 +202,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         for table in self._tables:
             table.undo_log = self._undo_log
         self._byte_counters = self._count_bytes()
+        direct = {id(table) for value in attributes.values() for table in list_tables(value)}
+        self.indirect_tables = IndirectTables([table for table in tables.values() if id(table) not in direct])
 
     def _count_bytes(self) -> list[ByteCounter]:
         """Start measuring the tables, unless the application has its own measure."""
@@ -225,7 +229,19 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     @format.setter
     def format(self, format_version: int) -> None:
         self._format = format_version
-        self._request.scope.rules = get_rules(format_version)
+        request = self._request
+        request.scope.rules = rules = get_rules(format_version)
+        indirect = self.indirect_tables
+        if not indirect.tables or indirect.are_replicated == rules.replicates_indirect_tables:
+            return
+        if rules.replicates_indirect_tables:
+            indirect.join_state(request.scope, request.timers)
+        else:
+            indirect.leave_state()
+        # The indexes may reflect rows that have just been reset. A state that has been discarded can make the
+        # application fail here, and is followed by a snapshot and another rebuild.
+        with suppress(Exception):
+            self.rebuild_indexes()
 
     @cached_property
     def contract(self) -> Contract:
@@ -434,7 +450,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     # State
 
     def tables(self) -> Iterable[Table[Any, Any]]:
-        return self._tables
+        indirect = self.indirect_tables
+        return self._tables if indirect.are_replicated else self._tables[: -len(indirect.tables)]  # They come last.
 
     def rebuild_indexes(self) -> None:
         self._rebuild_indexes(lambda name: None)
@@ -617,6 +634,7 @@ def get_state_machine_class(cls: type[Application] | type[StateMachine]) -> type
         TypeError: A method cannot be replicated.
     """
     if issubclass(cls, StateMachine):
+        add_implied_interfaces(cls)
         return cls
     interface = get_interface(cls)
     previous = find_previous_version(cls)

@@ -16,7 +16,7 @@ from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter
 from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.applications.fingerprint import is_custom, read_code
 from paxos_twisted.statemachine.applications.methods import list_upgrade_hooks
-from paxos_twisted.statemachine.optional import Derived, Upgradable
+from paxos_twisted.statemachine.optional import Derived, Hosted, Upgradable
 from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
 from paxos_twisted.statemachine.state_machine import StateMachine, get_union_members
 from paxos_twisted.statemachine.tables.table import Table
@@ -141,6 +141,10 @@ class InstalledVersions:
             )
         if format_version < STRICT_FORMAT and list_upgrade_hooks(application.definition, active):
             return f"{name}.on_upgrade needs format {STRICT_FORMAT}; upgrade all nodes first"
+        if not get_rules(format_version).replicates_indirect_tables:
+            existing = {table.name for table in self._empty[active].indirect_tables.tables}
+            if added := [table.name for table in application.indirect_tables.tables if table.name not in existing]:
+                return f"the table {added[0]!r} of {name} needs format {STRICT_FORMAT}; upgrade all nodes first"
         for old, new in pairwise(each for number, each in self._empty.items() if active <= number <= target):
             used = new.initial_accesses - old.initial_accesses
             inherited = [table.name for table in old.tables() if table.name in used]
@@ -167,7 +171,7 @@ class InstalledVersions:
             return application
         successor = self._classes[version.number]()
         successor.name, successor.format = application.name, application.format
-        if isinstance(application, Derived) and isinstance(successor, Derived):
+        if isinstance(application, Hosted) and isinstance(successor, Hosted):
             successor.get_user_name = application.get_user_name
         if version.number > application.version:
             assert isinstance(successor, Upgradable)

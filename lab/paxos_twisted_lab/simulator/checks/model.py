@@ -19,7 +19,7 @@ from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.types import Slot
 from paxos_twisted.protocol.command import ApplicationVersion, Command, InternalCommand, KeyedCommand, UserChange
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
-from paxos_twisted.statemachine.optional import Derived, Redacts, Timestamped, Upgradable, get_definition
+from paxos_twisted.statemachine.optional import Hosted, Redacts, Timestamped, Upgradable, get_definition
 from paxos_twisted.statemachine.replicated_state import is_rejection
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS, SPEAK_AS_PREFIX, extract_user_id, implies
@@ -119,7 +119,7 @@ class ReferenceModel:
         self.succeeded: set[str] = set()
         """The methods of a custom application that have had a successful call."""
         self._user_names = [OPERATOR]
-        if isinstance(application, Derived):
+        if isinstance(application, Hosted):
             application.get_user_name = self._user_names.__getitem__
         self._forbidden: set[tuple[int, int]] = set()
         self._journal: list[Step] | None = None  # What `check_replay` repeats.
