@@ -26,7 +26,7 @@ from paxos_twisted.statemachine.replicated_state import ReplicatedState
 from paxos_twisted.statemachine.users import hash_token, make_session_id
 from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.relaxed_timeouts import RELAXED_CONFIG
-from tests.server.etcd.wire import InProcessNode
+from tests.server.in_process_node import InProcessNode
 
 CLUSTER_PERMISSIONS = ("all", "observe", "backup", "members", "users", "settings", "faults", "stop")
 APPLICATION_PERMISSIONS = (

@@ -67,7 +67,6 @@ from paxos_twisted_lab.local.ports import allocate_ports
 from tests.apps.helpers import stamp
 from tests.apps.recorded import NOW_MS, read_log
 from tests.consensus.test_message_encoding import GOLDEN as PEER_BYTES
-from tests.server.etcd.fuzz import LAYERS, port_target
 from tests.server.helpers import (
     NODE_1,
     FakeTransport,
@@ -430,7 +429,6 @@ TARGETS: Final[dict[str, Callable[[], FuzzTarget]]] = {
     **{f"lines {name}": partial(request_target, name, json_lines=True) for name in APPLICATIONS},
     "tokens": token_target,
     "http": http_target,
-    **{f"etcd {layer}": partial(port_target, layer) for layer in LAYERS},
     "tls handshakes": tls_handshake_target,
     "records": tls_record_target,
     "configurations": config_target,
@@ -455,9 +453,11 @@ def mutate(rand: Callable[[], float], data: bytes, other: bytes) -> bytes:
     return data
 
 
-def run(name: str, seed: int, seconds: float = SLICE_S, inputs: int = 1 << 62) -> int:
+def run(
+    name: str, make_target: Callable[[], FuzzTarget], seed: int, seconds: float = SLICE_S, inputs: int = 1 << 62
+) -> int:
     """Fuzz a target up to a CPU time or input limit, and return the number of inputs."""
-    seed_inputs, feed, check = TARGETS[name]()
+    seed_inputs, feed, check = make_target()
     rand = random.Random(seed).random
     count, deadline, data = 0, time.process_time() + seconds, b""
     failures: list[Failure] = []  # Exceptions that Twisted catches and logs.
@@ -487,15 +487,27 @@ def run(name: str, seed: int, seconds: float = SLICE_S, inputs: int = 1 << 62) -
     return count
 
 
+def check_briefly(name: str, make_target: Callable[[], FuzzTarget], inputs: int) -> None:
+    """Replay a target's regression corpus, and fuzz it with a fixed seed."""
+    _, feed, check = make_target()
+    for file in sorted(CORPUS.glob(f"{name}-*")):
+        feed(file.read_bytes())
+    check()
+    run(name, make_target, 1, inputs=inputs)
+
+
 def main(count_or_target: str, seed: str = "") -> None:
     """Fuzz all targets for a number of inputs, or rerun one target if a seed is given."""
+    from tests.server.etcd.fuzz import ETCD_TARGETS  # noqa: PLC0415 - the other targets work without that extension
+
+    targets = TARGETS | ETCD_TARGETS
     if seed:
-        run(count_or_target, int(seed))
+        run(count_or_target, targets[count_or_target], int(seed))
         return
     counts, started_at, baseline_kib, seeds = Counter[str](), time.monotonic(), 0, random.SystemRandom()
     while counts.total() < int(count_or_target):
-        for name in TARGETS:
-            counts[name] += run(name, seeds.randrange(10**9))
+        for name, make_target in targets.items():
+            counts[name] += run(name, make_target, seeds.randrange(10**9))
         used_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         baseline_kib = baseline_kib or used_kib
         assert used_kib < baseline_kib + MEMORY_GROWTH_MIB_MAX * 1024, (

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.server.fuzz import CORPUS, TARGETS, run
+from tests.server.fuzz import TARGETS, check_briefly
 
-NODE_TARGETS = [target for target in TARGETS if target.startswith(("http", "etcd"))]
+NODE_TARGETS = [target for target in TARGETS if target.startswith("http")]
 PARSER_TARGETS = [target for target in TARGETS if target not in NODE_TARGETS]
 
 
@@ -17,8 +17,4 @@ PARSER_TARGETS = [target for target in TARGETS if target not in NODE_TARGETS]
     ],
 )
 def test_target_survives_corpus_and_mutated_input(target: str, inputs: int) -> None:
-    _, feed, check = TARGETS[target]()
-    for file in sorted(CORPUS.glob(f"{target}-*")):
-        feed(file.read_bytes())
-    check()
-    run(target, 1, inputs=inputs)
+    check_briefly(target, TARGETS[target], inputs)

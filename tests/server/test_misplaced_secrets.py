@@ -28,7 +28,7 @@ from paxos_twisted.server.web.authorization import ACTION_PERMISSIONS
 from paxos_twisted.statemachine.users import hash_token
 from tests.server.etcd import wire
 from tests.server.etcd.test_port_tls import make_context
-from tests.server.etcd.wire import InProcessNode
+from tests.server.etcd.wire import EtcdNode
 
 pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
@@ -41,8 +41,8 @@ CREDENTIALS = (SECRET, f"{SECRET}:ann", f"ann:{SECRET}", f"Bearer {SECRET}", f"B
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNode]:
-    node = InProcessNode(tmp_path_factory.mktemp("secrets"))
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdNode]:
+    node = EtcdNode(tmp_path_factory.mktemp("secrets"))
     for params in {"kind": "set"}, {"kind": "token", "token_hash": hash_token(TOKEN), "expires_ms": 1 << 50}:
         request = make_request("POST /admin/users", body={"name": "ann", **params})
         node.run_until(lambda request=request: "200 OK" in exchange(node, "http", request))  # type: ignore[misc]
@@ -56,7 +56,7 @@ def make_request(line: str, header: str = "Accept: */*", body: object = None) ->
     return f"{line} HTTP/1.1\r\n{headers}\r\n{header}\r\n\r\n{text}".encode()
 
 
-def exchange(node: InProcessNode, port: str, request: bytes, *, is_operator: bool = True) -> str:
+def exchange(node: EtcdNode, port: str, request: bytes, *, is_operator: bool = True) -> str:
     """Send a request over TLS, and return all output until the node closes the connection."""
     context = make_context(node, node.config.cert_dir / "operator.crt" if is_operator else None)
     address = getattr(node.config.nodes[0], port)
@@ -80,7 +80,7 @@ def exchange(node: InProcessNode, port: str, request: bytes, *, is_operator: boo
 
 
 @contextmanager
-def expect_no_leaks(node: InProcessNode) -> Iterator[list[str]]:
+def expect_no_leaks(node: EtcdNode) -> Iterator[list[str]]:
     """Search the caller's outputs, the node's diagnostics, and its log at every level without the rate limit."""
     outputs: list[str] = []
     with capturedLogs() as events:
@@ -106,7 +106,7 @@ def list_mutations(value: Any) -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("is_operator", [False, True])
-def test_native_port(node: InProcessNode, is_operator: bool) -> None:
+def test_native_port(node: EtcdNode, is_operator: bool) -> None:
     cluster = node.config.shared.cluster
     hello = [100, PROTOCOL_VERSION, cluster, "etcd", 7]
     conversations = [[], *([[*hello, credential]] for credential in CREDENTIALS)]
@@ -120,7 +120,7 @@ def test_native_port(node: InProcessNode, is_operator: bool) -> None:
 
 
 @pytest.mark.parametrize(("port", "line"), [("http", "POST /admin/snapshot"), ("etcd", "POST /v3/kv/range")])
-def test_http_requests(node: InProcessNode, port: str, line: str) -> None:
+def test_http_requests(node: EtcdNode, port: str, line: str) -> None:
     lines = [f"{SECRET} /version", f"GET /{SECRET}", f"POST /v3/{SECRET}", f"GET http://ann:{SECRET}@node/version"]
     lines += [f"{line}{separator}{SECRET}" for separator in ("/", "?token=", " ")]
     headers = [
@@ -143,7 +143,7 @@ def test_http_requests(node: InProcessNode, port: str, line: str) -> None:
         outputs += [exchange(node, port, request, is_operator=False) for request in requests]
 
 
-def test_json_bodies(node: InProcessNode) -> None:
+def test_json_bodies(node: EtcdNode) -> None:
     read = {"key": "YQ==", "limit": 1, "sort_order": 0, "keys_only": True}
     bodies = {
         "auth/authenticate": {"name": "ann", "password": "ann"},
@@ -155,7 +155,7 @@ def test_json_bodies(node: InProcessNode) -> None:
                 outputs.append(exchange(node, "etcd", make_request(f"POST /v3/{path}", body=body)))
 
 
-def test_grpc(node: InProcessNode) -> None:
+def test_grpc(node: EtcdNode) -> None:
     names = "token", "authorization", "grpc-timeout", "grpc-encoding", SECRET
     calls = [wire.make_call(1, "Range", b"", [(name, value)]) for name in names for value in CREDENTIALS]
     calls += [wire.make_call(1, name, SECRET.encode()) for name in (f"/{SECRET}", "Authenticate")]
@@ -168,7 +168,7 @@ def test_grpc(node: InProcessNode) -> None:
         outputs += [exchange(node, "etcd", wire.PREFACE + frame) for frame in (goaway, bad_headers)]
 
 
-def test_admin_parameters(node: InProcessNode) -> None:
+def test_admin_parameters(node: EtcdNode) -> None:
     member = json.loads(exchange(node, "http", make_request("GET /status")).partition("\r\n\r\n")[2])["members"][0]
     bodies: dict[str, Any] = {
         "users": {"kind": "token", "name": "nobody", "token_hash": "", "permissions": ["all"]},
@@ -199,7 +199,7 @@ def test_admin_parameters(node: InProcessNode) -> None:
     assert 'users kind=\\"set\\" name=\\"ben\\": permission denied' in "".join(outputs)
 
 
-def test_only_the_log_reveals_that_a_user_exists(node: InProcessNode) -> None:
+def test_only_the_log_reveals_that_a_user_exists(node: EtcdNode) -> None:
     requests = [make_request("GET /status", f"Authorization: {name}:guess") for name in ("operator", "nobody")]
     with capturedLogs() as events:
         first, second = (exchange(node, "http", request, is_operator=False).splitlines()[-1] for request in requests)
@@ -221,7 +221,7 @@ def test_only_the_log_reveals_that_a_user_exists(node: InProcessNode) -> None:
         ("paxosctl --json status", {"PAXOS_TOKEN": f"ann:{SECRET}\nben:{SECRET}"}, "does not contain a token"),
     ],
 )
-def test_command_line(node: InProcessNode, command: str, variables: dict[str, str], message: str) -> None:
+def test_command_line(node: EtcdNode, command: str, variables: dict[str, str], message: str) -> None:
     program, *args = command.split()
     config = node.config.cert_dir.with_name("bank.yml")
     config.write_text(make_config(0))

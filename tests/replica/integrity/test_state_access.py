@@ -22,8 +22,6 @@ from paxos_twisted.replica.driver import Driver
 from paxos_twisted.replica.integrity import divergence
 from paxos_twisted.replica.integrity.state_access import Outlet, StateAccess
 from paxos_twisted.server.epoch.state_hash import StateHasher
-from paxos_twisted.server.etcd import pb
-from paxos_twisted.server.etcd.api import EtcdApi
 from paxos_twisted.server.services.health import HealthMonitor
 from paxos_twisted.server.services.status import get_state_hash
 from paxos_twisted.server.web.admin_api import AdminApi
@@ -176,7 +174,7 @@ class Node:
         )
         self.driver.flush()
         if has_watches:
-            is_open = succeeds(lambda: EtcdApi(self.components).open_stream(Mock(caller=Mock(principal=None))))
+            is_open = succeeds(lambda: open_etcd_stream(self, Mock(caller=Mock(principal=None))))
             assert is_open == subscriber.send_events.called
         return subscriber.send_events.called
 
@@ -219,6 +217,12 @@ class Node:
 
     def try_stale_backup(self) -> bool:
         return succeeds(lambda: self.admin.backup({"stale": True}))
+
+
+def open_etcd_stream(node: Node, call: Mock) -> Any:
+    from paxos_twisted.server.etcd.api import EtcdApi  # noqa: PLC0415 - the other tests work without that extension
+
+    return EtcdApi(node.components).open_stream(call)
 
 
 def get_expected(status: str) -> dict[str, str]:
@@ -277,12 +281,14 @@ def test_moved_node_verifies_its_epoch_transition(monkeypatch: pytest.MonkeyPatc
 def test_status_determines_whether_an_open_watch_continues(
     status: StateStatus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    from paxos_twisted.server.etcd import pb  # noqa: PLC0415 - the other tests work without that extension
+
     node = Node("etcd", monkeypatch)
     node.wait(node.cluster.is_serving)
     node.host.port.connections.clock = clock = Clock()
     call = Mock(caller=Mock(principal=None, handler_bytes=0), is_blocked=True)
     call.finish.side_effect = lambda *_: call.on_close()
-    stream = EtcdApi(node.components).open_stream(call)
+    stream = open_etcd_stream(node, call)
     stream.on_request(pb.WatchRequest(create_request={"key": b"\0", "range_end": b"\0"}))
     node.write(10)
     call.reset_mock()

@@ -3,6 +3,7 @@
 import json
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -79,7 +80,7 @@ def port_target(layer: str) -> tuple[list[bytes], Callable[[bytes], None], Calla
     """Fuzz one layer. Afterward, the node must still serve, and must have released every call and connection."""
     seeds, wrap = LAYERS[layer]
     directory = tempfile.TemporaryDirectory()
-    node = wire.InProcessNode(Path(directory.name))
+    node = wire.EtcdNode(Path(directory.name))
 
     def feed(data: bytes) -> None:
         data = wrap(data)
@@ -101,3 +102,6 @@ def port_target(layer: str) -> tuple[list[bytes], Callable[[bytes], None], Calla
         directory.cleanup()
 
     return seeds, feed, check
+
+
+ETCD_TARGETS = {f"etcd {layer}": partial(port_target, layer) for layer in LAYERS}

@@ -19,7 +19,7 @@ from paxos_twisted.security.identity import ANONYMOUS
 from paxos_twisted.server.etcd.schema import METHODS, Method
 from paxos_twisted.statemachine.users import hash_token, implies
 from tests.server.etcd.clients import METHODS_BY_NAME
-from tests.server.etcd.wire import GrpcClient, InProcessNode, RawClient, make_call, make_post
+from tests.server.etcd.wire import EtcdNode, GrpcClient, RawClient, make_call, make_post
 
 Fields = dict[str, Any]
 
@@ -111,7 +111,7 @@ MATRIX = {
 class Connection:
     """A connection without a certificate, on which a token is sent with each call."""
 
-    def __init__(self, node: InProcessNode, *, is_json: bool = False) -> None:
+    def __init__(self, node: EtcdNode, *, is_json: bool = False) -> None:
         self._client = (RawClient if is_json else GrpcClient)(node, principal=ANONYMOUS)
         self._stream = -1
 
@@ -144,8 +144,8 @@ class Connection:
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNode]:
-    node = InProcessNode(tmp_path_factory.mktemp("authorization"))
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdNode]:
+    node = EtcdNode(tmp_path_factory.mktemp("authorization"))
     users = node.service.replica.components.clients.users
     for name in "web", "admin", "revoked", "deleted":
         users.apply(UserChange("", 1, "set", name, GRANTS if name == "web" else ("all",)))
@@ -163,7 +163,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNode]:
     node.stop()
 
 
-def read_revision(node: InProcessNode) -> int:
+def read_revision(node: EtcdNode) -> int:
     response: Message = Connection(node).call("Range", {"key": b"one"}, TOKEN)
     return int(response.header.revision)
 
@@ -175,7 +175,7 @@ def test_matrix_lists_every_method() -> None:
 @pytest.mark.parametrize(
     ("name", "path"), [(method.name, path) for method in METHODS.values() for path in ("grpc", *method.json_paths)]
 )
-def test_method_requires_credentials_and_permissions(node: InProcessNode, name: str, path: str) -> None:
+def test_method_requires_credentials_and_permissions(node: EtcdNode, name: str, path: str) -> None:
     def get_error(fields: Fields, token: str, *, follows_admin: bool = False) -> str:
         connection = Connection(node, is_json=path != "grpc")
         if follows_admin:  # A proxy sends the calls of many users over one connection.

@@ -23,8 +23,8 @@ from paxos_twisted.server.etcd.protobuf_codec import decode_request
 from paxos_twisted.server.net import connection_limits
 from tests.server.etcd import wire
 from tests.server.etcd.wire import (
+    EtcdNode,
     GrpcClient,
-    InProcessNode,
     RawClient,
     WebSocketClient,
     add_prefix,
@@ -48,8 +48,8 @@ VERSION = b"GET /version HTTP/1.1\r\nHost: node\r\n\r\n"
 
 
 @pytest.fixture(scope="module")
-def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNode]:
-    node = InProcessNode(tmp_path_factory.mktemp("port"))
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdNode]:
+    node = EtcdNode(tmp_path_factory.mktemp("port"))
     gc.disable()  # Collecting the test runner's heap would count as a long turn.
     yield node
     gc.enable()
@@ -57,7 +57,7 @@ def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessN
 
 
 @pytest.fixture
-def node(shared_node: InProcessNode) -> Iterator[InProcessNode]:
+def node(shared_node: EtcdNode) -> Iterator[EtcdNode]:
     """Provide the node, and check that the test causes no long turn, internal error or leaked call."""
     shared_node.longest_turn_s = 0
     with capturedLogs() as events:
@@ -69,19 +69,19 @@ def node(shared_node: InProcessNode) -> Iterator[InProcessNode]:
     shared_node.run_until(lambda: all(method.started == sum(method.handled.values()) for method in methods))
 
 
-def call(node: InProcessNode, name: str, request: Message) -> bytes:
+def call(node: EtcdNode, name: str, request: Message) -> bytes:
     client = GrpcClient(node, make_call(1, name, request))
     assert client.wait_for_status() == (0, "")
     return client.messages[1][0]
 
 
-def open_watch(node: InProcessNode, key: bytes) -> GrpcClient:
+def open_watch(node: EtcdNode, key: bytes) -> GrpcClient:
     client = GrpcClient(node, make_call(1, "Watch", pb.WatchRequest(create_request={"key": key}), end=False))
     node.run_until(lambda: client.messages[1])
     return client
 
 
-def fetch(node: InProcessNode, request: bytes) -> tuple[int, bytes]:
+def fetch(node: EtcdNode, request: bytes) -> tuple[int, bytes]:
     client = RawClient(node, request)
     node.run_until(lambda: b"}" in client.output)
     return int(client.output.split()[1]), client.output.partition(b"\r\n\r\n")[2]
@@ -110,7 +110,7 @@ def make_reset(stream: int) -> bytes:
 # gRPC
 
 
-def test_call_may_arrive_one_byte_at_a_time(node: InProcessNode) -> None:
+def test_call_may_arrive_one_byte_at_a_time(node: EtcdNode) -> None:
     client = GrpcClient(node, make_call(1, "Put", PUT))
     while client.unsent:
         client.protocol.dataReceived(bytes((client.unsent.pop(0),)))
@@ -131,7 +131,7 @@ def test_call_may_arrive_one_byte_at_a_time(node: InProcessNode) -> None:
         ("/100%", b"", Code.UNIMPLEMENTED, "does not implement"),
     ],
 )
-def test_bad_call_fails_alone(node: InProcessNode, name: str, body: bytes, code: Code, text: str) -> None:
+def test_bad_call_fails_alone(node: EtcdNode, name: str, body: bytes, code: Code, text: str) -> None:
     client = GrpcClient(node, make_headers(1, name) + make_data(1, body) + make_call(3, "Put", PUT))
     status, message = client.wait_for_status()
     assert status == code
@@ -139,20 +139,20 @@ def test_bad_call_fails_alone(node: InProcessNode, name: str, body: bytes, code:
     assert client.wait_for_status(3) == (0, "")
 
 
-def test_deadline_ends_only_its_call(node: InProcessNode) -> None:
+def test_deadline_ends_only_its_call(node: EtcdNode) -> None:
     frames = make_headers(1, "Watch", [("grpc-timeout", "200M")]) + make_headers(3, "Watch", [("grpc-timeout", "200m")])
     client = GrpcClient(node, frames)
     assert client.wait_for_status(3)[0] == Code.DEADLINE_EXCEEDED
     assert not client.headers[1]
 
 
-def test_slow_bodies_time_out(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_bodies_time_out(node: EtcdNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_call, "BODY_TIMEOUT_S", 0.01)
     assert GrpcClient(node, make_headers(1, "Put")).wait_for_status()[0] == Code.DEADLINE_EXCEEDED
     assert fetch(node, make_post("/v3/kv/put", b"{}")[:-1])[0] == 504
 
 
-def test_slow_watchers_buffer_little_and_lose_nothing(node: InProcessNode) -> None:
+def test_slow_watchers_buffer_little_and_lose_nothing(node: EtcdNode) -> None:
     watcher = open_watch(node, b"s")
     watcher.unsent += wire.set_stream_window(0)
     json_watcher = RawClient(node, make_post("/v3/watch", b'{"create_request": {"key": "cw=="}}'))
@@ -171,7 +171,7 @@ def test_slow_watchers_buffer_little_and_lose_nothing(node: InProcessNode) -> No
     node.run_until(lambda: list_versions() == list(range(1, 61)) and json_watcher.output.count(b'"kv"') == 60)
 
 
-def test_blocked_stream_gets_no_window_until_it_reads(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_blocked_stream_gets_no_window_until_it_reads(node: EtcdNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http2, "STREAM_BUFFER_BYTES", 100)
     requests = add_prefix(pb.WatchRequest(create_request={"key": bytes(http2.STREAM_WINDOW_BYTES // 64)})) * 60
     client = GrpcClient(node, wire.set_stream_window(0) + make_headers(1, "Watch") + make_data(1, requests, end=False))
@@ -182,12 +182,12 @@ def test_blocked_stream_gets_no_window_until_it_reads(node: InProcessNode, monke
     node.run_until(lambda: len(client.messages[1]) == 60 and wire.WINDOW_UPDATE in client.frame_kinds[1])
 
 
-def test_client_may_cancel_all_of_its_calls(node: InProcessNode) -> None:
+def test_client_may_cancel_all_of_its_calls(node: EtcdNode) -> None:
     client = GrpcClient(node, repeat_streams(http2.STREAMS_MAX, make_reset) + make_call(9999, "Put", PUT))
     assert client.wait_for_status(9999) == (0, "")
 
 
-def test_calls_are_counted_under_etcd_names(node: InProcessNode) -> None:
+def test_calls_are_counted_under_etcd_names(node: EtcdNode) -> None:
     GrpcClient(node, make_call(1, "LeaseRevoke", pb.LeaseRevokeRequest(ID=1))).wait_for_status()
     labels = {"grpc_type": "unary", "grpc_service": "etcdserverpb.Lease", "grpc_method": "LeaseRevoke"}
     get_value = node.service.monitor.registry.get_sample_value
@@ -197,7 +197,7 @@ def test_calls_are_counted_under_etcd_names(node: InProcessNode) -> None:
     )
 
 
-def test_history_cannot_be_watched_until_its_replay_is_verified(node: InProcessNode) -> None:
+def test_history_cannot_be_watched_until_its_replay_is_verified(node: EtcdNode) -> None:
     call(node, "Put", PUT)
     request = pb.WatchRequest(create_request={"key": PUT.key, "start_revision": 1})
     with pytest.MonkeyPatch.context() as patch:
@@ -210,7 +210,7 @@ def test_history_cannot_be_watched_until_its_replay_is_verified(node: InProcessN
 
 
 def test_shutdown_sends_goaway_and_ends_streams(tmp_path: Path) -> None:
-    node = InProcessNode(tmp_path)
+    node = EtcdNode(tmp_path)
     watcher, json_watcher = open_watch(node, b"k"), RawClient(node, make_post("/v3/watch", b"{}"))
     call(node, "Put", PUT)
     node.stop()
@@ -245,7 +245,7 @@ BAD_REQUESTS = {
 
 
 @pytest.mark.parametrize("name", BAD_REQUESTS)
-def test_bad_json_request_gets_a_short_error(node: InProcessNode, name: str) -> None:
+def test_bad_json_request_gets_a_short_error(node: EtcdNode, name: str) -> None:
     request, expected_status = BAD_REQUESTS[name]
     status, body = fetch(node, request)
     assert status == expected_status
@@ -253,7 +253,7 @@ def test_bad_json_request_gets_a_short_error(node: InProcessNode, name: str) -> 
     assert len(body) < 2000
 
 
-def test_pipelined_requests_are_answered_in_order(node: InProcessNode) -> None:
+def test_pipelined_requests_are_answered_in_order(node: EtcdNode) -> None:
     put = make_post("/v3/kv/put", b'{"key": "cA==", "value": "cQ=="}')
     get = make_post("/v3beta/kv/range", b'{"key": "cA=="}')
     client = RawClient(node, put + make_post("/unknown", b"body") + get + b"GET /health HTTP/1.0\r\n\r\n")
@@ -262,7 +262,7 @@ def test_pipelined_requests_are_answered_in_order(node: InProcessNode) -> None:
     assert (bodies[1]["code"], bodies[2]["kvs"][0]["value"], bodies[3]["health"]) == (Code.NOT_FOUND, "cQ==", "true")
 
 
-def test_json_stream_is_bidirectional(node: InProcessNode) -> None:
+def test_json_stream_is_bidirectional(node: EtcdNode) -> None:
     client = RawClient(node, CHUNKED % b"/v3/lease/keepalive" + make_chunk(b'{"ID": 1}\n{"ID": 2}{"I'))
     node.run_until(lambda: client.output.count(b'{"result":') == 2)
     client.unsent += make_chunk(b'D": 3}\n') + make_chunk(b"")
@@ -282,7 +282,7 @@ def test_json_encoding_matches_protobuf(message: Message) -> None:
     assert json.loads(encode_response(message)) == expected
 
 
-def test_health_checks_follow_readiness_without_credentials(node: InProcessNode) -> None:
+def test_health_checks_follow_readiness_without_credentials(node: EtcdNode) -> None:
     watcher = GrpcClient(node, make_call(1, "HealthWatch", b""), ANONYMOUS)
 
     def probe(change_count: int) -> list[int]:
@@ -302,7 +302,7 @@ def test_health_checks_follow_readiness_without_credentials(node: InProcessNode)
 
 
 def test_periodic_check_corrects_health_streams_over_several_ticks(
-    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+    node: EtcdNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A stream can report a status that no tick observes, so no change of status corrects it."""
     handlers, streams = node.port.context.handlers, (1, 3, 5)
@@ -323,7 +323,7 @@ def test_periodic_check_corrects_health_streams_over_several_ticks(
     node.run_until(lambda: count_corrected() == len(streams))
 
 
-def test_goaway_of_a_go_client_is_not_a_rejection(node: InProcessNode) -> None:
+def test_goaway_of_a_go_client_is_not_a_rejection(node: EtcdNode) -> None:
     rejections = dict(node.connections.rejection_counts)
     client = GrpcClient(node, make_call(1, "Put", PUT))
     client.wait_for_status()
@@ -335,7 +335,7 @@ def test_goaway_of_a_go_client_is_not_a_rejection(node: InProcessNode) -> None:
 # Pacing
 
 
-def fill(node: InProcessNode, prefix: bytes, count: int, value: bytes) -> Message:
+def fill(node: EtcdNode, prefix: bytes, count: int, value: bytes) -> Message:
     """Write keys, and return the request for their range."""
     for number in range(count):
         put = json_format.MessageToJson(pb.PutRequest(key=b"%s/%d" % (prefix, number), value=value))
@@ -344,13 +344,13 @@ def fill(node: InProcessNode, prefix: bytes, count: int, value: bytes) -> Messag
 
 
 @pytest.mark.parametrize("size", [1, MIB])
-def test_range_stream_has_the_result_of_range(node: InProcessNode, size: int) -> None:
+def test_range_stream_has_the_result_of_range(node: EtcdNode, size: int) -> None:
     request = fill(node, b"stream", 3, bytes(size))
     streamed = pb.RangeStreamResponse.FromString(call(node, "RangeStream", request))
     assert streamed.range_response == pb.RangeResponse.FromString(call(node, "Range", request))
 
 
-def test_slow_readers_buffer_little_and_see_one_revision(node: InProcessNode) -> None:
+def test_slow_readers_buffer_little_and_see_one_revision(node: EtcdNode) -> None:
     request = fill(node, b"slow", 40, bytes(200_000))
     expected = pb.RangeResponse.FromString(call(node, "Range", request))
     reader = GrpcClient(node, wire.set_stream_window(0) + make_call(1, "Range", request))
@@ -372,7 +372,7 @@ def test_slow_readers_buffer_little_and_see_one_revision(node: InProcessNode) ->
 
 
 def test_client_that_does_not_read_is_evicted_only_if_others_wait(
-    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+    node: EtcdNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request, output = fill(node, b"stall", 1, bytes(MIB)), node.port.context.pacer
     hoard = wire.set_stream_window(0) + make_call(1, "Range", request)
@@ -387,7 +387,7 @@ def test_client_that_does_not_read_is_evicted_only_if_others_wait(
 
 
 def test_trickling_clients_delay_no_short_range_and_are_evicted(
-    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+    node: EtcdNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     large, short = fill(node, b"stall", 1, bytes(MIB)), fill(node, b"short", 1, b"x")
     monkeypatch.setattr(pacer, "STALL_TICKS", 10**9)
@@ -404,7 +404,7 @@ def test_trickling_clients_delay_no_short_range_and_are_evicted(
     node.run_until(trickle)
 
 
-def test_new_watcher_on_an_open_stream_waits_for_current_state(node: InProcessNode) -> None:
+def test_new_watcher_on_an_open_stream_waits_for_current_state(node: EtcdNode) -> None:
     client, handlers, waiters = open_watch(node, b"old"), node.port.context.handlers, []
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(type(handlers._freshness), "may_answer_locally", False)
@@ -416,7 +416,7 @@ def test_new_watcher_on_an_open_stream_waits_for_current_state(node: InProcessNo
     assert pb.WatchResponse.FromString(client.messages[1][1]).header == written.header
 
 
-def test_few_calls_with_an_unknown_token_wait(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_few_calls_with_an_unknown_token_wait(node: EtcdNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node.port.context.handlers, "synchronize", (waiters := []).append)
     client = GrpcClient(node, repeat_streams(500, make_reset, extra=[("token", "a:b")]), ANONYMOUS)
     node.run_until(lambda: client.is_settled)
@@ -438,7 +438,7 @@ FATAL_ATTACKS: dict[str, Callable[[], bytes]] = {
 
 
 @pytest.mark.parametrize("name", FATAL_ATTACKS)
-def test_attack_closes_the_connection(node: InProcessNode, name: str) -> None:
+def test_attack_closes_the_connection(node: EtcdNode, name: str) -> None:
     rejections = node.connections.rejection_counts["client", "frame"]
     client = GrpcClient(node, FATAL_ATTACKS[name]())
     node.run_until(lambda: client.is_closed)
@@ -455,7 +455,7 @@ FLOODS: dict[str, Callable[[], bytes]] = {
 
 
 @pytest.mark.parametrize("name", [*FLOODS, "pipelining", "tiny chunks"])
-def test_node_serves_during_a_flood(node: InProcessNode, name: str) -> None:
+def test_node_serves_during_a_flood(node: EtcdNode, name: str) -> None:
     if name in FLOODS:
         data = wire.PREFACE + make_headers(1, "Watch") + FLOODS[name]()
     else:
@@ -476,7 +476,7 @@ def test_fields_of_a_large_request_are_counted_before_decoding() -> None:
         decode_request(pb.TxnRequest, valid.SerializeToString()[:-1])
 
 
-def test_node_stops_reading_from_a_client_that_does_not_read(node: InProcessNode) -> None:
+def test_node_stops_reading_from_a_client_that_does_not_read(node: EtcdNode) -> None:
     client = GrpcClient(node, make_frame(wire.PING, 0, bytes(8)) * 20_000)
     client.producer.pauseProducing()
     call(node, "Put", PUT)
@@ -492,7 +492,7 @@ HOARDS: dict[str, Callable[[], bytes]] = {
 
 
 @pytest.mark.parametrize("name", HOARDS)
-def test_memory_limit_evicts_the_hoarder(node: InProcessNode, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+def test_memory_limit_evicts_the_hoarder(node: EtcdNode, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setattr(connection_limits, "CLIENT_MEMORY_BYTES_MAX", 2 * MIB)
     monkeypatch.setattr(connection, "MEMORY_CHECK_INTERVAL_BYTES", MIB // 8)
     call(node, "Put", pb.PutRequest(key=b"h", value=bytes(50_000)))
@@ -503,7 +503,7 @@ def test_memory_limit_evicts_the_hoarder(node: InProcessNode, monkeypatch: pytes
     assert not watcher.is_closed
 
 
-def test_full_pool_evicts_idle_connections_before_watches(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_pool_evicts_idle_connections_before_watches(node: EtcdNode, monkeypatch: pytest.MonkeyPatch) -> None:
     pool = node.connections.limiter.clients
     monkeypatch.setattr(pool, "capacity", 2)
     watcher, idle = open_watch(node, b"idle"), GrpcClient(node, make_call(1, "Put", PUT))
@@ -513,7 +513,7 @@ def test_full_pool_evicts_idle_connections_before_watches(node: InProcessNode, m
     assert (idle.is_closed, watcher.is_closed) == (True, False)
 
 
-def test_only_unauthenticated_connections_time_out(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_unauthenticated_connections_time_out(node: EtcdNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "HANDSHAKE_TIMEOUT_S", 0.1)
     monkeypatch.setattr(connection, "UNAUTHENTICATED_TIMEOUT_S", 0.1)
     watcher = open_watch(node, b"idle")
@@ -527,13 +527,13 @@ def test_only_unauthenticated_connections_time_out(node: InProcessNode, monkeypa
     [make_call(1, "Authenticate", bytes(MIB)), repeat_streams(100, lambda _: b"", "Authenticate", LARGE_HEADER)],
     ids=["body", "headers"],
 )
-def test_unauthenticated_client_has_small_limits(node: InProcessNode, data: bytes) -> None:
+def test_unauthenticated_client_has_small_limits(node: EtcdNode, data: bytes) -> None:
     client = GrpcClient(node, data, ANONYMOUS)
     node.run_until(lambda: client.is_settled)
     assert client.is_closed
 
 
-def test_closed_connection_is_freed_without_the_cyclic_collector(node: InProcessNode) -> None:
+def test_closed_connection_is_freed_without_the_cyclic_collector(node: EtcdNode) -> None:
     open_watch(node, b"k")
     fetch(node, make_post("/v3/kv/put", b'{"key": "aw=="}'))
     references: list[Any] = [weakref.ref(client.protocol.session) for client in node.clients]
@@ -542,7 +542,7 @@ def test_closed_connection_is_freed_without_the_cyclic_collector(node: InProcess
 
 
 def test_stale_node_is_not_ready_although_reads_use_the_log(tmp_path: Path) -> None:
-    node = InProcessNode(tmp_path, "read_mode: log")
+    node = EtcdNode(tmp_path, "read_mode: log")
     node.service.replica.components.driver.reads.is_fresh = lambda _: False
     reason = node.service.status.not_ready_reason()
     node.stop()
@@ -554,7 +554,7 @@ OLD_GO_CLIENT = {":authority": "#initially=[http://10.0.0.1:2379;http://10.0.0.2
 
 @pytest.mark.parametrize("read_bytes", [7, wire.READ_BYTES])
 def test_invalid_authority_of_the_old_go_client_is_accepted(
-    node: InProcessNode, monkeypatch: pytest.MonkeyPatch, read_bytes: int
+    node: EtcdNode, monkeypatch: pytest.MonkeyPatch, read_bytes: int
 ) -> None:
     monkeypatch.setattr(wire, "READ_BYTES", read_bytes)
     client, encoder = GrpcClient(node), hpack.Encoder()
@@ -572,7 +572,7 @@ def test_large_header_block_is_not_decoded_in_python(monkeypatch: pytest.MonkeyP
     assert AuthorityFilter().feed(data) == data
 
 
-def test_node_serves_during_a_flood_of_headers_that_need_repair(node: InProcessNode) -> None:
+def test_node_serves_during_a_flood_of_headers_that_need_repair(node: EtcdNode) -> None:
     headers = OLD_GO_CLIENT | {f"h{number}": "" for number in range(55)}
     encoder = hpack.Encoder()
     blocks = [wire.encode_headers("Put", headers.items(), encoder) for _ in range(300)]
@@ -582,7 +582,7 @@ def test_node_serves_during_a_flood_of_headers_that_need_repair(node: InProcessN
     call(node, "Put", PUT)
 
 
-def test_watch_over_a_websocket(node: InProcessNode) -> None:
+def test_watch_over_a_websocket(node: EtcdNode) -> None:
     client = WebSocketClient(node, "/v3/watch")
     client.send(TextMessage('{"create_request":', message_finished=False), TextMessage('{"key":"d3M="}}'))
     assert client.read_json()["result"]["created"]
@@ -598,7 +598,7 @@ def test_watch_over_a_websocket(node: InProcessNode) -> None:
     node.run_until(lambda: client.is_closed)
 
 
-def test_websocket_reports_errors_and_closes(node: InProcessNode) -> None:
+def test_websocket_reports_errors_and_closes(node: EtcdNode) -> None:
     anonymous, malformed, unmasked = (WebSocketClient(node, "/v3/watch", user) for user in (ANONYMOUS, None, None))
     guesser = WebSocketClient(node, "/v3/watch", ANONYMOUS, ["Bearer", "ann:wrong"])
     assert "user name is empty" in anonymous.read_json()["error"]["message"]
@@ -613,12 +613,12 @@ def test_websocket_reports_errors_and_closes(node: InProcessNode) -> None:
     ("path", "header", "status"),
     [("watch", "Origin: http://example.com", 403), ("watch", "Sec-WebSocket-Version: 1", 400), ("kv/put", "A: b", 405)],
 )
-def test_websocket_handshake_is_rejected(node: InProcessNode, path: str, header: str, status: int) -> None:
+def test_websocket_handshake_is_rejected(node: EtcdNode, path: str, header: str, status: int) -> None:
     request = f"GET /v3/{path} HTTP/1.1\r\nHost: node\r\nUpgrade: websocket\r\nConnection: upgrade\r\n{header}\r\n\r\n"
     assert fetch(node, request.encode())[0] == status
 
 
-def test_sorting_large_values_does_not_stall_the_node(node: InProcessNode) -> None:
+def test_sorting_large_values_does_not_stall_the_node(node: EtcdNode) -> None:
     span: dict[str, Any] = {"key": b"sort/", "range_end": b"sort0"}
     for number in range(48):
         call(node, "Put", pb.PutRequest(key=b"sort/%d" % number, value=bytes(MIB) + bytes([number * 29 % 48])))
@@ -628,7 +628,7 @@ def test_sorting_large_values_does_not_stall_the_node(node: InProcessNode) -> No
     call(node, "DeleteRange", pb.DeleteRangeRequest(**span))
 
 
-def test_small_events_wait_for_memory(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_events_wait_for_memory(node: EtcdNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pacer, "CONNECTION_OUTPUT_BYTES_MAX", MIB // 8)
     request, streams = pb.WatchRequest(create_request={"key": b"small"}), range(1, 100, 2)
     client = GrpcClient(node, b"".join(make_call(stream, "Watch", request, end=False) for stream in streams))
@@ -642,7 +642,7 @@ def test_small_events_wait_for_memory(node: InProcessNode, monkeypatch: pytest.M
         node.run_until(lambda sent=messages: sum(len(pb.WatchResponse.FromString(m).events) for m in sent) == 30)  # type: ignore[misc]
 
 
-def test_waiting_transactions_do_not_hold_their_keys(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_transactions_do_not_hold_their_keys(node: EtcdNode, monkeypatch: pytest.MonkeyPatch) -> None:
     for start in range(0, 2000, 100):
         puts = [{"request_put": {"key": b"held/%d" % number}} for number in range(start, start + 100)]
         call(node, "Txn", pb.TxnRequest(success=puts))
@@ -655,7 +655,7 @@ def test_waiting_transactions_do_not_hold_their_keys(node: InProcessNode, monkey
 
 
 def test_stalled_stream_is_not_evicted_for_another_connections_limit(
-    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+    node: EtcdNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pacer, "CONNECTION_OUTPUT_BYTES_MAX", 1000)
     monkeypatch.setattr(pacer, "STALL_TICKS", 5)
@@ -669,7 +669,7 @@ def test_stalled_stream_is_not_evicted_for_another_connections_limit(
     assert not bystander.is_closed
 
 
-def test_request_with_two_lengths_closes_the_connection(node: InProcessNode) -> None:
+def test_request_with_two_lengths_closes_the_connection(node: EtcdNode) -> None:
     smuggled = b"GET /version HTTP/1.1\r\nHost: node\r\n\r\n"
     client = RawClient(node, make_post("/version", b"0\r\n\r\n" + smuggled, "Transfer-Encoding: chunked\r\n"))
     node.run_until(lambda: client.output)

@@ -24,21 +24,21 @@ from paxos_twisted.server.etcd import pb
 from paxos_twisted.server.etcd.gateway import GatewaySession
 from paxos_twisted.statemachine.users import hash_token
 from paxos_twisted.transport import handshake_scheduler
-from tests.server.etcd.wire import GrpcClient, InProcessNode, RawClient, make_call, make_post
+from tests.server.etcd.wire import EtcdNode, GrpcClient, RawClient, make_call, make_post
 from tests.server.fuzz import TOKEN, add_test_user
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessNode]:
-    node = InProcessNode(tmp_path_factory.mktemp("tls"), "tls_extra_names: [etcd.example, 192.0.2.1]")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdNode]:
+    node = EtcdNode(tmp_path_factory.mktemp("tls"), "tls_extra_names: [etcd.example, 192.0.2.1]")
     add_test_user(node.service.replica.components.clients.users, "all")
     yield node
     node.stop()
 
 
-def run_client(node: InProcessNode, client: Callable[[socket.socket], Any]) -> Any:
+def run_client(node: EtcdNode, client: Callable[[socket.socket], Any]) -> Any:
     """Run a blocking client on a new connection while the node's reactor turns."""
     address = node.config.nodes[0].etcd
     assert address is not None
@@ -49,18 +49,18 @@ def run_client(node: InProcessNode, client: Callable[[socket.socket], Any]) -> A
         return future.result()
 
 
-def make_context(node: InProcessNode, certificate: Path | None = None) -> ssl.SSLContext:
+def make_context(node: EtcdNode, certificate: Path | None = None) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=node.config.cert_dir / "ca.crt")
     if certificate is not None:
         context.load_cert_chain(certificate, certificate.with_suffix(".key"))
     return context
 
 
-def shake_hands(node: InProcessNode, context: ssl.SSLContext, name: str = "localhost") -> Any:
+def shake_hands(node: EtcdNode, context: ssl.SSLContext, name: str = "localhost") -> Any:
     return run_client(node, lambda sock: context.wrap_socket(sock, server_hostname=name))
 
 
-def get_status(node: InProcessNode, context: ssl.SSLContext | None, token: str = "", records: int = 1) -> int:
+def get_status(node: EtcdNode, context: ssl.SSLContext | None, token: str = "", records: int = 1) -> int:
     """Call `Status` with a body of many TLS records, and return the HTTP status."""
 
     def client(sock: socket.socket) -> int:
@@ -78,21 +78,21 @@ def get_status(node: InProcessNode, context: ssl.SSLContext | None, token: str =
 
 
 @pytest.mark.parametrize(("offered", "selected"), [(["h2"], "h2"), (["h2", "http/1.1"], "http/1.1"), (["x"], None)])
-def test_alpn_selects_http2_only_for_grpc(node: InProcessNode, offered: list[str], selected: str | None) -> None:
+def test_alpn_selects_http2_only_for_grpc(node: EtcdNode, offered: list[str], selected: str | None) -> None:
     context = make_context(node)
     context.set_alpn_protocols(offered)
     with shake_hands(node, context) as sock:
         assert sock.selected_alpn_protocol() == selected
 
 
-def test_certificate_has_localhost_and_the_extra_names(node: InProcessNode) -> None:
+def test_certificate_has_localhost_and_the_extra_names(node: EtcdNode) -> None:
     for name in ("localhost", "127.0.0.1", "etcd.example", "192.0.2.1"):
         shake_hands(node, make_context(node), name).close()
     with pytest.raises(ssl.SSLCertVerificationError):
         shake_hands(node, make_context(node), "other.example")
 
 
-def test_only_this_clusters_certificates_authenticate(node: InProcessNode, tmp_path: Path) -> None:
+def test_only_this_clusters_certificates_authenticate(node: EtcdNode, tmp_path: Path) -> None:
     assert get_status(node, make_context(node, node.config.cert_dir / "operator.crt")) == 200
     assert get_status(node, make_context(node)) == 400  # etcd reports a missing user as an invalid argument.
     assert get_status(node, None) == 403
@@ -102,13 +102,13 @@ def test_only_this_clusters_certificates_authenticate(node: InProcessNode, tmp_p
         get_status(node, foreign_context)
 
 
-def test_token_lifts_the_limit_on_tls_overhead(node: InProcessNode) -> None:
+def test_token_lifts_the_limit_on_tls_overhead(node: EtcdNode) -> None:
     assert get_status(node, make_context(node), TOKEN, records=2000) == 200
 
 
 @pytest.mark.parametrize("token", ["", TOKEN], ids=["anonymous", "token"])
 def test_input_is_parsed_by_the_handshake_scheduler_until_authentication(
-    node: InProcessNode, monkeypatch: pytest.MonkeyPatch, token: str
+    node: EtcdNode, monkeypatch: pytest.MonkeyPatch, token: str
 ) -> None:
     process_input, steps = GatewaySession.process_input, set()
 
@@ -124,7 +124,7 @@ def test_input_is_parsed_by_the_handshake_scheduler_until_authentication(
     assert steps == ({(False, True), (True, False)} if token else {(False, True)})
 
 
-def test_renewed_certificate_is_served_without_a_restart(node: InProcessNode) -> None:
+def test_renewed_certificate_is_served_without_a_restart(node: EtcdNode) -> None:
     ensure_certificates(node.config, renew=True)
     identity = node.service.replica.components.clients.local_node.identity
     renewed = (node.config.cert_dir / "node-1.crt").read_text()
@@ -133,7 +133,7 @@ def test_renewed_certificate_is_served_without_a_restart(node: InProcessNode) ->
         assert ssl.DER_cert_to_PEM_cert(sock.getpeercert(binary_form=True)) in renewed
 
 
-def test_tls_1_2_is_accepted_only_with_authenticated_encryption(node: InProcessNode) -> None:
+def test_tls_1_2_is_accepted_only_with_authenticated_encryption(node: EtcdNode) -> None:
     context = make_context(node, node.config.cert_dir / "operator.crt")
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     assert get_status(node, context) == 200
@@ -142,7 +142,7 @@ def test_tls_1_2_is_accepted_only_with_authenticated_encryption(node: InProcessN
         get_status(node, context)
 
 
-def test_closing_connection_delivers_the_rest_of_its_response(node: InProcessNode) -> None:
+def test_closing_connection_delivers_the_rest_of_its_response(node: EtcdNode) -> None:
     context, value = make_context(node, node.config.cert_dir / "operator.crt"), b"A" * 600_000
 
     def client(sock: socket.socket) -> bytes:
@@ -158,7 +158,7 @@ def test_closing_connection_delivers_the_rest_of_its_response(node: InProcessNod
 
 @pytest.mark.parametrize("kind", ["revoke", "delete"])
 def test_revocation_closes_only_the_connections_of_that_user(
-    node: InProcessNode, kind: Any, monkeypatch: pytest.MonkeyPatch
+    node: EtcdNode, kind: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos_twisted.server.etcd.authentication.REVOCATION_GRACE_S", 0)
     users, name, token = node.service.replica.components.clients.users, kind, f"{kind}:secret"

@@ -13,8 +13,8 @@ from paxos_twisted.statemachine.users import hash_token
 from tests.server.etcd import wire
 from tests.server.etcd.clients import UNKNOWN_OUTCOME_CODES
 from tests.server.etcd.wire import (
+    EtcdNode,
     GrpcClient,
-    InProcessNode,
     RawClient,
     add_prefix,
     make_call,
@@ -32,21 +32,21 @@ REFUSED_STREAM = 7
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[InProcessNode]:
-    node = InProcessNode(tmp_path)
+def node(tmp_path: Path) -> Iterator[EtcdNode]:
+    node = EtcdNode(tmp_path)
     yield node
     node.disconnect_all()
     node.stop()
 
 
-def count_puts(node: InProcessNode) -> int:
+def count_puts(node: EtcdNode) -> int:
     """Return how often the key was written. This is itself a write, so that it follows all that are pending."""
     client = GrpcClient(node, make_call(1, "Put", pb.PutRequest(key=PUT.key, prev_kv=True)))
     assert client.wait_for_status() == (Code.OK, "")
     return int(pb.PutResponse.FromString(client.messages[1][0]).prev_kv.version)
 
 
-def start_call(node: InProcessNode, data: bytes = b"") -> GrpcClient:
+def start_call(node: EtcdNode, data: bytes = b"") -> GrpcClient:
     """Send the headers of a put on stream 1, and then `data`."""
     client = GrpcClient(node, make_headers(1, "Put") + data)
     node.run_until(lambda: client.is_settled)
@@ -54,7 +54,7 @@ def start_call(node: InProcessNode, data: bytes = b"") -> GrpcClient:
 
 
 @pytest.mark.parametrize("early_bytes", [0, 20], ids=["new call", "partial headers"])
-def test_goaway_of_a_stopping_node_names_the_last_executed_call(node: InProcessNode, early_bytes: int) -> None:
+def test_goaway_of_a_stopping_node_names_the_last_executed_call(node: EtcdNode, early_bytes: int) -> None:
     late_call = make_call(3, "Put", PUT)
     client = start_call(node, late_call[:early_bytes])
     node.port.drain()
@@ -74,7 +74,7 @@ PROVOCATIONS = {
 
 @pytest.mark.parametrize("name", PROVOCATIONS)
 def test_goaway_that_a_client_provokes_covers_all_executed_calls(
-    node: InProcessNode, name: str, monkeypatch: pytest.MonkeyPatch
+    node: EtcdNode, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http2, "RESETS_PER_S", 0)
     client, stream = start_call(node, make_headers(3, "Watch")), 3
@@ -86,13 +86,13 @@ def test_goaway_that_a_client_provokes_covers_all_executed_calls(
     assert count_puts(node) <= len(range(5, min(stream, *client.last_stream_ids) + 1, 2))
 
 
-def test_libnghttp2_does_not_limit_resets(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_libnghttp2_does_not_limit_resets(node: EtcdNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http2, "RESET_BURST_MAX", 20_000)
     client = start_call(node, PROVOCATIONS["resets"] * 90 + make_call(3, "Put", PUT))
     assert (client.wait_for_status(3), client.last_stream_ids) == ((Code.OK, ""), [])
 
 
-def test_refused_stream_is_not_executed(node: InProcessNode) -> None:
+def test_refused_stream_is_not_executed(node: EtcdNode) -> None:
     excess = 2 * http2.STREAMS_MAX + 1
     block = wire.encode_headers("Put")
     calls = b"".join(make_frame(wire.HEADERS, stream, block, wire.END_HEADERS) for stream in range(1, excess, 2))
@@ -103,7 +103,7 @@ def test_refused_stream_is_not_executed(node: InProcessNode) -> None:
     assert (client.reset_codes, count_puts(node)) == ({excess: REFUSED_STREAM}, 0)
 
 
-def test_request_behind_connection_close_is_not_executed(node: InProcessNode) -> None:
+def test_request_behind_connection_close_is_not_executed(node: EtcdNode) -> None:
     client = RawClient(node, JSON_PUT[:-1])
     node.run_until(lambda: client.is_settled)
     node.port.drain()
@@ -113,14 +113,14 @@ def test_request_behind_connection_close_is_not_executed(node: InProcessNode) ->
     assert client.output.count(b"HTTP/1.1 ") == count_puts(node) == 1
 
 
-def test_malformed_request_does_not_fail_the_previous_one(node: InProcessNode) -> None:
+def test_malformed_request_does_not_fail_the_previous_one(node: EtcdNode) -> None:
     client = RawClient(node, JSON_PUT + b"\0\r\n\r\n")
     node.run_until(lambda: client.is_closed)
     assert (client.output.split()[1], count_puts(node)) == (b"200", 1)
 
 
 def test_write_whose_response_is_too_large_is_not_reported_as_rejected(
-    node: InProcessNode, monkeypatch: pytest.MonkeyPatch
+    node: EtcdNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server_call, "RESPONSE_BYTES_MAX", 100_000)
     steps = [{"request_put": {"key": PUT.key, "value": bytes(50_000)}}, *[{"request_range": {"key": PUT.key}}] * 60]
@@ -129,7 +129,7 @@ def test_write_whose_response_is_too_large_is_not_reported_as_rejected(
     assert code in UNKNOWN_OUTCOME_CODES
 
 
-def test_write_without_a_leader_is_not_executed(node: InProcessNode) -> None:
+def test_write_without_a_leader_is_not_executed(node: EtcdNode) -> None:
     freshness = node.port.context.handlers._freshness
     with pytest.MonkeyPatch.context() as patch:
         for name, value in {"update": lambda now: None, "is_ready": False, "outage": failures.NO_LEADER}.items():
@@ -138,7 +138,7 @@ def test_write_without_a_leader_is_not_executed(node: InProcessNode) -> None:
     assert (status, count_puts(node)) == ((Code.UNAVAILABLE, "etcdserver: no leader"), 0)
 
 
-def test_only_unexecuted_writes_fail_authentication(node: InProcessNode) -> None:
+def test_only_unexecuted_writes_fail_authentication(node: EtcdNode) -> None:
     """The Go client logs in again after these errors, and resends the write."""
     driver, outcomes = node.service.replica.components.driver, list[str]()
     driver.change_users(UserChange("1", 1, "set", "a", ("all",)), outcomes.append)

@@ -1,7 +1,6 @@
-"""A node in the test's process, and clients of its etcd port that control every byte."""
+"""An etcd node in the test's process, and clients of its etcd port that control every byte."""
 
 import json
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -10,18 +9,12 @@ from typing import Any
 import hpack
 import wsproto
 from google.protobuf.message import Message
-from twisted.internet.epollreactor import EPollReactor
 from wsproto.events import AcceptConnection, Event, Request, TextMessage
 
 from paxos_twisted.common.principal import Principal
-from paxos_twisted.config.certificates import ensure_certificates
-from paxos_twisted.config.config import parse
-from paxos_twisted.config.render import make_config
 from paxos_twisted.server.etcd.schema import METHODS
-from paxos_twisted.server.service import make_node
-from paxos_twisted.storage.directory import bootstrap, create
-from paxos_twisted_lab.local.ports import allocate_ports
-from tests.server.helpers import NODE_1, FakeTransport, close_reactor
+from tests.server.helpers import FakeTransport
+from tests.server.in_process_node import InProcessNode
 
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, _, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
 END_STREAM, END_HEADERS = 1, 4
@@ -76,53 +69,27 @@ def make_post(path: str, body: bytes, headers: str = "") -> bytes:
     return f"POST {path} HTTP/1.1\r\nHost: node\r\n{headers}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
 
-class InProcessNode:
-    """A real one-node cluster whose reactor runs only on request."""
+class EtcdNode(InProcessNode):
+    """A node of the etcd application, which delivers the bytes of its `clients` in every turn."""
 
     def __init__(self, directory: Path, extra_config: str = "") -> None:
-        text = make_config(0, ports=[tuple(allocate_ports(3))], application="etcd", extra_config=extra_config)
-        self.config = config = parse(text, str(directory / "cluster.yml"))
-        ensure_certificates(config)
-        data_dir = config.nodes[0].data_dir
-        bootstrap({NODE_1: (data_dir, create(data_dir, config.shared.cluster, NODE_1))}, config.shared.cluster)
-        self.reactor = EPollReactor()
         self.clients: list[RawClient] = []
-        self.longest_turn_s = 0.0
-        """The most CPU time that a turn has taken, which does not depend on the host's load."""
-        self.service: Any = make_node(config, 1, self.reactor, on_failure=print)
-        self.service.startService()
-        self.run_until(lambda: self.service.status.not_ready_reason() is None)
+        super().__init__(directory, extra_config, application="etcd")
         self.port = self.service.getServiceNamed("etcd").port
-        self.connections = self.service.listener.connections
 
-    def run_turn(self, timeout_s: float = 0) -> None:
-        started_s = time.thread_time()
+    def deliver_input(self) -> None:
         for client in list(self.clients):
             client.deliver()
-        self.reactor.iterate(timeout_s)
-        self.longest_turn_s = max(self.longest_turn_s, time.thread_time() - started_s)
-        assert not self.service.lifecycle.failure
-
-    def run_until(self, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + 60
-        while not condition():
-            assert time.monotonic() < deadline, "timed out"
-            self.run_turn(0.001)
 
     def disconnect_all(self) -> None:
         while self.clients:
             self.clients.pop().disconnect()
 
-    def stop(self) -> None:
-        stopped = self.service.stopService()
-        self.run_until(lambda: stopped.called)
-        close_reactor(self.reactor)
-
 
 class RawClient(FakeTransport):
     """An in-memory connection that delivers one read per turn, unless the node has stopped reading."""
 
-    def __init__(self, node: InProcessNode, data: bytes = b"", principal: Principal | None = None) -> None:
+    def __init__(self, node: EtcdNode, data: bytes = b"", principal: Principal | None = None) -> None:
         super().__init__()
         self.node, self.principal, self.unsent = node, principal, bytearray(data)
         node.clients.append(self)
@@ -159,7 +126,7 @@ class RawClient(FakeTransport):
 class GrpcClient(RawClient):
     """An HTTP/2 client that ignores flow control, and records what it receives by stream."""
 
-    def __init__(self, node: InProcessNode, data: bytes = b"", principal: Principal | None = None) -> None:
+    def __init__(self, node: EtcdNode, data: bytes = b"", principal: Principal | None = None) -> None:
         super().__init__(node, PREFACE + data, principal)
         self.headers: defaultdict[int, dict[str, str]] = defaultdict(dict)
         self.messages: defaultdict[int, list[bytes]] = defaultdict(list)
@@ -201,7 +168,7 @@ class WebSocketClient(RawClient):
     """A WebSocket client that, like Vitastor, requires each message to be one frame."""
 
     def __init__(
-        self, node: InProcessNode, path: str, principal: Principal | None = None, protocols: Iterable[str] = ()
+        self, node: EtcdNode, path: str, principal: Principal | None = None, protocols: Iterable[str] = ()
     ) -> None:
         self._socket = wsproto.WSConnection(wsproto.ConnectionType.CLIENT)
         self._events: list[Event] = []

@@ -16,7 +16,7 @@ from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello
 from paxos_twisted.security.identity import Identity
 from paxos_twisted.server import service
 from paxos_twisted.transport import handshake_scheduler
-from tests.server.etcd.wire import InProcessNode, make_post
+from tests.server.etcd.wire import EtcdNode, make_post
 
 pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
@@ -29,14 +29,14 @@ ATTACKER_HOST = "127.0.0.2"
 
 
 @pytest.fixture
-def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[InProcessNode]:
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[EtcdNode]:
     monkeypatch.setattr(service, "get_fd_limit", lambda desired: FD_LIMIT)
     for name in "REPLY_TIMEOUT_S", "HANDSHAKE_DURATION_S", "HANDSHAKE_CPU_S":  # A busy host must not stall anything.
         monkeypatch.setattr(handshake_scheduler, name, 3600.0)
     for module in "transport.gate", "server.services.listener", "server.etcd.connection":
         monkeypatch.setattr(f"paxos_twisted.{module}.HANDSHAKE_TIMEOUT_S", 3600.0)
     monkeypatch.setattr("paxos_twisted.server.web.http.HTTP_REQUEST_TIMEOUT_S", 3600.0)
-    node = InProcessNode(tmp_path)
+    node = EtcdNode(tmp_path)
     yield node
     node.stop()
 
@@ -82,7 +82,7 @@ def connect_as(identity: Identity, address: Address, request: bytes) -> Client:
 
 
 @pytest.mark.parametrize("port", ["native", "etcd", "http"])
-def test_member_overtakes_a_storm_and_no_handshake_is_discarded(node: InProcessNode, port: str) -> None:
+def test_member_overtakes_a_storm_and_no_handshake_is_discarded(node: EtcdNode, port: str) -> None:
     config, local = node.config, node.config.nodes[0]
     hello = ClientHello(PROTOCOL_VERSION, config.shared.cluster, config.shared.application, 1)
     targets: dict[str, tuple[Any, bytes]] = {
@@ -111,7 +111,7 @@ def test_member_overtakes_a_storm_and_no_handshake_is_discarded(node: InProcessN
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET /readyz HTTP/1.1\r\nHost: "], ids=["idle", "partial"])
-def test_health_check_is_answered_beside_requests_that_never_finish(node: InProcessNode, sent: bytes) -> None:
+def test_health_check_is_answered_beside_requests_that_never_finish(node: EtcdNode, sent: bytes) -> None:
     address = node.config.nodes[0].http
     assert address is not None
     anonymous = ssl.create_default_context(cafile=node.config.cert_dir / "ca.crt")
