@@ -36,7 +36,10 @@ class LatencyTable:
         for name in COLUMNS:
             table.add_column(name, justify="right", overflow="fold")
         for client, replies, times_ms, style in self._rows:
-            table.add_row(client, f"{replies:,}", *(self._format(ms, digits) for ms in times_ms), style=style)
+            *round_trips, gap = (self._format(ms, digits) for ms in times_ms)
+            if not replies:  # A time of 0 would look like a very fast cluster.
+                round_trips = ["-"] * len(round_trips)
+            table.add_row(client, f"{replies:,}", *round_trips, gap, style=style)
         return table
 
     def _format(self, ms: float, digits: int) -> str:

@@ -65,7 +65,8 @@ def demo(clients: int, requests: int, kill_at: int | None, profile: str, svg: Pa
     reporter.print_banner(
         title,
         f"{2 * count + 1} replicas agree on every transaction with Multi-Paxos; any "
-        f"{'one' if count == 1 else count} of them may crash at any time.",
+        f"{'one' if count == 1 else count} of them may crash at any time. "
+        "Writes become commands in the log, while reads normally need none.",
     )
 
     async def script(experiment: Experiment) -> None:

@@ -335,6 +335,15 @@ def test_table_fits_80_columns_and_json_parses() -> None:
     scenario.harness.end()
 
 
+def test_client_without_replies_has_no_round_trip_times() -> None:
+    scenario = BenchScenario(BenchPlan(requests=40, clients=2)).run()
+    scenario.bench.clients[0].rtts_ns = array("q")
+    output = io.StringIO()
+    print_tables(scenario.bench, Console(file=output, width=80))
+    assert ["1", "0", *"------"] in [line.split()[:8] for line in output.getvalue().splitlines()]
+    scenario.harness.end()
+
+
 @pytest.mark.parametrize("latency_ms", [153, 1023, 123456])
 def test_large_latencies_fit_80_columns(latency_ms: int) -> None:
     scenario = BenchScenario(BenchPlan(requests=40, clients=2)).run()
