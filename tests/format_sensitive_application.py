@@ -34,14 +34,10 @@ class Sensitive(Application):
         self.totals = Table("totals", str, int)
         self.entries = entries
         self.inboxes = Topics("inboxes", Entry, keep=3)
-        # Version 0.5.0 does not find this table, and cannot load a snapshot that has it.
-        steps = Table("steps", str, int)
-        steps["counter"] = 1
-        self.get_step = lambda: steps["counter"]
 
     @command
     def increment(self) -> int:
-        value = self.totals["counter"] = self.totals.get("counter", 0) + self.get_step()
+        value = self.totals["counter"] = self.totals.get("counter", 0) + 1
         with suppress(Rejected):
             self.attempt(value)
         with suppress(TypeError):

@@ -22,6 +22,7 @@ from paxos_twisted.apps.default_model import StateMachineModel
 from paxos_twisted.apps.generator import OpGenerator
 from paxos_twisted.apps.model import CheckerModel
 from paxos_twisted.common.caching import cache_by_class
+from paxos_twisted.common.format_version import OLDEST_FORMAT
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.application import Application
 from paxos_twisted.statemachine.applications.fingerprint import is_custom
@@ -192,6 +193,7 @@ def _check_definition(definition: type[Any], name: str) -> str:
     application = machine_class()
     for message_type in application.op_type, application.result_type:
         msgspec.msgpack.Decoder(message_type)
+    application.format = OLDEST_FORMAT  # What only a later format forbids is left to `describe_obstacle`.
     names = [table.name for table in application.tables()]
     if len(set(names)) < len(names):
         raise TypeError(f"the names of tables and topics must be unique, got {', '.join(names)}")

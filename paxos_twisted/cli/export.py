@@ -87,6 +87,7 @@ def export(options: GlobalOptions, file: Path, until: RecoveryTarget | None) -> 
 def export_rows(restored: RestoredState) -> Iterator[bytes]:
     """Yield every row of the application's tables, and every idempotency key, as JSON."""
     state = ArchiveReplayer(restored).state
+    state.application.format = LATEST_FORMAT  # An import has this format, and empties the tables that only it has.
     for table in (*state.application.tables(), state.idempotency.records):
         row_info = inspect.type_info(get_args(table.row_type)[1])
         for key, row in table.items():

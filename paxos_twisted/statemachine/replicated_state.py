@@ -250,16 +250,21 @@ class ReplicatedState:
         """The running total of the work that the application could not predict. See `Metered`."""
         return 0 if self._metered is None else self._metered.extra_cost
 
-    def activate_version(self, version: ApplicationVersion | None) -> None:
-        """Select the application version, before loading data or between epochs. None keeps the current one.
+    def activate_version(self, version: ApplicationVersion | None, format_version: int | None = None) -> None:
+        """Select the application version and the format, before loading data or between epochs. None keeps either.
 
         Raises:
             ApplicationVersionError: The installed code does not implement the version.
         """
         if version is not None and version != self.application_version:
-            self.application = self.installed_versions.switch(self.application, version, has_rows=not self.is_discarded)
+            self.application = self.installed_versions.switch(
+                self.application, version, has_rows=not self.is_discarded, format_version=format_version
+            )
             self.application_version = version
             self._attach_application()
+        # A replaced version keeps its format, which determines the tables that it hands over. See `indirect_tables`.
+        if format_version is not None:
+            self.application.format = format_version
 
     def apply(self, slot: Slot, commands: Sequence[Command[Any] | InternalCommand | None]) -> list[Any]:
         """Apply the commands of consecutive slots, up to a reconfiguration [rules 16, 32].
@@ -565,9 +570,8 @@ class ReplicatedState:
 
     def finish_epoch(self, reconfiguration: Reconfiguration) -> None:
         """Convert the state after a reconfiguration into the initial state of the next epoch."""
-        self.application.format = reconfiguration.format
         previous_version = self.application.version
-        self.activate_version(reconfiguration.application_version)
+        self.activate_version(reconfiguration.application_version, reconfiguration.format)
         if self.application.version > previous_version:
             assert isinstance(self.application, Upgradable)
             self.application.on_upgrade(previous_version)

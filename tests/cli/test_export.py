@@ -9,17 +9,18 @@ import pytest
 from click.testing import CliRunner, Result
 
 from paxos_twisted.apps.bank.state_machine import Bank
-from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS
+from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS, load_class
 from paxos_twisted.cli import main
 from paxos_twisted.cli.export import export_rows, import_rows
 from paxos_twisted.cli.point_in_time import ArchiveReplayer, RestoredState
-from paxos_twisted.common.format_version import LATEST_FORMAT
+from paxos_twisted.common.format_version import LATEST_FORMAT, OLDEST_FORMAT
 from paxos_twisted.common.types import Slot
 from paxos_twisted.config.config import load
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.storage.backup import BackupHeader
 from tests.apps import recorded
+from tests.indirect_table_application import Rates
 
 CONFIG = """
 cluster: local
@@ -48,6 +49,16 @@ def test_export_round_trips(tmp_path: Path, name: str) -> None:
     imported = ArchiveReplayer(import_rows(lines, load(tmp_path / "cluster.yml"))).state
     assert any(table_rows for _, table_rows in rows(state))
     assert rows(imported) == rows(state)
+
+
+def test_export_of_the_old_format_has_the_tables_that_an_import_empties(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(APPLICATIONS, "rates", load_class(Rates))
+    state = ReplicatedState(APPLICATIONS["rates"].state_machine(), 3000)
+    state.application.format = OLDEST_FORMAT
+    chunks = list(iter_snapshot_chunks(state))
+    header = BackupHeader(OLDEST_FORMAT, "", "local", "multipaxos", "rates", state.applied, 0)
+    restored = RestoredState(header, state.applied, chunks, compute_snapshot_digest(state.applied, chunks))
+    assert list(export_rows(restored)) == [b'{"table":"rates","key":"eur","row":2}']
 
 
 def test_infinity_is_not_exported_as_null(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

@@ -218,6 +218,22 @@ def test_each_release_installs_the_snapshots_of_the_other(
             assert re.search(r'messages_received_total.*type="SnapshotData".* [1-9]', cluster.apis[receiver].metrics())
 
 
+def test_table_that_the_old_release_overlooks_is_not_replicated_beside_it(
+    old_release: Release, new_release: Release, tmp_path: Path
+) -> None:
+    application = Path(__file__).parents[1] / "indirect_table_application.py"
+    with create_cluster(old_release, tmp_path, {"application": str(application)}) as cluster:
+        start_nodes(cluster, old_release)
+        releases = dict.fromkeys(cluster.members, old_release)
+        for node in cluster.members:
+            cluster.stop(node)
+            start_nodes(cluster, new_release, node)
+            releases[node] = new_release
+            old_release.run("paxosclient", application, "--config", cluster.config_path, "pay", "ann")
+            new_release.verify(cluster.config_path, releases, old_release.format)
+        assert "define a new version" in run("paxosctl", "--config", cluster.config_path, "upgrade", "finalize").stderr
+
+
 def take_snapshot(cluster: LocalCluster, node: NodeId) -> None:
     api = cluster.apis[node].with_timeout(60)
     slot = api.status().adu

@@ -203,7 +203,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
             table.undo_log = self._undo_log
         self._byte_counters = self._count_bytes()
         direct = {id(table) for value in attributes.values() for table in list_tables(value)}
-        self.indirect_tables = IndirectTables([table for table in tables.values() if id(table) not in direct])
+        indirect = [table for table in tables.values() if id(table) not in direct]
+        self.indirect_tables = IndirectTables(indirect, request.scope, request.timers)
 
     def _count_bytes(self) -> list[ByteCounter]:
         """Start measuring the tables, unless the application has its own measure."""
@@ -229,19 +230,8 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     @format.setter
     def format(self, format_version: int) -> None:
         self._format = format_version
-        request = self._request
-        request.scope.rules = rules = get_rules(format_version)
-        indirect = self.indirect_tables
-        if not indirect.tables or indirect.are_replicated == rules.replicates_indirect_tables:
-            return
-        if rules.replicates_indirect_tables:
-            indirect.join_state(request.scope, request.timers)
-        else:
-            indirect.leave_state()
-        # The indexes may reflect rows that have just been reset. A state that has been discarded can make the
-        # application fail here, and is followed by a snapshot and another rebuild.
-        with suppress(Exception):
-            self.rebuild_indexes()
+        self._request.scope.rules = get_rules(format_version)
+        self.indirect_tables.follow_rules()
 
     @cached_property
     def contract(self) -> Contract:
@@ -450,8 +440,9 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     # State
 
     def tables(self) -> Iterable[Table[Any, Any]]:
-        indirect = self.indirect_tables
-        return self._tables if indirect.are_replicated else self._tables[: -len(indirect.tables)]  # They come last.
+        if self._request.scope.rules.replicates_indirect_tables:
+            return self._tables
+        return self._tables[: len(self._tables) - len(self.indirect_tables.tables)]  # Those come last.
 
     def rebuild_indexes(self) -> None:
         self._rebuild_indexes(lambda name: None)
@@ -633,6 +624,8 @@ def get_state_machine_class(cls: type[Application] | type[StateMachine]) -> type
     Raises:
         TypeError: A method cannot be replicated.
     """
+    if issubclass(cls, Derived):  # It has the module of its application, so it would pass for a user's class.
+        return cls
     if issubclass(cls, StateMachine):
         add_implied_interfaces(cls)
         return cls

@@ -32,10 +32,16 @@ from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import UserTable
 
 
-class _FormerDefaults(StateMachine):
-    """The defaults of version 0.5.0 for the members that an interface now leaves abstract, or that a class may read."""
+class _FormerStateMachine(ChecksUsers, Hosted, Metered, Recoverable, Redacts, TrimsResults, Upgradable, UsesLocalClock):
+    """`StateMachine` as in version 0.5.0. These interfaces have no effect until a class uses one of their members."""
 
     time_ms: int = 0
+
+    # A class may read these flags. `has_deadlines` is missing because it would hide the one of `HasDeadlines`.
+    has_exact_quota = False
+    has_watches = False
+    requires_leader = False
+    uses_time = False
 
     def retain_result(self, result: Any) -> Any:
         return result
@@ -53,19 +59,6 @@ class _FormerDefaults(StateMachine):
         return ()
 
 
-_ALWAYS_IMPLIED: Final = (
-    _FormerDefaults,
-    ChecksUsers,
-    Hosted,
-    Metered,
-    Recoverable,
-    Redacts,
-    TrimsResults,
-    Upgradable,
-    UsesLocalClock,
-)
-"""The bases that have no effect until a class overrides or reads one of their members."""
-
 _IMPLIED_BY_FLAG: Final = {
     "has_deadlines": HasDeadlines,
     "has_exact_quota": HasExactQuota,  # It must precede its own base, `RequiresLeader`.
@@ -78,33 +71,31 @@ _IMPLIED_BY_FLAG: Final = {
 def add_implied_interfaces(newest_class: type[StateMachine]) -> None:
     """Let each version of a custom state machine inherit from the interfaces that it had in version 0.5.0."""
     lineage = [cls for cls in newest_class.__mro__ if issubclass(cls, StateMachine) and is_custom(cls)]
-    # A later version may list some of these interfaces itself. Python would reject it if its predecessor then got them
-    # in another order.
+
+    # A class may list some of the interfaces itself, in an order that contradicts that of `_FormerStateMachine`.
     for cls in lineage:
-        cls.__bases__ = tuple(base for base in cls.__bases__ if base not in _ALWAYS_IMPLIED) or (StateMachine,)
+        bases = tuple(base for base in cls.__bases__ if base not in _FormerStateMachine.__bases__)
+        cls.__bases__ = bases if any(issubclass(base, StateMachine) for base in bases) else (*bases, StateMachine)
+
+    # Mixins get the base too. It then follows all of the user's classes, and its defaults hide none of their members.
     for cls in reversed(lineage):
-        if not hasattr(cls, "op_type"):  # This is a base class, not a version.
-            continue
-        _add_bases(cls, _ALWAYS_IMPLIED)
-        # A flag may be a property, or `__init__` may set it, so only an instance can tell.
-        is_version = cls is newest_class or not inspect.isabstract(cls)
-        if is_version and (instance := _try_to_create(cls)) is not None:
-            _add_bases(cls, [base for flag, base in _IMPLIED_BY_FLAG.items() if getattr(instance, flag, False)])
+        cls.__bases__ = tuple(_FormerStateMachine if base is StateMachine else base for base in cls.__bases__)
+        _add_base(cls, _FormerStateMachine)  # This is for a subclass of a built-in state machine.
+
+    # A flag may be a property, or `__init__` may set it, so only an instance can tell. The most derived class of a
+    # version is the only one that must be able to create one.
+    complete = [cls for cls in reversed(lineage) if hasattr(cls, "op_type") and not inspect.isabstract(cls)]
+    for cls in {cls.version: cls for cls in complete}.values():
+        instance = cls()
+        for flag, interface in _IMPLIED_BY_FLAG.items():
+            if getattr(instance, flag, False):
+                _add_base(cls, interface)
 
 
-def _try_to_create(cls: type[StateMachine]) -> StateMachine | None:
-    """Return an instance, or None for a base class whose `__init__` needs arguments."""
-    try:
-        inspect.signature(cls).bind()
-    except TypeError:
-        return None
-    return cls()
-
-
-def _add_bases(cls: type, wanted: Sequence[type]) -> None:
-    """Add the bases that a class lacks, behind its own, whose members must keep their precedence."""
-    # `issubclass` would cache its answer, and later repeat that the class lacks the base.
-    if missing := [base for base in wanted if base not in cls.__mro__]:
-        bases = cls.__bases__
-        position = bases.index(StateMachine) if StateMachine in bases else len(bases)
-        cls.__bases__ = (*bases[:position], *missing, *bases[position:])
+def _add_base(cls: type, new_base: type) -> None:
+    """Add a base unless the class has it, behind the state machines that it inherits from."""
+    if new_base in cls.__mro__:  # `issubclass` would cache a negative answer, and repeat it after the change.
+        return
+    bases = cls.__bases__
+    position = 1 + max(index for index, base in enumerate(bases) if issubclass(base, StateMachine))
+    cls.__bases__ = (*bases[:position], new_base, *bases[position:])

@@ -1,49 +1,64 @@
 """The tables that an application's `__init__` creates, but that are not its attributes.
 
 Version 0.5.0 refused most ways to hold such a table, but overlooked some, such as a closure or a local variable. It
-then did not replicate the table, and it cannot load a snapshot that has one. These tables therefore join the replicated
-state only when the upgrade is finalized. Once format 8 is no longer supported, delete this module.
+then did not replicate the table, and it cannot load a snapshot that has one. Format 8 therefore leaves these tables
+out of the replicated state.
+
+Finalizing cannot simply add them. Each replica has only the writes since its last restart, and the application may use
+such a table in ways that a replicated one forbids. They join the state only with a new version of the application,
+which starts them with the rows that its `__init__` writes.
+
+Once format 8 is no longer supported, delete this module.
 """
 
+from collections import Counter
 from typing import Any
 
+from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
 from paxos_twisted.statemachine.tables.scope import UNREGISTERED, Scope
 from paxos_twisted.statemachine.tables.table import Table
 
 
 class IndirectTables:
-    """The indirect tables of one application, which start out as a part of the replicated state."""
+    """The indirect tables of one application.
 
-    def __init__(self, tables: list[Table[Any, Any]]) -> None:
+    Args:
+        tables: The tables, which start out as a part of the replicated state.
+        scope: The scope of the application's methods.
+        template: A table that is always replicated, and so has the current undo log and shard size.
+    """
+
+    def __init__(self, tables: list[Table[Any, Any]], scope: Scope, template: Table[Any, Any]) -> None:
         self.tables = tables
-        self.are_replicated = True
-        self._initial_rows = [list(table.items()) for table in tables]
+        self._scope = scope
+        self._template = template
 
-    def leave_state(self) -> None:
-        """Stop checking and undoing the writes to the tables."""
-        self.are_replicated = False
+    def follow_rules(self) -> None:
+        """Check and undo the writes to the tables only if the scope's rules replicate them."""
+        are_replicated = self._scope.rules.replicates_indirect_tables
         for table in self.tables:
-            table.scope = UNREGISTERED
-            table.undo_log = None
-        self._reset()
+            table.scope = self._scope if are_replicated else UNREGISTERED
+            table.undo_log = self._template.undo_log if are_replicated else None
+            table.shard_rows = self._template.shard_rows
 
-    def join_state(self, scope: Scope, replicated: Table[Any, Any]) -> None:
-        """Give the tables the scope of the application's methods, and the settings of a table that is `replicated`."""
-        self.are_replicated = True
-        for table in self.tables:
-            table.scope = scope
-            table.undo_log = replicated.undo_log
-            table.shard_rows = replicated.shard_rows
-        self._reset()
+    def describe_obstacle(self, active: "IndirectTables | None", old_format: int, new_format: int) -> str:
+        """Return why a cluster must not switch to the version that has these tables, or "" if it may.
 
-    def _reset(self) -> None:
-        """Restore the rows that `__init__` wrote.
-
-        No snapshot has held later writes, so each replica has only those since its last restart. If it kept them, the
-        replicas would start the new format with different states.
+        Args:
+            active: The tables of the version that runs now, or None if that is a built-in application.
+            old_format: The format in which the cluster runs now.
+            new_format: The format in which it would run.
         """
-        for table, rows in zip(self.tables, self._initial_rows, strict=True):
-            initial = table.make_empty()
-            for key, row in rows:
-                initial[key] = row
-            table.replace_contents(initial)
+        names = Counter(table.name for table in self.tables)
+        if not get_rules(new_format).replicates_indirect_tables:
+            existing = [] if active is None else [table.name for table in active.tables]
+            if added := [name for name in names if name not in existing]:
+                return f"the table {added[0]!r} needs format {STRICT_FORMAT}; upgrade all nodes first"
+        elif names and active is self and not get_rules(old_format).replicates_indirect_tables:
+            return (
+                f"the table {self.tables[0].name!r} is not an attribute, so version 0.5.0 did not replicate it; "
+                "define a new version, and test it with this release, which does"
+            )
+        elif repeated := [name for name, count in names.items() if count > 1]:
+            return f"the names of tables and topics must be unique, but several are named {repeated[0]!r}"
+        return ""

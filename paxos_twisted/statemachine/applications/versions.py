@@ -116,7 +116,9 @@ class InstalledVersions:
             "must follow the previous version among the base classes)"
         )
 
-    def describe_obstacle(self, active: int, target: int, format_version: int) -> str:
+    def describe_obstacle(
+        self, active: int, target: int, format_version: int, previous_format: int | None = None
+    ) -> str:
         """Return why a cluster must not run a version in a format, or "" if it may.
 
         These mistakes cannot be refused when the class is loaded, because a cluster may have been running with them
@@ -126,6 +128,7 @@ class InstalledVersions:
             active: The version that the cluster runs now. For a new cluster, this is `target`.
             target: The version to run.
             format_version: The format in which to run it.
+            previous_format: The format in which the cluster runs now, if that is another one.
         """
         if target not in self._empty:
             return ""
@@ -141,10 +144,10 @@ class InstalledVersions:
             )
         if format_version < STRICT_FORMAT and list_upgrade_hooks(application.definition, active):
             return f"{name}.on_upgrade needs format {STRICT_FORMAT}; upgrade all nodes first"
-        if not get_rules(format_version).replicates_indirect_tables:
-            existing = {table.name for table in self._empty[active].indirect_tables.tables}
-            if added := [table.name for table in application.indirect_tables.tables if table.name not in existing]:
-                return f"the table {added[0]!r} of {name} needs format {STRICT_FORMAT}; upgrade all nodes first"
+        active_tables = self._empty[active].indirect_tables if active in self._empty else None
+        formats = previous_format or format_version, format_version
+        if problem := application.indirect_tables.describe_obstacle(active_tables, *formats):
+            return f"in class {name}, {problem}"
         for old, new in pairwise(each for number, each in self._empty.items() if active <= number <= target):
             used = new.initial_accesses - old.initial_accesses
             inherited = [table.name for table in old.tables() if table.name in used]
@@ -155,12 +158,20 @@ class InstalledVersions:
                 )
         return ""
 
-    def switch(self, application: StateMachine, version: ApplicationVersion, *, has_rows: bool = True) -> StateMachine:
+    def switch(
+        self,
+        application: StateMachine,
+        version: ApplicationVersion,
+        *,
+        has_rows: bool = True,
+        format_version: int | None = None,
+    ) -> StateMachine:
         """Return an instance of `version`, which replaces `application`.
 
         A later version takes over the rows. An earlier one starts empty, ready for older data to be loaded.
         `has_rows` is False if the state has been discarded. The indexes are then left to the loading of the next one,
-        because the application may rely on a row that every real state has.
+        because the application may rely on a row that every real state has. The new instance gets
+        `format_version`, which defaults to the format of `application`.
 
         Raises:
             ApplicationVersionError: The version is unsupported.
@@ -170,7 +181,8 @@ class InstalledVersions:
         if version.number == application.version:
             return application
         successor = self._classes[version.number]()
-        successor.name, successor.format = application.name, application.format
+        successor.name = application.name
+        successor.format = format_version or application.format
         if isinstance(application, Hosted) and isinstance(successor, Hosted):
             successor.get_user_name = application.get_user_name
         if version.number > application.version:

@@ -1,11 +1,15 @@
 """Tests that a direct subclass of `StateMachine`, as it was written for version 0.5.0, runs without an edit."""
 
+from abc import ABC
 from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
 from paxos_twisted.api import Table
+from paxos_twisted.apps.bank.state_machine import Bank
+from paxos_twisted.apps.etcd.state_machine import Etcd
+from paxos_twisted.apps.kv.state_machine import KeyValueStore
 from paxos_twisted.protocol.command import TimedCommand, UserChange
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.versions import check_version_history, get_installed_versions
@@ -100,3 +104,38 @@ def test_later_version_may_name_interfaces_in_any_order() -> None:
 
     check_version_history(get_state_machine_class(Second))
     assert all(issubclass(Second, base) for base in (Upgradable, Recoverable, Timestamped, Redacts))
+
+
+def test_base_classes_and_mixins_keep_their_precedence() -> None:
+    class Template(StateMachine):
+        op_type = Visit
+        result_type = Receipt
+
+        def __init__(self: Any) -> None:
+            self.secret = self.SECRET  # Only a subclass can be instantiated.
+
+        def apply(self, op: Any, client: int) -> Any:
+            return Receipt("", 0, self.secret)
+
+        def required_permissions(self, op: Any) -> Sequence[str]:
+            return ()
+
+    class Middle(Template, ABC):
+        pass
+
+    class Hiding(StateMachine):
+        result_permissions = Guarded.result_permissions
+        redact = Guarded.redact
+
+    class Complete(Middle, Hiding):
+        SECRET = "secret"
+
+    assert visit_as_ann(get_state_machine_class(Complete)()) == Receipt("", 0, "")
+
+
+def test_subclass_of_a_built_in_state_machine_gets_the_other_interfaces() -> None:
+    for builtin in Bank, Etcd, KeyValueStore:
+        custom = get_state_machine_class(type("Custom", (builtin,), {"__module__": __name__, "uses_time": True}))()
+        assert isinstance(custom, Timestamped)
+        assert isinstance(custom, Upgradable)
+        assert has_deadlines(custom) == (builtin is Etcd)

@@ -12,8 +12,6 @@ from uuid import UUID
 import pytest
 
 from paxos_twisted.api import Application, Record, Rejected, Table, Topic, Topics, command, query, replace
-from paxos_twisted.statemachine.applications.versions import get_installed_versions
-from paxos_twisted.statemachine.rules import STRICT_FORMAT
 from tests.statemachine.applications.test_application import Replica
 from tests.statemachine.helpers import FAILED, OLD_FORMAT
 
@@ -76,60 +74,6 @@ def test_tables_in_helpers_are_replicated_and_rolled_back() -> None:
 
 def test_tables_in_attributes_keep_the_snapshot_positions_of_the_old_format() -> None:
     assert [table.name for table in Replica(Site).state.application.tables()][2] == "plain"
-
-
-class Rates(Application):
-    """Version 0.5.0 accepts this class, and replicates only `paid`."""
-
-    def __init__(self) -> None:
-        rates = Table("rates", str, int)
-        rates["eur"] = 2
-        self.get_rates = lambda: rates
-        self.paid = Table("paid", str, int)
-
-    @command
-    def set_rate(self, rate: int, is_refused: bool = False) -> None:
-        self.get_rates()["eur"] = rate
-        if is_refused:
-            raise Rejected("refused")
-
-
-class RatesV2(Rates):
-    version = 2
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.views = Counters("views")
-
-
-def make_old_replica(cls: type[Application]) -> Replica:
-    replica = Replica(cls)
-    replica.state.application.format = OLD_FORMAT
-    return replica
-
-
-def test_old_format_does_not_replicate_a_table_outside_the_attributes() -> None:
-    replica = make_old_replica(Rates)
-    assert [table.name for table in replica.state.application.tables()][2:] == ["paid"]
-    replica.call(Rates.set_rate, 3, True)
-    assert replica.app.get_rates()["eur"] == 3, "version 0.5.0 does not undo this write"
-
-
-def test_table_outside_the_attributes_joins_the_state_with_the_same_rows_on_every_replica() -> None:
-    replica = make_old_replica(Rates)
-    replica.call(Rates.set_rate, 3)  # A replica that has restarted from a snapshot would not have this write.
-    replica.state.application.format = STRICT_FORMAT
-    assert replica.app.get_rates()["eur"] == 2
-    replica.call(Rates.set_rate, 4)
-    replica.call(Rates.set_rate, 5, True)
-    replica.state.application.format = STRICT_FORMAT  # As at every change of the members.
-    assert replica.restore().app.get_rates()["eur"] == 4
-
-
-def test_new_version_cannot_add_a_table_that_the_old_format_would_not_replicate() -> None:
-    installed = get_installed_versions(Replica(RatesV2).state.application)
-    assert "views.totals" in installed.describe_obstacle(1, 2, OLD_FORMAT)
-    assert installed.describe_obstacle(1, 1, OLD_FORMAT) == installed.describe_obstacle(1, 2, STRICT_FORMAT) == ""
 
 
 @pytest.mark.parametrize(
@@ -206,7 +150,8 @@ def test_nested_command_undoes_its_own_effects(cls: type[Ledger]) -> None:
 
 
 def test_old_format_keeps_the_effects_of_a_nested_command() -> None:
-    replica = make_old_replica(Ledger)
+    replica = Replica(Ledger)
+    replica.state.application.format = OLD_FORMAT
     replica.call(Ledger.pay_all, [5, -1])
     assert replica.app.debits.read()[1] == [5, -1]
 
