@@ -17,6 +17,7 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.replica.driver import Driver
+from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits, override_constants
@@ -29,6 +30,8 @@ ONE, TWO, THREE, FOUR, FIVE = map(NodeId, range(1, 6))
 NO_RETENTION = make_reduced_limits(log_retention_slots=0, truncate_rows=1)
 
 FULL_INDEX = make_reduced_limits(conflict_keys=1)
+
+TIMEOUT_MS = 10_000
 
 GOSSIP_MS = 500
 """Time for the replicas to exchange their progress and promises."""
@@ -61,7 +64,7 @@ class _Schedule:
         return driver
 
     def wait(self, condition: Callable[[], object], description: str) -> None:
-        self.cluster.run_until(lambda: bool(condition()), 10_000, description)
+        self.cluster.run_until(lambda: bool(condition()), TIMEOUT_MS, description)
 
     # Messages
 
@@ -139,8 +142,14 @@ class _Schedule:
     def offer(self, src: NodeId, dst: NodeId) -> None:
         """Offer a snapshot, as in reply to a delayed request, and wait until the receiver begins to store it."""
         self.cluster.nodes[src].run_admin_request(lambda driver: driver.snapshots.sender.offer(dst))
-        self.wait(lambda: self.driver(dst).snapshots.base_slot is None, f"node {dst} has downloaded a snapshot")
-        self.cluster.run(1)  # Let the write start, so that later records do not join it.
+        # The condition holds only during the write. `wait` checks it only after the first event of a millisecond, so
+        # it would miss a write that a later event starts, unless something else happens before that write completes.
+        for _ in range(TIMEOUT_MS):
+            self.cluster.run(1)
+            if self.driver(dst).snapshots.base_slot is None:
+                self.cluster.run(1)  # Let the write start, so that later records do not join it.
+                return
+        raise InvariantError("liveness", f"node {dst} did not download a snapshot within {TIMEOUT_MS} ms")
 
     def wait_for_install(self, node: NodeId) -> None:
         self.wait(lambda: self.driver(node).snapshots.latest, f"node {node} installs a snapshot")
