@@ -204,7 +204,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self._byte_counters = self._count_bytes()
         direct = {id(table) for value in attributes.values() for table in list_tables(value)}
         indirect = [table for table in tables.values() if id(table) not in direct]
-        self.indirect_tables = IndirectTables(indirect, request.scope, request.timers)
+        self.indirect_tables = IndirectTables(indirect, attributes, request.scope, request.timers)
 
     def _count_bytes(self) -> list[ByteCounter]:
         """Start measuring the tables, unless the application has its own measure."""

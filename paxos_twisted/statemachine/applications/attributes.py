@@ -108,8 +108,13 @@ def check_derived_attribute(name: str, value: Any) -> None:
         raise TypeError(f"reading the defaultdict {name} would change it on one replica; use dict.setdefault")
 
 
-def is_stateful(value: Any) -> bool:
-    """Return whether a value can change, or can hold a table."""
+def is_stateful(value: Any, *, sees_slots: bool = True) -> bool:
+    """Return whether a value can change, or can hold a table.
+
+    Args:
+        value: The value.
+        sees_slots: Whether to look for tables in `__slots__`, which version 0.5.0 did not. See `indirect_tables`.
+    """
     if isinstance(value, Enum | Index) or type(value).__name__.endswith("Logger"):
         return False
     if (
@@ -119,12 +124,13 @@ def is_stateful(value: Any) -> bool:
     ):
         return True
     if isinstance(value, tuple):
-        return any(map(is_stateful, value))
+        return any(is_stateful(part, sees_slots=sees_slots) for part in value)
     parts = getattr(value, "__dict__", None)
     if parts is None or callable(value) or hasattr(value, "__get__") or inspect.ismodule(value):
-        return any(map(list_tables, _get_contents(value).values()))
+        contents = _get_contents(value) if sees_slots else parts or {}
+        return any(map(list_tables, contents.values()))
     is_frozen = any("__setattr__" in vars(base) for base in type(value).__mro__[:-1])
-    return not is_frozen or any(map(is_stateful, parts.values()))
+    return not is_frozen or any(is_stateful(part, sees_slots=sees_slots) for part in parts.values())
 
 
 def _holds_table(value: Any, visited: set[int]) -> bool:

@@ -12,8 +12,10 @@ Once format 8 is no longer supported, delete this module.
 """
 
 from collections import Counter
+from collections.abc import Mapping
 from typing import Any
 
+from paxos_twisted.statemachine.applications.attributes import is_stateful, list_tables
 from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
 from paxos_twisted.statemachine.tables.scope import UNREGISTERED, Scope
 from paxos_twisted.statemachine.tables.table import Table
@@ -24,12 +26,21 @@ class IndirectTables:
 
     Args:
         tables: The tables, which start out as a part of the replicated state.
+        attributes: The application's attributes.
         scope: The scope of the application's methods.
         template: A table that is always replicated, and so has the current undo log and shard size.
     """
 
-    def __init__(self, tables: list[Table[Any, Any]], scope: Scope, template: Table[Any, Any]) -> None:
+    def __init__(
+        self, tables: list[Table[Any, Any]], attributes: Mapping[str, Any], scope: Scope, template: Table[Any, Any]
+    ) -> None:
         self.tables = tables
+        self._refused_attributes = [
+            name
+            for name, value in attributes.items()
+            if not list_tables(value) and is_stateful(value, sees_slots=False)
+        ]
+        """The attributes for which version 0.5.0 would have refused to load the class."""
         self._scope = scope
         self._template = template
 
@@ -40,6 +51,20 @@ class IndirectTables:
             table.scope = self._scope if are_replicated else UNREGISTERED
             table.undo_log = self._template.undo_log if are_replicated else None
             table.shard_rows = self._template.shard_rows
+
+    def describe_harmful_edit(self) -> str:
+        """Return why the class cannot be a harmless edit of one that has run in format 8, or "" if it can.
+
+        Suppose that an edit turns `self.accounts = Table(...)` into `self.shards = [Table(...)]`. That is harmless
+        in a later format, but format 8 would no longer replicate the table, and a restart would lose its rows. The
+        original class is not available for a comparison, but it cannot have had what version 0.5.0 refused.
+        """
+        if not (self.tables and self._refused_attributes):
+            return ""
+        return (
+            f"now keeps a table in {self._refused_attributes[0]}. That is not a harmless edit for data from version "
+            "0.5.0, whose format replicates only the tables that are attributes"
+        )
 
     def describe_obstacle(self, active: "IndirectTables | None", old_format: int, new_format: int) -> str:
         """Return why a cluster must not switch to the version that has these tables, or "" if it may.

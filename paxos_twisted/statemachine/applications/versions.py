@@ -87,6 +87,13 @@ class InstalledVersions:
                 f"it, and make the change in a subclass with `version = {number + 1}`, which can also add `Enum` "
                 f"members. {_GUIDE}. {_FRESH_HINT}"
             )
+        is_from_old_format = number in self._empty and not version.schema  # Later formats record the schema.
+        is_edited = version.fingerprint != self._fingerprints.get(number)
+        if is_from_old_format and is_edited and (harm := self._empty[number].indirect_tables.describe_harmful_edit()):
+            return (
+                f"{problem}, but class {self._classes[number].__name__} {harm}. Revert it, and make the change in a "
+                f"subclass with `version = {number + 1}`. {_GUIDE}. {_FRESH_HINT}"
+            )
         if ApplicationVersion(number, version.fingerprint) in self.supported:
             return ""
         if number > self.newest.number:

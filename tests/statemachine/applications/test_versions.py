@@ -12,12 +12,14 @@ import msgspec
 import pytest
 
 from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, Put, Stored
+from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.client import encode_request_batch
 from paxos_twisted.server.clients.codec import RequestCodec
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.fingerprint import read_code
 from paxos_twisted.statemachine.applications.versions import InstalledVersions, check_version_history
 from paxos_twisted.statemachine.optional import Upgradable
+from tests.statemachine.helpers import OLD_FORMAT
 from tests.versioned_application import EDITED_VERSION_1, VERSION_1, VERSION_2
 
 Install = Callable[..., tuple[InstalledVersions, Any]]
@@ -147,3 +149,44 @@ def test_unknown_operation_does_not_affect_the_rest_of_its_frame(install: Instal
     unknown, remainder = codec.remove_unsupported_calls(frame)
     assert [call.seq for call, _ in unknown] == [2]
     assert [command.op.amount for command in codec.decode(remainder).commands] == [1, 2]
+
+
+HOLDER = """
+from paxos_twisted.api import Application, Table, command
+
+class Slots:
+    __slots__ = ("table",)
+    def __init__(self, table): self.table = table
+
+class Plain:
+    def __init__(self, table): self.table = table
+
+class Tally(Application):
+    def __init__(self):
+        self.holder = HOLD(Table("accounts", str, int))
+
+    @command
+    def ping(self) -> None: pass
+"""
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "format_version", "is_refused"),
+    [
+        pytest.param("", "Plain", OLD_FORMAT, True, id="into a helper"),
+        pytest.param("", "(lambda table: [table])", OLD_FORMAT, True, id="into a list"),
+        pytest.param("Slots", "Plain", OLD_FORMAT, True, id="into another helper"),
+        pytest.param("Slots", "Slots", OLD_FORMAT, False, id="where the previous release overlooked it"),
+        pytest.param("", "Plain", LATEST_FORMAT, False, id="after finalizing"),
+    ],
+)
+def test_harmless_edit_cannot_move_a_table_out_of_the_replicated_state(
+    install: Install, before: str, after: str, format_version: int, is_refused: bool
+) -> None:
+    installed, _ = install(HOLDER.replace("HOLD", before))
+    recorded = installed.add_schema(installed.newest, format_version)
+    edited = HOLDER.replace("HOLD", after).replace("pass", "return")
+    fingerprint = install(edited)[0].newest.fingerprint
+    declared, _ = install(f"{edited}    harmless_edits = { {recorded.fingerprint: fingerprint} }")
+    problem = declared.describe_incompatibility(recorded)
+    assert "keeps a table in holder" in problem if is_refused else problem == ""
