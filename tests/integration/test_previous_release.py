@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -218,20 +219,50 @@ def test_each_release_installs_the_snapshots_of_the_other(
             assert re.search(r'messages_received_total.*type="SnapshotData".* [1-9]', cluster.apis[receiver].metrics())
 
 
-def test_table_that_the_old_release_overlooks_is_not_replicated_beside_it(
+def upgrade_nodes(cluster: LocalCluster, old_release: Release, new_release: Release, *command: object) -> None:
+    """Replace one old node at a time, and check that the replicas agree after each runs this `paxosclient` command."""
+    application, *arguments = command
+    releases = dict.fromkeys(cluster.members, old_release)
+    for node in cluster.members:
+        cluster.stop(node)
+        start_nodes(cluster, new_release, node)
+        releases[node] = new_release
+        old_release.run("paxosclient", application, "--config", cluster.config_path, *arguments)
+        new_release.verify(cluster.config_path, releases, old_release.format)
+
+
+def test_table_that_the_old_release_overlooks_is_replicated_only_by_a_new_version(
     old_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
-    application = Path(__file__).parents[1] / "indirect_table_application.py"
+    application = Path(shutil.copy(Path(__file__).parents[1] / "indirect_table_application.py", tmp_path))
+    with create_cluster(old_release, tmp_path / "cluster", {"application": str(application)}) as cluster:
+        client = "paxosclient", application, "--config", cluster.config_path
+        finalize = "paxosctl", "--config", cluster.config_path, "upgrade", "finalize"
+        start_nodes(cluster, old_release)
+        upgrade_nodes(cluster, old_release, new_release, application, "pay", "ann")
+        assert "define a new version" in run(*finalize).stderr
+
+        cluster.kill_all()
+        application.write_text(application.read_text() + "\n\nclass RatesV2(Rates):\n    version = 2\n")
+        start_nodes(cluster, new_release)
+        check_output(*finalize)
+        new_release.run(*client, "set-rate", 10)
+
+        # The nodes restart from a snapshot of the old format, which lacks the table, and repeat the finalization.
+        cluster.kill_all()
+        start_nodes(cluster, new_release)
+        assert new_release.run(*client, "pay", "ann").split() == [str(3 * 2 + 10)]
+        new_release.verify(cluster.config_path, dict.fromkeys(cluster.members, new_release), new_release.format)
+
+
+def test_direct_subclass_of_the_state_machine_behaves_alike_in_both_releases(
+    old_release: Release, new_release: Release, tmp_path: Path
+) -> None:
+    application = Path(__file__).parents[1] / "direct_subclass_application.py"
     with create_cluster(old_release, tmp_path, {"application": str(application)}) as cluster:
         start_nodes(cluster, old_release)
-        releases = dict.fromkeys(cluster.members, old_release)
-        for node in cluster.members:
-            cluster.stop(node)
-            start_nodes(cluster, new_release, node)
-            releases[node] = new_release
-            old_release.run("paxosclient", application, "--config", cluster.config_path, "pay", "ann")
-            new_release.verify(cluster.config_path, releases, old_release.format)
-        assert "define a new version" in run("paxosctl", "--config", cluster.config_path, "upgrade", "finalize").stderr
+        upgrade_nodes(cluster, old_release, new_release, application, "visit", "ann")
+        check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
 
 
 def take_snapshot(cluster: LocalCluster, node: NodeId) -> None:
