@@ -20,7 +20,8 @@ class Rules(NamedTuple):
     """A row, an event or the call of a timer is rejected if it would lose a field or is nested too deeply, and so is a
     key that would be converted. Otherwise, fields are dropped and keys are converted silently."""
     isolates_methods: bool
-    """A method has a fixed recursion limit and `decimal` context, and cannot write to an unregistered table."""
+    """A method has a fixed recursion limit and `decimal` context. It cannot write to an unregistered table, or change
+    a helper object."""
     replicates_indirect_tables: bool
     """Every table that `__init__` creates is replicated. Otherwise, only those that are attributes of the application.
     See `applications.indirect_tables`."""

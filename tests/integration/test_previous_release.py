@@ -46,6 +46,15 @@ CLUSTERS = {
 }
 """The options of `LocalCluster.create` for every engine and mode. Each has another application, to cover those too."""
 
+RATES_VERSION_2 = """
+class RatesV2(Rates):
+    version = 2
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.rates = self.get_rates()
+"""
+
 
 def create_cluster(release: Release, directory: Path, options: dict[str, str]) -> LocalCluster:
     options = options | {"extra_config": RELAXED_CONFIG + options.get("extra_config", "")}
@@ -243,7 +252,7 @@ def test_table_that_the_old_release_overlooks_is_replicated_only_by_a_new_versio
         assert "define a new version" in run(*finalize).stderr
 
         cluster.kill_all()
-        application.write_text(application.read_text() + "\n\nclass RatesV2(Rates):\n    version = 2\n")
+        application.write_text(application.read_text() + RATES_VERSION_2)
         start_nodes(cluster, new_release)
         check_output(*finalize)
         new_release.run(*client, "set-rate", 10)

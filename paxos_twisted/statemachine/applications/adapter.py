@@ -184,9 +184,9 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         for name in self._indexes:
             check_derived_attribute(name, getattr(application, name))
         attributes = {name: value for name, value in vars(application).items() if name not in self._indexes}
-        helpers = check_attributes(application, attributes)
+        checked = check_attributes(application, attributes)
         if self._guard is not None:
-            self._guard.helpers = helpers
+            self._guard.helpers = checked.helpers
         containers = order_containers(attributes, created)
         for container in created:
             for table in list_tables(container):
@@ -204,7 +204,7 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self._byte_counters = self._count_bytes()
         direct = {id(table) for value in attributes.values() for table in list_tables(value)}
         indirect = [table for table in tables.values() if id(table) not in direct]
-        self.indirect_tables = IndirectTables(indirect, attributes, request.scope, request.timers)
+        self.indirect_tables = IndirectTables(indirect, checked, request.scope, request.timers)
 
     def _count_bytes(self) -> list[ByteCounter]:
         """Start measuring the tables, unless the application has its own measure."""

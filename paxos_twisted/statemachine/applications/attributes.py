@@ -8,7 +8,7 @@ from enum import Enum
 from functools import cached_property
 from operator import is_
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_twisted.statemachine.applications.application import Application, MetricsProvider
 from paxos_twisted.statemachine.tables.index import Index
@@ -74,8 +74,18 @@ class Helper:
         return True
 
 
-def check_attributes(application: Application, attributes: Mapping[str, Any]) -> list[Helper]:
-    """Check that an application can keep state only in its tables and topics, and return the helpers that hold some.
+class CheckedAttributes(NamedTuple):
+    """The result of `check_attributes`. All but the first field serve `indirect_tables`."""
+
+    helpers: list[Helper]
+    formerly_refused: list[str]
+    """The attributes that hold helpers, and for which version 0.5.0 would have refused the class."""
+    formerly_overlooked_problem: str
+    """The description of a mutable attribute that version 0.5.0 accepted, or "". Only format 8 tolerates it."""
+
+
+def check_attributes(application: Application, attributes: Mapping[str, Any]) -> CheckedAttributes:
+    """Check that an application can keep state only in its tables and topics, and find the helpers that hold some.
 
     Raises:
         TypeError: Some other attribute, of the class, the instance or a helper, can change.
@@ -86,6 +96,17 @@ def check_attributes(application: Application, attributes: Mapping[str, Any]) ->
         is_exempt = name.startswith("__") or name == "harmless_edits" or value is MetricsProvider.counts
         if not is_exempt and is_stateful(value):
             raise TypeError(f"class attribute {name} is mutable; keep state in a Table, and constants in the module")
+    others = {name: value for name, value in attributes.items() if not list_tables(value)}
+    refused = {name: value for name, value in others.items() if is_stateful(value, sees_slots=False)}
+    try:
+        return CheckedAttributes(_find_helpers(application, others), list(refused), "")
+    except TypeError as error:
+        # A cluster may already run with the problem, unless it is in one of these attributes, which raises it again.
+        return CheckedAttributes(_find_helpers(application, refused), list(refused), str(error))
+
+
+def _find_helpers(application: Application, attributes: Mapping[str, Any]) -> list[Helper]:
+    """Return the helpers in some attributes, or raise `TypeError` for a mutable object that holds no table."""
     helpers: list[Helper] = []
     visited = {id(application)}
     pending = list(attributes.items())

@@ -84,7 +84,9 @@ class MethodGuard:
         running_scope.reset(token)
         decimal.setcontext(decimal_context)
         sys.setrecursionlimit(recursion_limit)
-        changed = [helper.path for helper in self.helpers if helper.restore()] if self.helpers else ()
+        if not (self.helpers and self._scope.rules.isolates_methods):
+            return ""
+        changed = [helper.path for helper in self.helpers if helper.restore()]
         return changed[0] if changed else ""
 
 

@@ -1,21 +1,23 @@
 """The tables that an application's `__init__` creates, but that are not its attributes.
 
-Version 0.5.0 refused most ways to hold such a table, but overlooked some, such as a closure or a local variable. It
-then did not replicate the table, and it cannot load a snapshot that has one. Format 8 therefore leaves these tables
-out of the replicated state.
+Version 0.5.0 refused most ways to hold such a table, but overlooked some, such as a closure, a local variable or an
+object with `__slots__`. It then did not replicate the table, and it cannot load a snapshot that has one. Two rules
+follow.
 
-Finalizing cannot simply add them. Each replica has only the writes since its last restart, and the application may use
-such a table in ways that a replicated one forbids. They join the state only with a new version of the application,
-which starts them with the rows that its `__init__` writes.
+1. Format 8 runs only the classes that version 0.5.0 would load, and runs them as that did. It leaves indirect tables
+   out of the replicated state.
+2. Such a table never joins the state by itself. Each replica has only the writes since its last restart, and the
+   application may use the table in ways that a replicated one forbids. If `rebuild_indexes` fills it, for example,
+   every node would stop at the finalization. The user must decide, in a new version that makes the table an attribute
+   or does without it.
 
 Once format 8 is no longer supported, delete this module.
 """
 
 from collections import Counter
-from collections.abc import Mapping
 from typing import Any
 
-from paxos_twisted.statemachine.applications.attributes import is_stateful, list_tables
+from paxos_twisted.statemachine.applications.attributes import CheckedAttributes
 from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
 from paxos_twisted.statemachine.tables.scope import UNREGISTERED, Scope
 from paxos_twisted.statemachine.tables.table import Table
@@ -26,21 +28,16 @@ class IndirectTables:
 
     Args:
         tables: The tables, which start out as a part of the replicated state.
-        attributes: The application's attributes.
+        attributes: What the check of the application's attributes has found.
         scope: The scope of the application's methods.
         template: A table that is always replicated, and so has the current undo log and shard size.
     """
 
     def __init__(
-        self, tables: list[Table[Any, Any]], attributes: Mapping[str, Any], scope: Scope, template: Table[Any, Any]
+        self, tables: list[Table[Any, Any]], attributes: CheckedAttributes, scope: Scope, template: Table[Any, Any]
     ) -> None:
         self.tables = tables
-        self._refused_attributes = [
-            name
-            for name, value in attributes.items()
-            if not list_tables(value) and is_stateful(value, sees_slots=False)
-        ]
-        """The attributes for which version 0.5.0 would have refused to load the class."""
+        self._attributes = attributes
         self._scope = scope
         self._template = template
 
@@ -59,11 +56,11 @@ class IndirectTables:
         in a later format, but format 8 would no longer replicate the table, and a restart would lose its rows. The
         original class is not available for a comparison, but it cannot have had what version 0.5.0 refused.
         """
-        if not (self.tables and self._refused_attributes):
+        if not (names := self._attributes.formerly_refused):
             return ""
         return (
-            f"now keeps a table in {self._refused_attributes[0]}. That is not a harmless edit for data from version "
-            "0.5.0, whose format replicates only the tables that are attributes"
+            f"now keeps a table in {names[0]}. That is not a harmless edit for data from version 0.5.0, whose format "
+            "replicates only the tables that are attributes"
         )
 
     def describe_obstacle(self, active: "IndirectTables | None", old_format: int, new_format: int) -> str:
@@ -75,15 +72,19 @@ class IndirectTables:
             new_format: The format in which it would run.
         """
         names = Counter(table.name for table in self.tables)
+        existing = [] if active is None else [table.name for table in active.tables]
         if not get_rules(new_format).replicates_indirect_tables:
-            existing = [] if active is None else [table.name for table in active.tables]
             if added := [name for name in names if name not in existing]:
                 return f"the table {added[0]!r} needs format {STRICT_FORMAT}; upgrade all nodes first"
-        elif names and active is self and not get_rules(old_format).replicates_indirect_tables:
+            if refused := self._attributes.formerly_refused:
+                return f"the attribute {refused[0]} needs format {STRICT_FORMAT}; upgrade all nodes first"
+            return ""
+        kept = [name for name in names if name in existing]
+        if kept and not get_rules(old_format).replicates_indirect_tables:
             return (
-                f"the table {self.tables[0].name!r} is not an attribute, so version 0.5.0 did not replicate it; "
-                "define a new version, and test it with this release, which does"
+                f"the table {kept[0]!r} is not an attribute, so version 0.5.0 did not replicate it; define a new "
+                "version whose __init__ assigns it to an attribute, or does not create it"
             )
-        elif repeated := [name for name, count in names.items() if count > 1]:
+        if repeated := [name for name, count in names.items() if count > 1]:
             return f"the names of tables and topics must be unique, but several are named {repeated[0]!r}"
-        return ""
+        return self._attributes.formerly_overlooked_problem

@@ -6,11 +6,12 @@ they were kept, which would not be possible with a condition inside `apply`. See
 """
 
 import inspect
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache
 from itertools import pairwise
 from typing import Any, Final, get_args
 
+from paxos_twisted.common.format_version import OLDEST_FORMAT
 from paxos_twisted.protocol.command import ApplicationVersion
 from paxos_twisted.statemachine.applications.adapter import ApplicationAdapter
 from paxos_twisted.statemachine.applications.application import Application
@@ -155,6 +156,9 @@ class InstalledVersions:
         formats = previous_format or format_version, format_version
         if problem := application.indirect_tables.describe_obstacle(active_tables, *formats):
             return f"in class {name}, {problem}"
+        is_replicated = get_rules(formats[0]).replicates_indirect_tables
+        if active_tables and is_replicated and (missing := _find_missing_tables(active_tables.tables, application)):
+            return f"class {name} must keep the name and types of the table {missing[0]!r}. {_GUIDE}"
         for old, new in pairwise(each for number, each in self._empty.items() if active <= number <= target):
             used = new.initial_accesses - old.initial_accesses
             inherited = [table.name for table in old.tables() if table.name in used]
@@ -219,18 +223,24 @@ def check_version_history(newest_class: type[StateMachine]) -> None:
             raise ValueError(f"{new_class.__name__} has a version, so it must inherit from Upgradable")
         old = old_class()
         new = new_class()
-        new_tables = {table.name: table for table in new.tables()}
+        old.format = OLDEST_FORMAT  # Whether its other tables have rows to keep is left to `describe_obstacle`.
         old_ops = {*get_union_members(old.op_type)}
         is_kept = {
             "all operation types": old_ops <= {*get_union_members(new.op_type)},
             "all result types": {*get_union_members(old.result_type)} <= {*get_union_members(new.result_type)},
             "the read types": old_ops & {*old.read_types} == old_ops & {*new.read_types},
-            "the names and types of the tables": all(
-                table.name in new_tables and _can_take_over(new_tables[table.name], table) for table in old.tables()
-            ),
+            "the names and types of the tables": not _find_missing_tables(old.tables(), new),
         }
         if missing := " and ".join(aspect for aspect in is_kept if not is_kept[aspect]):
             raise ValueError(f"{new_class.__name__} must keep {missing} of {old_class.__name__}. {_GUIDE}")
+
+
+def _find_missing_tables(old_tables: Iterable[Table[Any, Any]], successor: StateMachine) -> list[str]:
+    """Return the names of the tables whose rows a later version cannot take over."""
+    new_tables = {table.name: table for table in successor.tables()}
+    return [
+        old.name for old in old_tables if not (old.name in new_tables and _can_take_over(new_tables[old.name], old))
+    ]
 
 
 def _can_take_over(new: Table[Any, Any], old: Table[Any, Any]) -> bool:

@@ -1,6 +1,9 @@
 """Tests that a table outside an application's attributes is replicated only from a new version in the new format."""
 
-from paxos_twisted.api import Application, Table
+from dataclasses import dataclass
+from typing import Any
+
+from paxos_twisted.api import Application, Table, command
 from paxos_twisted.apps.chat.state_machine import Chat
 from paxos_twisted.apps.registry import load_class
 from paxos_twisted.protocol.command import Reconfiguration
@@ -14,6 +17,21 @@ from tests.statemachine.helpers import OLD_FORMAT
 class RatesV2(Rates):
     version = 2
 
+    def __init__(self) -> None:
+        super().__init__()
+        self.rates = self.get_rates()
+
+
+class RatesWithoutChange(Rates):
+    version = 2
+
+
+class RatesWithoutTable(Rates):
+    version = 2
+
+    def __init__(self) -> None:
+        self.paid = Table("paid", str, int)
+
 
 class RatesV3(RatesV2):
     version = 3
@@ -21,6 +39,38 @@ class RatesV3(RatesV2):
     def __init__(self) -> None:
         super().__init__()
         self.shards = [Table("shard", str, int)]
+
+
+class RatesInList(Rates):
+    version = 2
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.tables = [self.paid]
+
+
+@dataclass(slots=True, eq=False)
+class Wrapper:
+    table: Table[str, int]
+    extra: Any
+
+
+class Counted(Application):
+    def __init__(self) -> None:
+        self.accounts = Table("accounts", str, int)
+        self.wrapper = Wrapper(self.accounts, 0)
+
+    @command
+    def put(self, user: str) -> int:
+        self.wrapper.extra += 1
+        self.wrapper.table[user] = 1
+        return len(self.accounts)
+
+
+class Priced(Counted):
+    def __init__(self) -> None:
+        super().__init__()
+        self.prices = Wrapper(self.accounts, {"gold": 1})
 
 
 class Repeated(Rates):
@@ -75,8 +125,10 @@ def test_application_that_is_prepared_for_the_old_format_can_load_the_new_one() 
     assert replica.restore().call(Rates.pay, "ann") == 4
 
 
-def test_finalizing_needs_a_new_version() -> None:
+def test_finalizing_needs_a_new_version_that_adopts_or_drops_the_table() -> None:
     assert "define a new version" in describe_obstacle(RatesV2, (1, 1), (OLD_FORMAT, STRICT_FORMAT))
+    assert "define a new version" in describe_obstacle(RatesWithoutChange, (1, 2), (OLD_FORMAT, STRICT_FORMAT))
+    assert describe_obstacle(RatesWithoutTable, (1, 2), (OLD_FORMAT, STRICT_FORMAT)) == ""
     assert describe_obstacle(RatesV2, (1, 2), (OLD_FORMAT, STRICT_FORMAT)) == ""
     assert describe_obstacle(RatesV2, (1, 1), (OLD_FORMAT, OLD_FORMAT)) == ""
     assert describe_obstacle(RatesV2, (1, 1), (STRICT_FORMAT, STRICT_FORMAT)) == ""
@@ -86,6 +138,27 @@ def test_new_version_cannot_add_a_table_that_the_old_format_would_not_replicate(
     assert "'shard' needs format" in describe_obstacle(RatesV3, (1, 3), (OLD_FORMAT, OLD_FORMAT))
     assert describe_obstacle(RatesV3, (1, 2), (OLD_FORMAT, OLD_FORMAT)) == ""
     assert describe_obstacle(LongChat, (1, 2), (OLD_FORMAT, OLD_FORMAT)) == ""
+
+
+def test_new_version_cannot_drop_the_table_once_it_is_replicated() -> None:
+    problem = describe_obstacle(RatesWithoutTable, (1, 2), (STRICT_FORMAT, STRICT_FORMAT))
+    assert "must keep the name and types of the table 'rates'" in problem
+
+
+def test_old_format_runs_no_class_that_the_previous_release_would_refuse() -> None:
+    assert "attribute tables needs format" in describe_obstacle(RatesInList, (1, 2), (OLD_FORMAT, OLD_FORMAT))
+
+
+def test_old_format_lets_a_command_change_a_helper_that_the_previous_release_overlooked() -> None:
+    replica = Replica(Priced)
+    replica.state.application.format = OLD_FORMAT
+    assert replica.call(Counted.put, "ann") == 1
+
+
+def test_only_the_new_format_refuses_a_mutable_part_of_such_a_helper() -> None:
+    assert describe_obstacle(Priced, (1, 1), (OLD_FORMAT, OLD_FORMAT)) == ""
+    assert "prices.extra is mutable" in describe_obstacle(Priced, (1, 1), (OLD_FORMAT, STRICT_FORMAT))
+    assert "prices.extra is mutable" in describe_obstacle(Priced, (1, 1), (STRICT_FORMAT, STRICT_FORMAT))
 
 
 def test_only_the_new_format_needs_unique_names() -> None:
