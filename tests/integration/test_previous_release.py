@@ -243,7 +243,7 @@ def upgrade_nodes(cluster: LocalCluster, old_release: Release, new_release: Rele
 def test_table_that_the_old_release_overlooks_is_replicated_only_by_a_new_version(
     old_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
-    application = Path(shutil.copy(Path(__file__).parents[1] / "indirect_table_application.py", tmp_path))
+    application = Path(shutil.copy(Path(__file__).parents[1] / "indirect_table_application.py", tmp_path / "rates.py"))
     with create_cluster(old_release, tmp_path / "cluster", {"application": str(application)}) as cluster:
         client = "paxosclient", application, "--config", cluster.config_path
         finalize = "paxosctl", "--config", cluster.config_path, "upgrade", "finalize"
