@@ -17,7 +17,6 @@ from paxos_twisted.consensus.epaxos.messages import (
 from paxos_twisted.consensus.epaxos.replica import EPaxos
 from paxos_twisted.consensus.state_transfer import SnapshotOffer
 from paxos_twisted.replica.driver import Driver
-from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.scenario import Harness, scenario
 from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.setup.reduced_limits import make_reduced_limits, override_constants
@@ -142,14 +141,17 @@ class _Schedule:
     def offer(self, src: NodeId, dst: NodeId) -> None:
         """Offer a snapshot, as in reply to a delayed request, and wait until the receiver begins to store it."""
         self.cluster.nodes[src].run_admin_request(lambda driver: driver.snapshots.sender.offer(dst))
-        # The condition holds only during the write. `wait` checks it only after the first event of a millisecond, so
-        # it would miss a write that a later event starts, unless something else happens before that write completes.
-        for _ in range(TIMEOUT_MS):
+
+        def is_storing() -> bool:
+            return self.driver(dst).snapshots.base_slot is None
+
+        # `wait` checks a condition only after the first event of a millisecond. It would miss a write that a later
+        # event starts, unless something else happens before that write completes.
+        deadline_ms = self.cluster.scheduler.now_ms + TIMEOUT_MS
+        while not is_storing() and self.cluster.scheduler.now_ms < deadline_ms:
             self.cluster.run(1)
-            if self.driver(dst).snapshots.base_slot is None:
-                self.cluster.run(1)  # Let the write start, so that later records do not join it.
-                return
-        raise InvariantError("liveness", f"node {dst} did not download a snapshot within {TIMEOUT_MS} ms")
+        self.cluster.run_until(is_storing, 0, f"node {dst} has downloaded a snapshot")  # This reports a timeout.
+        self.cluster.run(1)  # Let the write start, so that later records do not join it.
 
     def wait_for_install(self, node: NodeId) -> None:
         self.wait(lambda: self.driver(node).snapshots.latest, f"node {node} installs a snapshot")
