@@ -7,6 +7,7 @@ from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -15,6 +16,7 @@ from paxos_twisted.apps.kv.state_machine import Get, KeyValueStore, Put, Stored
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.protocol.client import encode_request_batch
 from paxos_twisted.server.clients.codec import RequestCodec
+from paxos_twisted.server.web.admin_api import _choose_application_version
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.fingerprint import read_code
 from paxos_twisted.statemachine.applications.versions import InstalledVersions, check_version_history
@@ -190,3 +192,16 @@ def test_harmless_edit_cannot_move_a_table_out_of_the_replicated_state(
     declared, _ = install(f"{edited}    harmless_edits = { {recorded.fingerprint: fingerprint} }")
     problem = declared.describe_incompatibility(recorded)
     assert "keeps a table in holder" in problem if is_refused else problem == ""
+
+
+def test_finalized_cluster_can_switch_to_an_edited_version_with_a_table_in_a_helper(install: Install) -> None:
+    source = HOLDER.replace("HOLD", "Plain") + "\nclass TallyV2(Tally):\n    version = 2\n"
+    requested = install(source)[0].supported[-1]  # What the nodes without the edit report.
+    edited = f"{source}    def unused(self): pass\n"
+    fingerprint = install(edited)[0].newest.fingerprint
+    assert fingerprint != requested.fingerprint
+    installed, _ = install(f"{edited}    harmless_edits = { {requested.fingerprint: fingerprint} }")
+    state = Mock(installed_versions=installed, application_version=installed.supported[0])
+    state.application.format = LATEST_FORMAT
+    chosen = _choose_application_version(Mock(state=state), requested, LATEST_FORMAT)
+    assert chosen == installed.add_schema(requested, LATEST_FORMAT)
