@@ -171,7 +171,8 @@ class _UnregisteredScope(Scope):
         # An exception in `rebuild_indexes` would stop the node, and what it computes need not be replicated.
         if scope is not None and scope.rules.isolates_methods and scope.method != "rebuild_indexes":
             raise RuntimeError(
-                f"{scope.method} cannot write to {table.name!r}, which is not replicated; create that table in __init__"
+                f"{scope.method} cannot write to {table.name!r}, which is not replicated; create that table in "
+                "__init__, with a name that no other table has"
             )
 
 
