@@ -264,6 +264,19 @@ def test_table_that_the_old_release_overlooks_is_replicated_only_by_a_new_versio
         new_release.verify(cluster.config_path, dict.fromkeys(cluster.members, new_release), new_release.format)
 
 
+def test_helper_with_the_name_of_the_upgrade_hook_runs_only_when_it_is_called(
+    old_release: Release, new_release: Release, tmp_path: Path
+) -> None:
+    application = Path(__file__).parents[1] / "hook_name_application.py"
+    with create_cluster(old_release, tmp_path, {"application": str(application)}) as cluster:
+        start_nodes(cluster, old_release)
+        upgrade_nodes(cluster, old_release, new_release, application, "upgrade")
+        check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
+        cluster.kill_all()
+        start_nodes(cluster, new_release)
+        assert new_release.run("paxosclient", application, "--config", cluster.config_path, "upgrade").split() == ["4"]
+
+
 def test_direct_subclass_of_the_state_machine_behaves_alike_in_both_releases(
     old_release: Release, new_release: Release, tmp_path: Path
 ) -> None:

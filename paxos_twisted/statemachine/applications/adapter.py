@@ -172,8 +172,10 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
         self._adopt_state(construction.created)
         self._methods = {name: self._bind(name) for name in self.interface.options}
         vars(self.application).update(context=Context(request), _savepoints=self)
-        self._run_upgrade_hooks(0)
-        self._initial_writes = self._undo_log.copy()  # What those hooks have written. See `take_over`.
+        # The format is not known yet. In the old one, a helper may have the name of the hook and need not work as one.
+        self.initial_hook_failure = self._run_upgrade_hooks(0)
+        """The failure of an `on_upgrade` on the empty tables of a new cluster, or None."""
+        self._initial_writes = self._undo_log.copy()  # What those hooks have written.
         self._undo_log.clear()
 
     def _adopt_state(self, created: list[Any]) -> None:
@@ -230,8 +232,12 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     @format.setter
     def format(self, format_version: int) -> None:
         self._format = format_version
-        self._request.scope.rules = get_rules(format_version)
+        self._request.scope.rules = rules = get_rules(format_version)
         self.indirect_tables.follow_rules()
+        if self._initial_writes and not rules.runs_upgrade_hooks:
+            # A replay from the first slot would otherwise start with rows that version 0.5.0 never had.
+            self._undo_initial_writes()
+            self.rebuild_indexes()
 
     @cached_property
     def contract(self) -> Contract:
@@ -492,27 +498,40 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
             raise AttributeError(f"{self._request.scope.method} must not modify {name}, because it is not a command")
         self._has_assigned = True
 
+    def release_indexes(self) -> None:
+        self._initial_writes.clear()  # The tables have been emptied, so there is nothing left to undo.
+        super().release_indexes()
+
     def take_over(self, previous: StateMachine) -> None:
-        roll_back(self._initial_writes)  # The hooks run again, on the rows that are taken over.
+        self._undo_initial_writes()  # The hooks run again, on the rows that are taken over.
         super().take_over(previous)
-        self._undo_log.clear()
+
+    def _undo_initial_writes(self) -> None:
+        """Return the tables of an unused instance to the rows that `__init__` has written."""
+        roll_back(self._initial_writes)
+        if undo_log := self._request.timers.undo_log:
+            undo_log.clear()  # Undoing is not a write of any command.
 
     def on_upgrade(self, previous_version: int) -> None:
+        # The upgrade is decided. Stopping for a failed hook would take down every node, also after a restart.
+        # Canceling the upgrade is no better. Every later replay would have to fail in the same way to reach the
+        # same state, so the faulty hook could never be replaced. The version becomes active without the hook's
+        # writes.
+        if self._request.scope.rules.runs_upgrade_hooks and (failure := self._run_upgrade_hooks(previous_version)):
+            self.on_failure(failure)
+
+    def _run_upgrade_hooks(self, previous_version: int) -> ApplicationFailed | None:
+        """Run the hooks of the versions after `previous_version`. If one fails, undo them all and describe why."""
         try:
-            self._run_upgrade_hooks(previous_version)
-        except Exception as error:  # The upgrade is decided. Stopping would take down every node, also after a restart.
-            # Canceling the upgrade is no better. Every later replay would have to fail in the same way to reach the
-            # same state, so the faulty hook could never be replaced. The version becomes active without the hook's
-            # writes.
+            for hook in list_upgrade_hooks(self.definition, previous_version):
+                with self._observing("on_upgrade", may_write=True):
+                    self._call_guarded("on_upgrade", hook.__get__(self.application), {}, is_query=False)
+                self.rebuild_indexes()
+        except Exception as error:
             reraise_if_nondeterministic(error)
             self._roll_back()
-            self.on_failure(ApplicationFailed.from_exception("upgrade", error, f"version {self.version}"))
-
-    def _run_upgrade_hooks(self, previous_version: int) -> None:
-        for hook in list_upgrade_hooks(self.definition, previous_version):
-            with self._observing("on_upgrade", may_write=True):
-                self._call_guarded("on_upgrade", hook.__get__(self.application), {}, is_query=False)
-            self.rebuild_indexes()
+            return ApplicationFailed.from_exception("upgrade", error, f"version {self.version}")
+        return None
 
     def on_recovery(self, time_ms: int) -> None:
         request = self._request

@@ -130,7 +130,7 @@ class InstalledVersions:
         """Return why a cluster must not run a version in a format, or "" if it may.
 
         These mistakes cannot be refused when the class is loaded, because a cluster may have been running with them
-        since version 0.5.0. It can continue, but its upgrade cannot be finalized until a new version corrects them.
+        since version 0.5.0. It can continue, but its upgrade cannot be finalized until they are corrected.
 
         Args:
             active: The version that the cluster runs now. For a new cluster, this is `target`.
@@ -150,8 +150,14 @@ class InstalledVersions:
                 f"{name}.rebuild_indexes creates the table {tables[0]}, to which commands cannot write; "
                 "use Table.add_index or a dictionary"
             )
-        if format_version < STRICT_FORMAT and list_upgrade_hooks(application.definition, active):
+        runs_hooks = get_rules(format_version).runs_upgrade_hooks
+        if not runs_hooks and list_upgrade_hooks(application.definition, active):
             return f"{name}.on_upgrade needs format {STRICT_FORMAT}; upgrade all nodes first"
+        if runs_hooks and (failure := application.initial_hook_failure):
+            return (
+                f"{name}.on_upgrade fails on the empty tables of a new cluster. If it is a helper that has run under "
+                f"version 0.5.0, rename it as a harmless edit. {_GUIDE}. The failure of {failure.text}"
+            )
         active_tables = self._empty[active].indirect_tables if active in self._empty else None
         formats = previous_format or format_version, format_version
         if problem := application.indirect_tables.describe_obstacle(active_tables, *formats):
