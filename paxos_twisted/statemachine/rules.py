@@ -26,7 +26,8 @@ class Rules(NamedTuple):
     """Every table that `__init__` creates is replicated. Otherwise, only those that are attributes of the application.
     See `applications.indirect_tables`."""
     runs_upgrade_hooks: bool
-    """`on_upgrade` runs when its version becomes active. Otherwise, it is an ordinary method."""
+    """`on_upgrade` runs when its version becomes active. Otherwise, the tables get no writes from it unless a
+    command calls it."""
     has_new_operations: bool
     """A table can be reversed, `scan` takes more than a start, and `replace` accepts a dataclass."""
     has_savepoints: bool

@@ -264,7 +264,7 @@ def test_table_that_the_old_release_overlooks_is_replicated_only_by_a_new_versio
         new_release.verify(cluster.config_path, dict.fromkeys(cluster.members, new_release), new_release.format)
 
 
-def test_helper_with_the_name_of_the_upgrade_hook_runs_only_when_it_is_called(
+def test_helper_with_the_name_of_the_upgrade_hook_behaves_alike_in_both_releases(
     old_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
     application = Path(__file__).parents[1] / "hook_name_application.py"

@@ -131,7 +131,8 @@ class Application:
         It runs once, between the same two commands on every replica, and the nodes do nothing else meanwhile. A new
         cluster runs that of each version on its empty tables, and so does a cluster that skips versions, so do not call
         `super()`. The `context` is not available. If it raises an exception, its writes are undone, the failure is
-        logged and counted, and the new version becomes active nevertheless.
+        logged and counted, and the new version becomes active nevertheless. A version whose hook fails even on empty
+        tables is refused.
         """
 
     def on_recovery(self) -> None:

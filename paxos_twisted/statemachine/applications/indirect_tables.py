@@ -20,7 +20,7 @@ from typing import Any
 from paxos_twisted.statemachine.applications.attributes import CheckedAttributes
 from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
 from paxos_twisted.statemachine.tables.scope import UNREGISTERED, Scope
-from paxos_twisted.statemachine.tables.table import Table
+from paxos_twisted.statemachine.tables.table import Table, UndoEntry, roll_back
 
 
 class IndirectTables:
@@ -40,6 +40,8 @@ class IndirectTables:
         self._attributes = attributes
         self._scope = scope
         self._template = template
+        self._are_replicated = True
+        self._initial_rows: list[UndoEntry] = [(table, key, row) for table in tables for key, row in table.items()]
 
     def follow_rules(self) -> None:
         """Check and undo the writes to the tables only if the scope's rules replicate them."""
@@ -48,6 +50,11 @@ class IndirectTables:
             table.scope = self._scope if are_replicated else UNREGISTERED
             table.undo_log = self._template.undo_log if are_replicated else None
             table.shard_rows = self._template.shard_rows
+        if self._are_replicated and not are_replicated:
+            # A node that joins has emptied all tables to make room for a snapshot, before it learns the format. That
+            # snapshot will not refill these tables, and the other nodes still have the rows that `__init__` wrote.
+            roll_back(self._initial_rows.copy())
+        self._are_replicated = are_replicated
 
     def describe_harmful_edit(self) -> str:
         """Return why the class cannot be a harmless edit of one that has run in format 8, or "" if it can.

@@ -155,8 +155,8 @@ class InstalledVersions:
             return f"{name}.on_upgrade needs format {STRICT_FORMAT}; upgrade all nodes first"
         if runs_hooks and (failure := application.initial_hook_failure):
             return (
-                f"{name}.on_upgrade fails on the empty tables of a new cluster. If it is a helper that has run under "
-                f"version 0.5.0, rename it as a harmless edit. {_GUIDE}. The failure of {failure.text}"
+                f"an on_upgrade of {name} or of an earlier version fails on the empty tables of a new cluster. If it "
+                f"is a helper from version 0.5.0, rename it as a harmless edit. {_GUIDE}\n{failure.text}"
             )
         active_tables = self._empty[active].indirect_tables if active in self._empty else None
         formats = previous_format or format_version, format_version

@@ -125,6 +125,20 @@ def test_application_that_is_prepared_for_the_old_format_can_load_the_new_one() 
     assert replica.restore().call(Rates.pay, "ann") == 4
 
 
+def test_node_that_joins_a_cluster_of_the_old_format_has_the_initial_rows() -> None:
+    replica = Replica(Rates)
+    replica.state.discard()
+    replica.state.application.format = OLD_FORMAT
+    assert dict(replica.app.get_rates()) == {"eur": 2}
+
+
+def test_another_epoch_in_the_old_format_keeps_the_rows() -> None:
+    replica = make_old_replica()
+    replica.call(Rates.set_rate, 3)
+    replica.state.application.format = OLD_FORMAT
+    assert replica.call(Rates.pay, "ann") == 3
+
+
 def test_finalizing_needs_a_new_version_that_adopts_or_drops_the_table() -> None:
     assert "define a new version" in describe_obstacle(RatesV2, (1, 1), (OLD_FORMAT, STRICT_FORMAT))
     assert "define a new version" in describe_obstacle(RatesWithoutChange, (1, 2), (OLD_FORMAT, STRICT_FORMAT))

@@ -1,4 +1,4 @@
-"""Tests that a helper named `on_upgrade`, from before that was a hook, does not run by itself in the old format."""
+"""Tests that a helper named `on_upgrade`, from before that was a hook, changes no outcome in the old format."""
 
 import pytest
 
