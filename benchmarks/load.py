@@ -253,7 +253,7 @@ def run(sessions: Sequence[Session], outstanding: int, seconds: float, timeout_s
         connections.buffered[index], connections.control_len[index] = len(session.unparsed), len(session.control)
         connections.inboxes[index, : len(session.unparsed)] = np.frombuffer(session.unparsed, np.uint8)
         connections.control[index, : len(session.control)] = np.frombuffer(session.control, np.uint8)
-    row_by_fd = np.zeros(int(connections.sockets.max()) + 1, np.int64)
+    row_by_fd = np.zeros(int(np.max(connections.sockets)) + 1, np.int64)
     row_by_fd[connections.sockets] = np.arange(count)
     rtts = np.empty(count * outstanding + int(seconds * max(rate, REPLIES_PER_S_MAX)))
     with select.epoll() as epoll:
