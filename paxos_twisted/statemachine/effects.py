@@ -18,6 +18,9 @@ from paxos_twisted.statemachine.tables.table import ABSENT, UndoEntry
 CHECKSUM_MODULUS: Final = 2**64
 """The checksum of several commands is the sum of theirs, so that it is independent of their order."""
 
+_CRC_MASK: Final = 2**32 - 1
+"""The bits of a seed that `crc32` uses. Python 3.15 deprecates passing it any others."""
+
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -55,7 +58,7 @@ def checksum_effects(seed: int, outcome: Any, undo_log: Sequence[UndoEntry]) -> 
         undo_log: Its writes.
     """
     try:
-        checksum = seed = crc32(_encode(outcome), seed)
+        checksum = seed = crc32(_encode(outcome), seed & _CRC_MASK)
         if len(undo_log) > 1:  # Keep only the first write to each row, which has the original value.
             undo_log = [*{(entry[0].name, entry[1]): entry for entry in reversed(undo_log)}.values()]
         for table, key, previous in undo_log:

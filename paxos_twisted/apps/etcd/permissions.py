@@ -4,7 +4,6 @@ The native port and the etcd port both get them from this module, for operations
 """
 
 import re
-from os.path import commonprefix
 from typing import Final
 
 from paxos_twisted.apps.etcd.locks import make_lock_key
@@ -80,6 +79,7 @@ def find_covering_prefix(key: bytes, range_end: bytes) -> bytes:
     """Return a prefix of all keys in a range, such as "a/" for the range from "a/x" to "a0"."""
     if range_end == OPEN_END:
         return b""
-    length = len(commonprefix((key[:_SIGNIFICANT_BYTES], range_end)))  # noqa: RUF071 - these are not paths
+    length_max = min(len(key), len(range_end), _SIGNIFICANT_BYTES)
+    length = next((index for index in range(length_max) if key[index] != range_end[index]), length_max)
     is_prefix_end = len(range_end) == length + 1 <= len(key) and range_end[length] == key[length] + 1
     return key[: length + is_prefix_end]
