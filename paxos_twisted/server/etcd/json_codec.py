@@ -33,8 +33,7 @@ def decode_request(message_type: type[Message], data: bytes | bytearray) -> Mess
     if sum(map(data.count, b",[{")) > VALUES_MAX:  # Base64 contains none of these characters.
         raise RpcError(Code.INVALID_ARGUMENT, f"the request has more than {VALUES_MAX} JSON values")
     try:
-        fields = json.loads(data.strip() or b"{}", parse_int=_parse_int)
-        _check_fields(message_type.DESCRIPTOR, fields)
+        fields = _prepare_fields(message_type.DESCRIPTOR, json.loads(data.strip() or b"{}", parse_int=_parse_int))
         return json_format.ParseDict(fields, message_type(), ignore_unknown_fields=True)
     except json_format.ParseError as error:  # Its message includes values without quotation marks.
         field = re.match(r"(?:Failed to parse (\w+) field: )+", str(error))
@@ -60,8 +59,14 @@ def _parse_int(text: str) -> int:
     return int(text)
 
 
-def _check_fields(descriptor: Any, fields: object) -> None:
-    """Reject input that `json_format` would misread: it skips invalid base64, and iterates over any value."""
+def _prepare_fields(descriptor: Any, fields: object) -> dict[str, Any]:
+    """Return a message's fields in a form that `json_format` cannot misread.
+
+    It skips invalid base64, and iterates over any value.
+
+    Raises:
+        ValueError: There is no such form.
+    """
     if not isinstance(fields, dict):
         raise ValueError(f"{descriptor.name} must be an object")
     for name, value in fields.items():
@@ -70,13 +75,24 @@ def _check_fields(descriptor: Any, fields: object) -> None:
         field = descriptor.fields_by_name.get(name) or descriptor.fields_by_camelcase_name.get(name)
         if field is None or value is None:
             continue
-        for item in value if isinstance(value, list) else (value,):
-            if field.message_type is not None:
-                _check_fields(field.message_type, item)
-            elif field.type == FieldDescriptor.TYPE_BYTES and not (isinstance(item, str) and _BASE64.fullmatch(item)):
-                raise ValueError(f"{name} must be a base64 string")
-            elif field.enum_type is not None and not (type(item) is int or (type(item) is str and item.isascii())):
-                raise ValueError(f"{name} has an invalid value")  # A lone surrogate would raise SystemError.
+        if isinstance(value, list):
+            fields[name] = [_prepare_value(field, name, item) for item in value]
+        else:
+            fields[name] = _prepare_value(field, name, value)
+    return fields
+
+
+def _prepare_value(field: Any, name: str, value: object) -> object:
+    if field.message_type is not None:
+        return _prepare_fields(field.message_type, value)
+    if field.type == FieldDescriptor.TYPE_BYTES:
+        if not (isinstance(value, str) and _BASE64.fullmatch(value)):
+            raise ValueError(f"{name} must be a base64 string")
+        # `json_format` decodes with the URL-safe alphabet. Python 3.15 warns that it will discard other characters.
+        return value.replace("+", "-").replace("/", "_")
+    if field.enum_type is not None and not (type(value) is int or (type(value) is str and value.isascii())):
+        raise ValueError(f"{name} has an invalid value")  # A lone surrogate would raise SystemError.
+    return value
 
 
 def encode_response(message: Message) -> bytes:
