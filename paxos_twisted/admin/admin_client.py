@@ -467,9 +467,8 @@ class AdminClient:
                 raise NodeUnreachableError(
                     f"{address}: the tunnel closed the connection", may_be_applied=is_sent
                 ) from error
-            raise NodeTlsError(
-                f"{address}: {describe_tls_error(error.reason or str(error))}", may_be_applied=is_sent
-            ) from error
+            description = describe_tls_error(error.reason or str(error), is_established=is_sent)
+            raise NodeTlsError(f"{address}: {description}", may_be_applied=is_sent) from error
         except AuthenticationError as error:
             raise NodeTlsError(f"{address}: {error}") from error
         except (OSError, http_client.HTTPException) as error:

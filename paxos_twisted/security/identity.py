@@ -251,13 +251,20 @@ def format_date(time_s: float) -> str:
     return time.strftime("%-d %B %Y", time.gmtime(time_s))
 
 
-def describe_tls_error(reason: str) -> str:
-    """Explain an OpenSSL error reason, such as `HTTP_REQUEST`."""
+def describe_tls_error(reason: str, *, is_established: bool) -> str:
+    """Explain an OpenSSL error reason, such as `HTTP_REQUEST`.
+
+    Args:
+        reason: The reason.
+        is_established: Whether the handshake had completed. OpenSSL gives the same reasons for a remote end that does
+            not use TLS and for a record that was corrupted later.
+    """
     if reason == "CERTIFICATE_VERIFY_FAILED":
         return "the remote certificate has an unknown CA: it belongs to another cluster, or ca.crt is outdated"
     if "UNKNOWN_CA" in reason or ("CERTIFICATE" in reason and "ALERT" in reason):
         return f"the remote end rejected our certificate ({_format_reason(reason)})"
-    if reason in ("WRONG_VERSION_NUMBER", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"):
+    is_unreadable = reason in ("WRONG_VERSION_NUMBER", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE", "HTTP_REQUEST")
+    if is_unreadable and not is_established:
         return "the remote end does not use TLS; it is another program, or its cluster.yml has security: plaintext"
     return f"the TLS connection failed ({_format_reason(reason)})"
 

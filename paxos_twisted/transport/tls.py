@@ -176,7 +176,8 @@ class TlsProtocol(ProtocolWrapper):
             pass
         except ssl.SSLError as error:
             self._is_closing = True
-            self._error = describe_tls_error(error.reason or "unknown error")
+            reason = error.reason or "unknown error"
+            self._error = describe_tls_error(reason, is_established=self._is_handshake_complete)
             self.transport.write(outgoing.read())  # The alert.
             self.transport.loseConnection()
         if outgoing.pending:

@@ -218,7 +218,7 @@ class SocketTransport:
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            failure = describe_tls_error(error.reason or "unknown error")
+            failure = describe_tls_error(error.reason or "unknown error", is_established=self.principal is not None)
         except AuthenticationError as error:
             failure = str(error)
         if self._outgoing.pending:
