@@ -205,7 +205,9 @@ def old_release(tmp_path_factory: pytest.TempPathFactory, new_release: Release) 
         advice = "in a shallow clone, run `git fetch --unshallow`"
         pytest.skip(f"requires commit {OLD_RELEASE_COMMIT}; {advice} ({archive.stderr.decode().strip()})")
     subprocess.run(["tar", "-x"], cwd=root, input=archive.stdout, check=True)
-    make = ["make", f"PYTHON={sys.executable}", ".venv/.etcd", ".venv/.ansible"]
+    # Its lock files have no wheels for Python 3.15. An older Python also tests that a cluster may mix interpreters.
+    python = shutil.which("python3.11") or sys.executable
+    make = ["make", f"PYTHON={python}", ".venv/.etcd", ".venv/.ansible"]
     subprocess.run(make, cwd=root, env=os.environ | {"MAKEFLAGS": "", "PIP_COMPILE": "false"}, check=True)
     release = Release(root, root / ".venv/bin/python")
     assert release.version != new_release.version, "the tests tell the releases apart by their versions"

@@ -13,7 +13,7 @@ import pytest
 from paxos_twisted.apps.registry import BUILTIN_APPS
 from tests.apps import recorded
 
-SUPPORTED_VERSIONS = ("3.11", "3.12", "3.13", "3.14")
+SUPPORTED_VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 CURRENT_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 PACKAGES_DIR = Path(sys.prefix) / "other-pythons"
 """The directory in which the state machines' dependencies are installed for other interpreters."""

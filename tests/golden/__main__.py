@@ -1,13 +1,14 @@
 """Regenerate the golden files. Run with `make golden`."""
 
 import json
-import multiprocessing
+import os
 import tempfile
 from pathlib import Path
 
 from paxos_twisted_lab.simulator.counterexamples import shrink
 from paxos_twisted_lab.simulator.counterexamples.core_rules import CORE_RULES
 from paxos_twisted_lab.simulator.mutants import MUTANTS
+from paxos_twisted_lab.simulator.swarm import make_worker_pool
 from tests.golden import HERE, programs, shapes, simulated
 
 
@@ -26,7 +27,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         outputs = programs.capture_outputs(Path(directory))
     (HERE / "programs.json").write_text(json.dumps(outputs, indent=1) + "\n")
-    with multiprocessing.Pool() as pool:
+    with make_worker_pool(os.cpu_count() or 1) as pool:
         (HERE / "mutants.txt").write_text("".join(f"{line}\n" for line in pool.imap(simulated.mutant_line, MUTANTS)))
         shrink.SHRUNK_CASES_FILE.write_text("{\n" + ",\n".join(pool.map(format_shrunk_case, CORE_RULES)) + "\n}\n")
 
