@@ -2,7 +2,7 @@
 # See docker/README.md for a three-node cluster.
 
 # BASE can be any image with Python 3.11 or newer and the venv module.
-ARG BASE=docker.io/library/python:3.13-slim-bookworm
+ARG BASE=docker.io/library/python:3.15-slim
 
 FROM ${BASE} AS build
 ARG PIP_NO_INDEX

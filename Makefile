@@ -156,10 +156,10 @@ test-platforms: $(DEV) test-conda ## containers, conda and every supported Pytho
 	@$(RUN_STAGE)
 
 .PHONY: test-conda
-test-conda: ## run the demo on conda-forge's Python 3.14, which lacks some Linux calls (needs micromamba)
+test-conda: ## run the demo on conda-forge's Python 3.15, which lacks some Linux calls (needs micromamba)
 	@if ! command -v micromamba >/dev/null; then echo "Cannot run test-conda: micromamba is not installed." >&2; [ -z "$${CI:-}" ]; exit; fi; \
 	  scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; \
-	  micromamba create --quiet --yes --prefix "$$scratch/conda" --override-channels --channel conda-forge python=3.14; \
+	  micromamba create --quiet --yes --prefix "$$scratch/conda" --override-channels --channel conda-forge python=3.15; \
 	  $(MAKE) --no-print-directory demo PYTHON="$$scratch/conda/bin/python" VENV="$$scratch/venv"
 
 lint: $(DEV) ## style, format, import layers and types

@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"] # pip-audit skips the pins for other versions
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"] # pip-audit skips the pins for other versions
     steps:
       - uses: actions/checkout@v5
         with:

@@ -89,6 +89,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       # Each job of each run gets its own range of seeds. Rerunning a job repeats its range.
       - run: make sim FIRST_SEED=$((GITHUB_RUN_NUMBER * 1000000 + JOB_INDEX * SEEDS))
