@@ -11,13 +11,10 @@ The new version therefore lists the member in `added_enum_members`, and for all 
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from enum import Enum
-from typing import Any, Final
+from enum import Enum, Flag
+from typing import Any
 
 import msgspec
-
-_LOOKUP_TABLES: Final = ("_member_names_", "_member_map_", "_value2member_map_")
-"""The attributes in which an `Enum` finds its members."""
 
 
 def find_later_members(cls: type[Any]) -> list[Enum]:
@@ -40,11 +37,14 @@ def allow_hiding(cls: type[Any]) -> None:
     kept from that cache, and found through `_missing_` while they are not hidden.
 
     Raises:
-        TypeError: `added_enum_members` contains something other than members of an `Enum`.
+        TypeError: `added_enum_members` contains something other than members of an `Enum`, or a member of a `Flag`.
     """
     added = cls.added_enum_members
     if not (isinstance(added, tuple) and all(isinstance(member, Enum) for member in added)):
         raise TypeError(f"{cls.__name__}.added_enum_members must be a tuple such as (Kind.EQUITY,)")
+    for member in added:
+        if isinstance(member, Flag):  # It would remain in the masks and in the combinations that a `Flag` caches.
+            raise TypeError(f"a version cannot add a member to the Flag {type(member).__name__}; define a new Flag")
     with HiddenMembers([member for base in cls.__mro__ for member in vars(base).get("added_enum_members", ())]).hide():
         for enum_class in dict.fromkeys(map(type, added)):
             with suppress(AttributeError):
@@ -68,6 +68,21 @@ def is_among(member: object, members: Collection[Enum]) -> bool:
     return any(member is other for other in members)
 
 
+def _reduce_lookup_tables(cls: type[Enum], hidden: Collection[Enum]) -> dict[str, Any]:
+    """Return the attributes in which an `Enum` finds its members, as they would be without the hidden ones."""
+    names = [name for name in cls._member_names_ if not is_among(getattr(cls, name), hidden)]
+    tables: dict[str, Any] = {"_member_names_": names}
+    for attribute in ("_member_map_", "_value2member_map_"):
+        tables[attribute] = {
+            key: member for key, member in getattr(cls, attribute).items() if not is_among(member, hidden)
+        }
+    hidden_values = [member.value for member in hidden if type(member) is cls]
+    for attribute in ("_hashable_values_", "_unhashable_values_"):  # Recent versions of Python search these for `in`.
+        if hasattr(cls, attribute):
+            tables[attribute] = [value for value in getattr(cls, attribute) if value not in hidden_values]
+    return tables
+
+
 class HiddenMembers:
     """Members that are to be absent from their `Enum`s while a method of an earlier version runs."""
 
@@ -75,14 +90,8 @@ class HiddenMembers:
         self._depth = 0
         self._replacements: list[tuple[type[Enum], str, Any, Any]] = []  # (class, attribute, complete, reduced)
         for cls in dict.fromkeys(map(type, members)):
-            for attribute in _LOOKUP_TABLES:
-                complete = getattr(cls, attribute)
-                reduced: Any
-                if isinstance(complete, list):
-                    reduced = [name for name in complete if not is_among(getattr(cls, name), members)]
-                else:
-                    reduced = {key: member for key, member in complete.items() if not is_among(member, members)}
-                self._replacements.append((cls, attribute, complete, reduced))
+            for attribute, reduced in _reduce_lookup_tables(cls, members).items():
+                self._replacements.append((cls, attribute, getattr(cls, attribute), reduced))
 
     @contextmanager
     def hide(self) -> Iterator[None]:

@@ -10,12 +10,15 @@ from operator import is_
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
+from paxos_twisted.common.types import FrozenDict
 from paxos_twisted.statemachine.applications.application import Application, MetricsProvider
 from paxos_twisted.statemachine.tables.index import Index
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.topics import Topic, Topics
 
 STATE_HINT: Final = "keep state in a Table, or assign derived data in rebuild_indexes"
+
+_READ_ONLY_MAPPINGS: Final = (MappingProxyType, FrozenDict)
 
 Container = Table[Any, Any] | Topic[Any] | Topics[Any]
 
@@ -97,7 +100,7 @@ def check_attributes(application: Application, attributes: Mapping[str, Any]) ->
         if not is_exempt and is_stateful(value):
             raise TypeError(f"class attribute {name} is mutable; keep state in a Table, and constants in the module")
     others = {name: value for name, value in attributes.items() if not list_tables(value)}
-    refused = {name: value for name, value in others.items() if is_stateful(value, sees_slots=False)}
+    refused = {name: value for name, value in others.items() if is_stateful(value, is_thorough=False)}
     try:
         return CheckedAttributes(_find_helpers(application, others), list(refused), "")
     except TypeError as error:
@@ -117,7 +120,7 @@ def _find_helpers(application: Application, attributes: Mapping[str, Any]) -> li
         visited.add(id(value))
         if not _holds_table(value, set()):
             raise TypeError(f"attribute {path} is mutable and would not be replicated; {STATE_HINT}")
-        if not isinstance(value, tuple | MappingProxyType):
+        if not isinstance(value, (tuple, *_READ_ONLY_MAPPINGS)):
             helpers.append(Helper(path, value))
         pending += ((f"{path}.{name}", part) for name, part in _get_contents(value).items())
     return helpers
@@ -129,15 +132,18 @@ def check_derived_attribute(name: str, value: Any) -> None:
         raise TypeError(f"reading the defaultdict {name} would change it on one replica; use dict.setdefault")
 
 
-def is_stateful(value: Any, *, sees_slots: bool = True) -> bool:
+def is_stateful(value: Any, *, is_thorough: bool = True) -> bool:
     """Return whether a value can change, or can hold a table.
 
     Args:
         value: The value.
-        sees_slots: Whether to look for tables in `__slots__`, which version 0.5.0 did not. See `indirect_tables`.
+        is_thorough: Whether to look into `__slots__` and read-only mappings, which version 0.5.0 did not. See
+            `indirect_tables`.
     """
     if isinstance(value, Enum | Index) or type(value).__name__.endswith("Logger"):
         return False
+    if isinstance(value, _READ_ONLY_MAPPINGS):  # Whether these have a hash depends on the version of Python.
+        return is_thorough and any(map(is_stateful, value.values()))
     if (
         type(value).__hash__ is None
         or isinstance(value, Iterator | cached_property | Topic)
@@ -145,13 +151,13 @@ def is_stateful(value: Any, *, sees_slots: bool = True) -> bool:
     ):
         return True
     if isinstance(value, tuple):
-        return any(is_stateful(part, sees_slots=sees_slots) for part in value)
+        return any(is_stateful(part, is_thorough=is_thorough) for part in value)
     parts = getattr(value, "__dict__", None)
     if parts is None or callable(value) or hasattr(value, "__get__") or inspect.ismodule(value):
-        contents = _get_contents(value) if sees_slots else parts or {}
+        contents = _get_contents(value) if is_thorough else parts or {}
         return any(map(list_tables, contents.values()))
     is_frozen = any("__setattr__" in vars(base) for base in type(value).__mro__[:-1])
-    return not is_frozen or any(is_stateful(part, sees_slots=sees_slots) for part in parts.values())
+    return not is_frozen or any(is_stateful(part, is_thorough=is_thorough) for part in parts.values())
 
 
 def _holds_table(value: Any, visited: set[int]) -> bool:
@@ -167,7 +173,7 @@ def _get_contents(value: Any) -> dict[Any, Any]:
     """Return the items of a sequence or a mapping, or the attributes of another object."""
     if isinstance(value, list | tuple):
         return dict(enumerate(value))
-    if isinstance(value, dict | MappingProxyType):
+    if isinstance(value, (dict, *_READ_ONLY_MAPPINGS)):
         return dict(value)
     contents = dict(getattr(value, "__dict__", {}))
     for base in type(value).__mro__:

@@ -258,9 +258,10 @@ def _serialize(node: Any) -> str:
         return f"f{_serialize(tokens)}"
     if not isinstance(node, ast.AST):
         return ascii(node)
-    fields = [  # Fields that newer Python versions add are empty unless the code uses new syntax.
+    # A field that a newer Python adds must not count unless the code uses the new syntax. Most are then empty.
+    fields = [
         f"{name}={_serialize(value)}"
         for name, value in sorted(ast.iter_fields(node))
-        if name not in _IGNORED_FIELDS and value is not None and value != []
+        if name not in _IGNORED_FIELDS and value not in (None, []) and (name, value) != ("is_lazy", 0)
     ]
     return f"{type(node).__name__}({','.join(fields)})"

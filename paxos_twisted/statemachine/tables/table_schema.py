@@ -14,6 +14,7 @@ from msgspec import inspect
 
 from paxos_twisted.common.caching import cache_by_class
 from paxos_twisted.common.limits import VALUE_NESTING_MAX
+from paxos_twisted.common.types import FrozenDict
 from paxos_twisted.protocol.command import check_nesting
 from paxos_twisted.statemachine.failures import LimitError
 from paxos_twisted.statemachine.tables.shapes import find_excess
@@ -212,7 +213,7 @@ def _check_fixed_encoding(value: Any) -> None:
                 raise ValueError("the encoding of NaN differs between processors; use None")
             case list() | tuple():
                 pending += part
-            case dict():
+            case dict() | FrozenDict():
                 pending += part.items()
             case msgspec.Struct():
                 pending += msgspec.structs.astuple(part)
