@@ -40,7 +40,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 help: ## list these commands
 	@echo "Start with make demo. Available targets:"
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 setup: $(DEV) $(VENV)/.ansible $(VENV)/.lab $(VENV)/.protoc $(VENV)/.tools ## install everything into .venv, including Ansible (other commands install only what they need)
 	@echo "Setup complete. To use the programs, run: source $(BIN)/activate"
@@ -57,7 +57,7 @@ hooks: $(DEV) $(VENV)/.tools ## install the Git pre-commit hook
 # The stamp is written last, so an interrupted setup is repeated. The install is editable, so source changes need none.
 $(READY): pyproject.toml requirements/runtime.txt requirements/build.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-	  || { echo "Python 3.11 or newer is required. Select an interpreter with: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
+	  || { echo "Python 3.11 or newer is required. Select an interpreter with: make PYTHON=python3.15 $(MAKECMDGOALS)" >&2; exit 1; }
 	@if ! $(PYTHON) -c 'import venv, ensurepip' 2>/dev/null; then \
 	  package=$$($(PYTHON) -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])'); \
 	  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
@@ -152,10 +152,13 @@ $(VENV)/.compat-programs: | $(READY)
 	@micromamba create --quiet --yes --prefix "$(abspath $(VENV))/compat" --override-channels --channel conda-forge postgresql=17 kubernetes-server=1.34 seaweedfs=4.18
 	@touch $@
 
-test-platforms: $(DEV) test-conda ## containers, conda and every supported Python (needs root and Podman)
+test-platforms: $(DEV) test-conda test-oldest-python ## containers, conda and every supported Python (needs root and Podman)
 	@$(RUN_STAGE)
 
-.PHONY: test-conda
+.PHONY: test-conda test-oldest-python
+test-oldest-python: ## run make test on Python 3.11, the oldest that is supported
+	@scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; $(MAKE) --no-print-directory test PYTHON=python3.11 VENV="$$scratch/venv"
+
 test-conda: ## run the demo on conda-forge's Python 3.15, which lacks some Linux calls (needs micromamba)
 	@if ! command -v micromamba >/dev/null; then echo "Cannot run test-conda: micromamba is not installed." >&2; [ -z "$${CI:-}" ]; exit; fi; \
 	  scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; \
@@ -239,7 +242,7 @@ $(ETCD) $(ETCDLOAD) $(ETCD_BENCHMARK): $(wildcard $(PINNED)/etcd/*.*) | $(READY)
 	@go build -C $(PINNED)/etcd -o $(abspath $@) $(GO_PACKAGE) || echo "Cannot build $(@F), which requires Go." >&2
 
 $(VENV)/.peers: $(READY) $(wildcard $(PINNED)/zookeeper/*)
-	@if command -v mvn >/dev/null; then echo "Fetching ZooKeeper (once) ..."; \
+	@if command -v mvn >/dev/null; then echo "Fetching ZooKeeper (once) ..."; rm -rf $(VENV)/peers/zookeeper; \
 	  mvn -q -B -f $(PINNED)/zookeeper dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(VENV)/peers/zookeeper \
 	  || echo "ZooKeeper cannot be fetched here." >&2; fi
 	@touch $@

@@ -80,7 +80,7 @@ def run_ci(tmp_path: Path) -> RunCi:
         "apt-get": 'echo apt-get "$@"',
         "micromamba": 'echo micromamba "$@"',
         # Even a dry run executes recipes that call make recursively, as test-conda does.
-        "make": f'exec {shutil.which("make")} --dry-run --assume-old=test-conda "$@"',
+        "make": f'exec {shutil.which("make")} --dry-run --assume-old=test-conda --assume-old=test-oldest-python "$@"',
     }
 
     def run_ci(*stages: str, **overrides: str) -> subprocess.CompletedProcess[str]:
