@@ -31,6 +31,7 @@ from paxos_twisted.common.sanitize import escape_control_chars
 
 if TYPE_CHECKING:
     import ssl
+    from ssl import SSLContext  # In a dataclass, the annotation "ssl.SSLContext" would make Python 3.15 import ssl.
 else:
     ssl = LazyModule("ssl")
 
@@ -131,16 +132,16 @@ class Credentials:
     principal: Principal
     expires_s: float
     """Expiry time of the certificate in Unix seconds."""
-    client_context: ssl.SSLContext
+    client_context: SSLContext
     """Context for outbound connections. Contexts are built at load time, because `ssl` reads keys only from files."""
     anchors: tuple[TrustAnchor, ...]
     revoked: frozenset[str] = frozenset()
     """The `Principal.name` of each node whose certificate is revoked."""
     token: str = ""
     """The contents of `file`, if it is a token file."""
-    server_context: ssl.SSLContext | None = None
+    server_context: SSLContext | None = None
     """Context for inbound connections, whose clients need not have a certificate. A token user has none."""
-    etcd_context: ssl.SSLContext | None = None
+    etcd_context: SSLContext | None = None
     """Like `server_context`, but for the etcd port, which alone uses ALPN and accepts TLS 1.2."""
 
     @property
