@@ -104,7 +104,9 @@ def test_private_keys_appear_in_no_output(tmp_path: Path) -> None:
         (tmp_path / name).write_text(f"new {name}")
         (tmp_path / "copy" / name).write_text(f"old {name}")
     files = host_files.copy_files(["node.key", "node.crt"], str(tmp_path), str(tmp_path / "copy"))
-    output = str(run_module("paxos_files", files=files, _ansible_diff=True, _ansible_verbosity=3))
+    result = run_module("paxos_files", files=files, _ansible_diff=True, _ansible_verbosity=3)
+    result.pop("_ansible_new_secrets", None)  # Ansible 2.22 removes this list, and masks its items in all output.
+    output = str(result)
     assert [text in output for text in ("old node.crt", "old node.key", "new node.key")] == [True, False, False]
     assert (tmp_path / "copy" / "node.key").read_text() == "new node.key"
 
