@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 import os
 import socket
+import sys
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import takewhile
@@ -152,8 +153,10 @@ class Acquisition(Generic[Runner, LeaseT]):
             raise TypeError("this client is asynchronous; use `async with`")
         lease = self._create_lease(self._create_keeper())
         thread, get_exit = self._latest_exit
-        bound_exit = get_exit() if thread == threading.get_ident() else None
-        # An `ExitStack` has no bound method. Its lease lasts while the program refers to the stack or to the lease.
+        # Only a `with` statement marks the end of its block by dropping the bound method. On Python 3.15, an
+        # `ExitStack` has one too, but its lease must last while the program refers to the stack or to the lease.
+        is_on_stack = sys._getframe(1).f_code is ExitStack.enter_context.__code__
+        bound_exit = get_exit() if thread == threading.get_ident() and not is_on_stack else None
         lease._hold.release_with(lease if bound_exit is None else bound_exit)
         del bound_exit  # The traceback of an exception would keep it alive.
         return self.runner.run(self._enter(lease))
