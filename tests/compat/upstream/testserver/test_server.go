@@ -14,13 +14,9 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// NewTestConfig returns a configuration that has no effect. The tests set only the interval of progress notifications.
-func NewTestConfig(testing.TB) *embed.Config {
-	return &embed.Config{}
-}
-
 // RunEtcd connects to the cluster at $STORAGE_TEST_ENDPOINTS and deletes all of its keys.
-func RunEtcd(t testing.TB, _ *embed.Config) *kubernetes.Client {
+// It ignores changes to the configuration. The tests set only the interval of progress notifications.
+func RunEtcd(t testing.TB, _ ...func(*embed.Config)) *kubernetes.Client {
 	endpoints := strings.Split(os.Getenv("STORAGE_TEST_ENDPOINTS"), ",")
 	client, err := kubernetes.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
 	require.NoError(t, err)
