@@ -25,6 +25,7 @@ pytestmark = pytest.mark.stage("compat")
 Server = Callable[[Path], AbstractContextManager[str]]
 
 NEED_NEW_CLUSTER: Final = (
+    "TestCorrectness",
     "TestTooLargeResourceVersionErrorForWatchList",
     "TestWatch/RangeStream=false/WatchSemantics",
     "TestWatch/RangeStream=false/WatchSemanticsWithConcurrentDecode",
