@@ -47,7 +47,7 @@ def plan_connections(
         open_ports = {listener["port"] for listener in facts["listeners"] if listener["host"].strip("[]") in ips}
         for kind, callers in _list_callers(host, hosts[host], facts, groups, with_monitoring).items():
             port = int(hosts[host][kind])
-            if port not in open_ports and _is_about_to_open(facts, port):
+            if _is_unsettled(facts, port, is_open=port in open_ports):
                 continue
             others = [caller for caller in machines if caller in callers and caller != host]
             for caller in others:
@@ -57,10 +57,17 @@ def plan_connections(
     return plan
 
 
-def _is_about_to_open(facts: Facts, port: int) -> bool:
-    """Return whether a running node will open a port once it has read its log. A stand-in would make it fail."""
+def _is_unsettled(facts: Facts, port: int, is_open: bool) -> bool:
+    """Return whether the node may open or close a port at any moment, so that a test would prove nothing.
+
+    A node that is reading its log has yet to open its ports, and a stand-in would make it fail. One that the service
+    manager is restarting may have opened them by now, and may crash again before the other hosts connect.
+    """
     endpoint = rf'"\[?{re.escape(facts["address"]["text"])}\]?:{port}"'
-    return bool(facts["unit"]["pid"] and re.search(endpoint, facts["config"]))
+    if not re.search(endpoint, facts["config"]):
+        return False
+    unit = facts["unit"]
+    return not is_open if unit["pid"] else unit["active"] in ("activating", "deactivating")
 
 
 def _list_callers(

@@ -26,7 +26,7 @@ def make_plan(with_monitoring: bool = True, **changes: Any) -> dict[str, tuple[l
     """Return each host's stand-ins and targets. `changes` updates the facts of hosts, and None leaves a host out."""
     available = {}
     for name in HOSTS:
-        facts = {"listeners": [], "unit": {"pid": None}, "config": "", "address": {"text": name, "local_ips": ["::5"]}}
+        facts = {"listeners": [], "unit": {"pid": None, "active": "inactive"}, "config": "", "address": {"text": name, "local_ips": ["::5"]}}
         facts["client_config"] = ""
         if changes.get(name, {}) is not None:
             available[name] = facts | changes.get(name, {})
@@ -67,9 +67,17 @@ def test_stand_in_takes_only_ports_that_a_running_node_does_not_use(
     config: str, listening: list[str], stand_ins: list[int], targets: int
 ) -> None:
     listeners = [{"host": host, "port": int(port)} for host, port in map(str.split, listening)]
-    plan = make_plan(node2={"config": config, "listeners": listeners, "unit": {"pid": 7}})
+    plan = make_plan(node2={"config": config, "listeners": listeners, "unit": {"pid": 7, "active": "active"}})
     assert plan["node2"][0] == stand_ins
     assert len(plan["node1"][1]) == targets
+
+
+@pytest.mark.parametrize("listeners", [[], [{"host": "::5", "port": 2}]], ids=["down", "restarted meanwhile"])
+def test_ports_of_a_node_between_two_crashes_are_not_tested(listeners: list[dict[str, object]]) -> None:
+    unit = {"pid": None, "active": "activating"}
+    plan = make_plan(node2={"config": '"node2:1" "node2:2" "node2:3"', "listeners": listeners, "unit": unit})
+    assert plan["node2"][0] == [6]
+    assert plan["node1"][1] == []
 
 
 def test_problem_has_the_firewall_commands() -> None:
