@@ -26,7 +26,12 @@ def make_plan(with_monitoring: bool = True, **changes: Any) -> dict[str, tuple[l
     """Return each host's stand-ins and targets. `changes` updates the facts of hosts, and None leaves a host out."""
     available = {}
     for name in HOSTS:
-        facts = {"listeners": [], "unit": {"pid": None, "active": "inactive"}, "config": "", "address": {"text": name, "local_ips": ["::5"]}}
+        facts = {
+            "listeners": [],
+            "unit": {"pid": None, "active": "inactive"},
+            "config": "",
+            "address": {"text": name, "local_ips": ["::5"]},
+        }
         facts["client_config"] = ""
         if changes.get(name, {}) is not None:
             available[name] = facts | changes.get(name, {})
