@@ -1,5 +1,6 @@
 """Tests for the evaluation of a playbook's test load."""
 
+import json
 import sys
 from pathlib import Path
 
@@ -8,16 +9,19 @@ import yaml
 
 from tests.playbooks.test_playbooks import ANSIBLE, find_program, run
 
+pytestmark = pytest.mark.ansible
 
-@pytest.mark.ansible
-def test_load_without_results_points_to_its_log(tmp_path: Path) -> None:
+
+def evaluate_load(directory: Path, results: str, code: int) -> str:
+    """Run the evaluation in stop_load.yml on the given output of a benchmark, and return what it prints."""
     layout = {
         "manager": "daemon",
-        "control": [str(tmp_path / "daemonctl")],
+        "control": [str(directory / "daemonctl")],
         "journal": ["journalctl"],
-        "run_dir": str(tmp_path),
+        "run_dir": str(directory),
         "units": {"paxos-load": "load.service"},
     }
+    evaluation, _verification = yaml.safe_load((ANSIBLE / "roles/cluster/tasks/stop_load.yml").read_text())
     play = {
         "hosts": "all",
         "connection": "local",
@@ -27,9 +31,27 @@ def test_load_without_results_points_to_its_log(tmp_path: Path) -> None:
             "cluster_layout": layout,
             "cluster_test_load_enabled": True,
         },
-        "tasks": [{"import_tasks": str(ANSIBLE / "roles/cluster/tasks/stop_load.yml")}],
+        "tasks": [evaluation],
     }
-    (tmp_path / "load.json").touch()
-    (tmp_path / "site.yml").write_text(yaml.safe_dump([play]))
-    output = run(find_program("ansible-playbook"), "-i", "monitor,", str(tmp_path / "site.yml"), code=2)
-    assert "run this on monitor: journalctl --unit=load.service" in " ".join(output.split())
+    (directory / "load.json").write_text(results)
+    (directory / "site.yml").write_text(yaml.safe_dump([play]))
+    output = run(find_program("ansible-playbook"), "-i", "monitor,", str(directory / "site.yml"), code=code)
+    return " ".join(output.split())
+
+
+def test_load_without_results_points_to_its_log(tmp_path: Path) -> None:
+    assert "run this on monitor: journalctl --unit=load.service" in evaluate_load(tmp_path, "", code=2)
+
+
+@pytest.mark.parametrize(
+    ("counts", "code", "message"),
+    [
+        pytest.param({"failed": 0, "unknown": 0}, 0, "9 commands answered, none failed", id="report of 0.5.0"),
+        pytest.param({"failed": 5, "unknown": 1, "unsupported": 6}, 0, "none failed", id="only unsupported calls"),
+        pytest.param({"failed": 5, "unknown": 1, "unsupported": 5}, 2, "1 failed or", id="lost request"),
+        pytest.param({"failed": 7, "unknown": 0, "unsupported": 5}, 2, "2 failed or", id="failed requests"),
+    ],
+)
+def test_load_may_lose_only_unsupported_calls(tmp_path: Path, counts: dict[str, int], code: int, message: str) -> None:
+    totals = {"answered": 9, "longest_gap": {"ms": 50.0}, **counts}
+    assert message in evaluate_load(tmp_path, json.dumps({"totals": totals}), code)

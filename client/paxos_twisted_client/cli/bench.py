@@ -70,8 +70,8 @@ class BenchClient:
         self.reads = 0  # Completed reads that bypassed the log.
         self.rejected = 0  # Operations rejected by the application.
         self.failed = 0  # Requests that failed without being applied.
-        self.unsupported = 0  # Those among them that the active version of the application does not have.
         self.unknown = 0  # Requests that may or may not have been applied.
+        self.unsupported = 0  # Requests of either kind that the active version of the application does not have.
         self._bench = bench
         self._next_op = bench.app_cli.make_workload(bench.plan.seed, process, bench.plan.workload).next
         self._callback = self._on_done  # Avoid creating a bound method for each request.
@@ -165,9 +165,11 @@ class BenchClient:
         self._bench.last_failure = request
         if request.outcome == FAILED:
             self.failed += 1
-            self.unsupported += request.reason == "unsupported"
         else:
             self.unknown += 1
+        # The outcome of such a request is unknown if an earlier attempt was lost, as happens in a rolling restart.
+        if request.reason == "unsupported":
+            self.unsupported += 1
         # Replace the session if it has expired.
         for index, session in enumerate(self.sessions):
             if session.is_expired and session.client == request.client:

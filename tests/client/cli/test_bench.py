@@ -250,6 +250,25 @@ def test_exit_code(scenario_class: type[BenchScenario], code: int, outcome: str)
     scenario.harness.end()
 
 
+class UnsupportedCallScenario(BenchScenario):
+    """The cluster lacks the operations of requests 2 and 3. A node restarts during the first attempt of the latter."""
+
+    def reply(self, node: FakeNode, command: Command[Any]) -> None:
+        if command.seq == 3 and self.received.count(command) == 1:
+            node.close()
+        elif command.seq in (2, 3):
+            node.send(RequestRejected(command.client, command.seq, "unsupported", "no such operation"))
+        else:
+            super().reply(node, command)
+
+
+def test_unsupported_call_is_counted_even_if_an_attempt_was_lost() -> None:
+    scenario = UnsupportedCallScenario(BenchPlan(requests=5)).run()
+    totals = build_json_report(scenario.bench)["totals"]
+    assert [totals[key] for key in ("answered", "failed", "unknown", "unsupported")] == [3, 1, 1, 2]
+    scenario.harness.end()
+
+
 class SessionExpiryScenario(BenchScenario):
     def reply(self, node: FakeNode, command: Command[Any]) -> None:
         if command.client == self.received[0].client:

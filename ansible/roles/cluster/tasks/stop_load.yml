@@ -24,21 +24,25 @@
           {{ cluster_layout.journal | join(' ') }} --unit={{ cluster_layout.units['paxos-load'] }}
       when: cluster_load_result.content == ''
 
+    # The load runs the newest version of an application, and the cluster rejects its new calls as unsupported until the
+    # upgrade is finalized. Those rejections say nothing about availability. Every other request must have a result.
     - name: Check that no request failed
       ansible.builtin.assert:
         that:
           - cluster_bench.totals.answered > 0
-          # The load uses the newest version of an application, whose new methods are refused until it is finalized.
-          - cluster_bench.totals.failed == cluster_bench.totals.unsupported | default(0)
-          - cluster_bench.totals.unknown == 0
+          - cluster_lost_requests | int == 0
         success_msg: >-
           {{ cluster_bench.totals.answered }} commands answered, none failed; the longest client wait was
           {{ cluster_bench.totals.longest_gap.ms | round(0) | int }} ms
         fail_msg: >-
           The test load failed: {{ cluster_bench.totals.answered }} commands answered,
-          {{ cluster_bench.totals.failed }} failed, {{ cluster_bench.totals.unknown }} with unknown outcome
+          {{ cluster_lost_requests }} failed or have an unknown outcome. The full report is in
+          {{ cluster_layout.run_dir }}/load.json on {{ inventory_hostname }}.
       vars:
         cluster_bench: "{{ cluster_load_result.content | b64decode | from_json }}"
+        # After a rollback, the report is that of 0.5.0, which does not count unsupported calls.
+        cluster_lost_requests: >-
+          {{ cluster_bench.totals.failed + cluster_bench.totals.unknown - cluster_bench.totals.unsupported | default(0) }}
 
 - name: Verify that the replicas are consistent
   ansible.builtin.import_tasks: verify.yml
