@@ -389,7 +389,8 @@ def load_app_cli(app: App) -> AppCli:
     app_cli: AppCli = (app.find_component("cli", AppCli) or AppCli)()
     app_cli.application = app.name
     if not app_cli.commands:
-        app_cli.commands = [_derive_command(*item) for item in get_client_operations(app.state_machine()).items()]
+        operations = get_client_operations(app.state_machine())
+        app_cli.commands = [_derive_command(name, op_types[-1]) for name, op_types in operations.items()]
     return app_cli
 
 

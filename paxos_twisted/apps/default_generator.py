@@ -38,16 +38,22 @@ Factory = Callable[[Choose, int], Any]
 class TypeDrivenGenerator(OpGenerator):
     """A generator that draws every field from a few values, so that operations often conflict.
 
+    It picks a method, and then one of the signatures that the method has had in any version. The earlier ones stand for
+    clients that have not been upgraded. They are also all that a cluster accepts until an upgrade is finalized, so
+    without them, the test load of `upgrade.yml` might get no result at all.
+
     Raises:
         LookupError: An operation has a field whose values cannot be derived from its type.
     """
 
     def __init__(self, application: StateMachine) -> None:
+        methods = get_client_operations(application).values()
         try:
-            factories = {op: _make_factory(inspect.type_info(op)) for op in get_client_operations(application).values()}
+            factories = {op: _make_factory(inspect.type_info(op)) for op_types in methods for op in op_types}
         except RecursionError:
             raise LookupError("cannot generate values of a recursive type; define a subclass of OpGenerator") from None
-        self._make_op = _make_union_factory([*factories.values()])
+        method_factories = [_make_union_factory([factories[op] for op in op_types]) for op_types in methods]
+        self._make_op = _make_union_factory(method_factories)
         self._read_factories = [factory for op, factory in factories.items() if op in application.read_types]
 
     def generate(self, rand: Callable[[], float], profile: WorkloadProfile, client: int) -> Any:

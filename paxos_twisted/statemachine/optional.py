@@ -71,8 +71,11 @@ class Hosted(StateMachine):
     """The topics to which clients can subscribe, or None if there are none."""
 
     @property
-    def client_operations(self) -> Mapping[str, Any]:
-        """The operation types that clients may send, by their name in CamelCase. By default, all of them."""
+    def client_operations(self) -> Mapping[str, Sequence[Any]]:
+        """The operation types that clients may send, by their name in CamelCase. By default, all of them.
+
+        A name has several types, oldest first, if later versions of the application have changed its signature.
+        """
         return _name_operations(self)
 
 
@@ -247,10 +250,10 @@ def get_topics(application: StateMachine) -> TopicDirectory | None:
     return application.topics if isinstance(application, Hosted) else None
 
 
-def get_client_operations(application: StateMachine) -> Mapping[str, Any]:
-    """Return the operation types that command lines and generators use, by their name in CamelCase."""
+def get_client_operations(application: StateMachine) -> Mapping[str, Sequence[Any]]:
+    """Return the operation types that command lines and generators use. See `Hosted.client_operations`."""
     return application.client_operations if isinstance(application, Hosted) else _name_operations(application)
 
 
-def _name_operations(application: StateMachine) -> Mapping[str, Any]:
-    return {struct.__name__: struct for struct in get_union_members(application.op_type)}
+def _name_operations(application: StateMachine) -> Mapping[str, Sequence[Any]]:
+    return {struct.__name__: [struct] for struct in get_union_members(application.op_type)}

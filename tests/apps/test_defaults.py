@@ -69,6 +69,28 @@ def test_generated_operations_are_valid_and_varied(application: StateMachine) ->
     assert len(set(ops)) > 30
 
 
+def test_generator_also_uses_the_signatures_of_earlier_versions() -> None:
+    class Meter(Application):
+        @command
+        def add(self, amount: int) -> None:
+            pass
+
+        @command(internal=True)
+        def reset(self) -> None:
+            pass
+
+    class MeterV2(Meter):
+        version = 2
+
+        def add(self, amount: int, fee: int = 0) -> None:
+            pass
+
+    generator = TypeDrivenGenerator(get_state_machine_class(MeterV2)())
+    rng = Random(1)
+    op_types = {type(generator.generate(rng.random, WorkloadProfile(), 0)) for _ in range(100)}
+    assert op_types == {get_operation_type(Meter, Meter.add), get_operation_type(MeterV2, MeterV2.add)}
+
+
 def test_unsupported_field_type_asks_for_a_generator() -> None:
     class Shoes(Application):
         @command

@@ -138,7 +138,7 @@ def test_client_output_is_escaped(app_cli: AppCli) -> None:
     application = APPLICATIONS[app_cli.application].state_machine()
     result_types = [member for member in union_members(application.result_type) if member is not TimerFired]
     formatted_count = 0
-    for op in map(make_hostile, get_client_operations(application).values()):
+    for op in (make_hostile(op_types[-1]) for op_types in get_client_operations(application).values()):
         for result in map(make_hostile, result_types):
             try:
                 texts = [app_cli.format_result(op, result), app_cli.format_note(op, result)]

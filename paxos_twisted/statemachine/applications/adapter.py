@@ -555,10 +555,10 @@ class ApplicationAdapter(Derived, Upgradable, Recoverable, Metered, Timestamped,
     # Options
 
     @property
-    def client_operations(self) -> Mapping[str, Any]:
+    def client_operations(self) -> Mapping[str, Sequence[Any]]:
         interface = self.interface
         return {
-            signatures[0].op_type.__name__: signatures[-1].op_type
+            signatures[0].op_type.__name__: [signature.op_type for signature in signatures]
             for name, signatures in interface.signatures.items()
             if not interface.options[name].is_internal
         }

@@ -20,9 +20,13 @@ COUNTER_V2 = """
 class DoublingCounter(Counter):
     version = 2
 
-    def add(self, name: str, by: int = 1) -> int:
-        return super().add(name, 2 * by)
+    def add(self, name: str, by: int = 1, factor: int = 2) -> int:
+        return super().add(name, factor * by)
+
+    def read(self, name: str, default: int = 0) -> int:
+        return self.totals.get(name, default)
 """
+"""A version that changes every signature, so that the test load needs the earlier ones until it is finalized."""
 
 
 def test_external_application_is_deployed_and_upgraded_under_load(run: Run, tmp_path: Path) -> None:

@@ -285,7 +285,7 @@ class Stopwatch(Application):
 
 def press_stopwatch(model: ReferenceModel) -> None:
     machine = get_state_machine_class(Stopwatch)()
-    ReferenceModel(machine).check(0, Command(7, -1, 1, 1, machine.client_operations["Press"]()), 0)
+    ReferenceModel(machine).check(0, Command(7, -1, 1, 1, machine.client_operations["Press"][-1]()), 0)
 
 
 class ProcessId(Application):
@@ -298,7 +298,7 @@ def replay_process_id(model: ReferenceModel) -> None:
     machine = get_state_machine_class(ProcessId)()
     model = ReferenceModel(machine)
     model.start_journal()
-    op = machine.client_operations["Get"]()
+    op = machine.client_operations["Get"][-1]()
     model.check(Slot(0), Command(ClientId(7), Slot(-1), 1, 1, op), machine.apply(op, 7))
     model.check_replay()
 
