@@ -42,6 +42,26 @@ _IMMUTABLE_TYPES: Final = (
 )
 """Frozen sets are excluded because the order of their encoding differs between processes."""
 
+_MESSAGE_TYPES: Final = (
+    *_IMMUTABLE_TYPES,
+    inspect.AnyType,
+    inspect.ByteArrayType,
+    inspect.MemoryViewType,
+    inspect.ExtType,
+    inspect.RawType,
+    inspect.ListType,
+    inspect.DictType,
+    inspect.TypedDictType,
+    inspect.DataclassType,
+    inspect.StructType,
+)
+"""The types that arguments, results and events may contain.
+
+msgspec learns new types over time, such as the `frozendict` of Python 3.15. The schema and the checks of values would
+not look inside such a container, and would miss swapped or dropped fields there. Whatever is not listed is therefore
+refused.
+"""
+
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -302,6 +322,8 @@ def check_message_type(annotation: Any) -> None:
             raise TypeError("the order of a set differs between replicas; use a tuple or a list")
         if isinstance(part, inspect.CustomType):
             raise TypeError(f"{_describe(part)} cannot be encoded; use a Record, a dataclass or a built-in type")
+        if not isinstance(part, _MESSAGE_TYPES):
+            raise TypeError(f"{_describe(part)} is not supported; use a dict, a list, a tuple, a Record or a dataclass")
 
 
 def is_flat(annotation: Any) -> bool:

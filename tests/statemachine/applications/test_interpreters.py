@@ -1,6 +1,7 @@
 """An application gets the same treatment on every supported Python, because a cluster may mix them."""
 
 import builtins
+import inspect
 import sys
 from contextlib import suppress
 from enum import Enum, Flag
@@ -84,6 +85,20 @@ def test_set_in_a_frozendict_is_rejected() -> None:
     replica = Replica(cls)
     assert replica.call(cls.wrap_set) == FAILED
     assert "order of a set" in replica.state.failures[0].text
+
+
+if sys.version_info >= (3, 15):
+
+    @pytest.mark.parametrize("position", ["argument", "return"])
+    def test_frozendict_is_refused_in_a_signature(position: str) -> None:
+        class Payments(Application):
+            @command
+            def pay(self, argument: int) -> None:
+                pass
+
+        inspect.unwrap(Payments.pay).__annotations__[position] = list[builtins.frozendict[str, int]]
+        with pytest.raises(TypeError, match="frozendict is not supported"):
+            Replica(Payments)
 
 
 @pytest.mark.filterwarnings("ignore:in 3.12 __contains__:DeprecationWarning")
