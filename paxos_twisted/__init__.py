@@ -36,4 +36,4 @@ another.
 The docstring of `server.etcd` follows a put to the point where it joins this way.
 """
 
-__version__ = "0.6.0"
+__version__ = "0.7.0.dev0"

@@ -46,8 +46,8 @@ SLOW_FUNCTION_S = 2.0
 It does not fail them, because a time limit would also fail correct tests on a busy host.
 """
 
-OLD_RELEASE_COMMIT = "10d2954f57c7aadfa1bf58652b65190cbe065ed6"
-"""Version 0.5.0, from which the `lab-upgrade` stage upgrades."""
+OLD_RELEASE_COMMIT = "88c29130b3d0a99833a2698f5daa28f38732c524"
+"""Version 0.6.0, from which the `lab-upgrade` stage upgrades."""
 
 RUN_ID_VARIABLE = "PAXOS_TEST_RUN"
 """The environment variable that identifies this run's descendants, even after they detach."""
