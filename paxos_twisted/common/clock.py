@@ -5,9 +5,27 @@ every timer by an hour. Twisted's reactors use it by default, so all programs ge
 `monotonic_reactor`. `tests/common/test_clock.py` scans the source for other uses of the wall clock.
 """
 
+import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
+
+
+def _select_boot_clock() -> Callable[[], int]:
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        return partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
+    if sys.platform == "darwin":
+        return partial(time.clock_gettime_ns, time.CLOCK_MONOTONIC)
+    return time.monotonic_ns
+
+
+boot_time_ns = _select_boot_clock()
+"""Return a monotonic time in nanoseconds that includes system suspends, and is the same in all processes.
+
+`time.monotonic` stops while Linux or macOS is suspended. The rest of the world does not, so a laptop would wake up
+believing that it still holds a lock that has long expired.
+"""
 
 
 def monotonic_reactor(install: Callable[[], object] | None = None) -> Any:

@@ -8,10 +8,11 @@ import msgspec
 import pytest
 from twisted.internet.task import Clock
 
-from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.clock import boot_time_ns, to_wall_time_ns
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.replica.clocks.cluster_clock import ClusterClock
+from paxos_twisted.server.epoch import assemble
 from paxos_twisted.server.web.admin_api import AdminApi
 from paxos_twisted.server.web.http import AdminRequestError
 from paxos_twisted.server.web.live_ui import LiveUi
@@ -69,3 +70,20 @@ def test_live_ui_recovers_from_backward_clock_step(monkeypatch: pytest.MonkeyPat
         assert isinstance(body, bytes)
         after = wall_ms * 1000
         assert json.loads(body)["segments"] == [{"end": after}]
+
+
+def test_node_counts_a_suspend_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
+    slept_ns = 0
+    wall_time_ns = time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: wall_time_ns() + slept_ns)
+    monkeypatch.setattr(assemble, "boot_time_ns", lambda: boot_time_ns() + slept_ns)
+    clock = assemble._make_cluster_clock()
+    clock.start_epoch(member_count=3, quorum_size=2)
+    clock.on_peer_time(NodeId(2), clock.local_time_ms, clock.local_time_ms)
+    before_ms = clock()
+    slept_ns = 7200 * 10**9
+    clock.on_tick()
+    assert clock() - before_ms >= 7_200_000
+    assert not clock.is_ready
+    clock.on_peer_time(NodeId(2), clock.local_time_ms)
+    assert clock.is_ready

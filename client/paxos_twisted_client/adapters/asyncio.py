@@ -9,7 +9,7 @@ from random import Random
 from time import monotonic_ns
 from typing import Any, TypeVar
 
-from paxos_twisted_client.adapters.clock import lease_clock_ns
+from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted_client.adapters.sockets import SocketTransport
 from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO
@@ -80,7 +80,7 @@ class AsyncioRunner:
         self._pid = os.getpid()
         io = PoolIO(loop.call_later, partial(SocketTransport, loop), monotonic_ns, Random(), self._report_error)
         self._executor = RequestExecutor(create_pool(io))
-        self._background = BackgroundExecutor(create_pool(io._replace(lease_clock_ns=lease_clock_ns)))
+        self._background = BackgroundExecutor(create_pool(io._replace(lease_clock_ns=boot_time_ns)))
 
     def run(self, method: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         """Return `method` unchanged."""

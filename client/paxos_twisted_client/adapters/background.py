@@ -16,7 +16,7 @@ from time import monotonic, monotonic_ns, sleep
 from typing import Final
 from weakref import WeakSet
 
-from paxos_twisted_client.adapters.clock import lease_clock_ns
+from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted_client.adapters.poll_loop import PollLoop
 from paxos_twisted_client.adapters.sockets import SocketTransport
 from paxos_twisted_client.core.interfaces import PoolIO
@@ -39,7 +39,7 @@ class BackgroundThread:
     def __init__(self, create_pool: Callable[[PoolIO], Pool]) -> None:
         self._loop = loop = PollLoop()
         io = PoolIO(loop.call_later, partial(SocketTransport, loop), monotonic_ns, Random(), _log_error)
-        self._executor = BackgroundExecutor(create_pool(io._replace(lease_clock_ns=lease_clock_ns)))
+        self._executor = BackgroundExecutor(create_pool(io._replace(lease_clock_ns=boot_time_ns)))
         self._jobs: deque[Callable[[], object]] = deque()
         self._is_closing = False
         self._is_stopped = False

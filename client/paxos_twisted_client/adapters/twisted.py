@@ -16,11 +16,11 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted.common.principal import Principal
 from paxos_twisted.security.identity import Identity, TlsError
 from paxos_twisted.transport.errors import describe_network_error
 from paxos_twisted.transport.transport import TcpEndpoint
-from paxos_twisted_client.adapters.clock import lease_clock_ns
 from paxos_twisted_client.core.executor import Call, RequestExecutor
 from paxos_twisted_client.core.interfaces import PoolIO, Transport, TransportObserver
 from paxos_twisted_client.core.pool import Pool
@@ -139,7 +139,7 @@ def make_reactor_io(
         return EndpointTransport(reactor, target, observer)
 
     io = PoolIO(reactor.callLater, create_transport, now_ns, rng or Random(), _log_error, loss)
-    return io._replace(lease_clock_ns=lease_clock_ns) if now_ns is monotonic_ns else io
+    return io._replace(lease_clock_ns=boot_time_ns) if now_ns is monotonic_ns else io
 
 
 def _log_error(error: Exception) -> None:

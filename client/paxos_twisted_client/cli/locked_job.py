@@ -14,8 +14,8 @@ import click
 
 from paxos_twisted.apps.cli import load_app_cli
 from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted_client.adapters.blocking import BlockingRunner
-from paxos_twisted_client.adapters.clock import lease_clock_ns
 from paxos_twisted_client.cli import watchdog
 from paxos_twisted_client.cli.cli_options import ClientSettings
 from paxos_twisted_client.cli.pools import make_silent_pool_factory
@@ -134,7 +134,7 @@ def _supervise(guard: Watchdog, lock: Lock, ttl: int, command: Sequence[str]) ->
     """Run the job until it exits or is killed, and return its exit code."""
 
     def get_deadline_ns() -> int:
-        now_ns = lease_clock_ns()  # This comes first, so that a pause in between makes the deadline earlier.
+        now_ns = boot_time_ns()  # This comes first, so that a pause in between makes the deadline earlier.
         return now_ns + int((lock.expires_in - KILL_MARGIN * ttl) * NS_PER_S)
 
     guard.check()
@@ -150,7 +150,7 @@ def _supervise(guard: Watchdog, lock: Lock, ttl: int, command: Sequence[str]) ->
     signal.signal(signal.SIGTSTP, signal.SIG_IGN)  # Ctrl-Z would stop the renewals, but not the job.
     is_terminating = False
     try:
-        while (deadline_ns := get_deadline_ns()) > lease_clock_ns():
+        while (deadline_ns := get_deadline_ns()) > boot_time_ns():
             guard.set_deadline(job.pid, deadline_ns)
             if not lock.is_held and not is_terminating:
                 is_terminating = True

@@ -14,8 +14,8 @@ import struct
 from contextlib import suppress
 from typing import Final
 
+from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted.common.portability import list_process_ids
-from paxos_twisted_client.adapters.clock import lease_clock_ns
 
 MESSAGE: Final = struct.Struct("qq")
 """The ID of the job's session, and a time on the lease clock in nanoseconds."""
@@ -58,7 +58,7 @@ def main() -> None:
     session_id, deadline_ns = MESSAGE.unpack(message)
     inputs = [_STDIN]
     while True:
-        remaining_s = (deadline_ns - lease_clock_ns()) / 1e9
+        remaining_s = (deadline_ns - boot_time_ns()) / 1e9
         if not select.select(inputs, [], [], max(0, min(remaining_s, CHECK_INTERVAL_S)))[0]:
             if remaining_s <= 0 or not (inputs or _list_groups(session_id)):
                 break

@@ -9,7 +9,9 @@ with the monotonic clock. A process keeps that time across epochs. A node that d
 after a restart or in a partial partition, learns it from its peers' reports. If no peer knows one either, the node
 waits for the readings of a quorum, gives the other members `SYNC_TIMEOUT_MS` to report, and then uses the earliest.
 
-All times are stored as offsets from the local monotonic clock, so that they advance by themselves.
+All times are stored as offsets from the local monotonic clock, so that they advance by themselves. That clock must
+count a suspend of the host. Otherwise, a laptop that has slept for two hours would take them for a step of its wall
+clock, and set timers by a time that is two hours old.
 """
 
 from collections.abc import Callable, Iterable
@@ -53,12 +55,17 @@ class ClusterClock:
 
     Args:
         wall_ms: Returns the local wall-clock time in Unix milliseconds.
-        monotonic_ms: Returns monotonic time in milliseconds.
+        monotonic_ms: Returns monotonic time in milliseconds, including suspends.
+        suspended_ms: Returns the part of that time for which the host was suspended.
     """
 
-    def __init__(self, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, wall_ms: Callable[[], int], monotonic_ms: Callable[[], int], suspended_ms: Callable[[], int] = lambda: 0
+    ) -> None:
         self._wall_ms = wall_ms
         self._monotonic_ms = monotonic_ms
+        self._suspended_ms = suspended_ms
+        self._confirmed_suspended_ms = suspended_ms()  # Its value when other clocks last confirmed the agreed time.
         self._agreed_offset_ms: int | None = None
         self._agreed_at_ms = 0  # The monotonic time at which a majority last confirmed that offset.
         self._local_offset_ms = wall_ms() - monotonic_ms()  # It excludes a step that has not been accepted.
@@ -107,6 +114,8 @@ class ClusterClock:
         if agreed_time_ms and self._should_adopt(node, agreed_age_ms):
             self._agreed_offset_ms = agreed_time_ms - now_ms
             self._agreed_at_ms = now_ms - agreed_age_ms
+        if agreed_time_ms and self._has_unconfirmed_suspend():
+            self._confirm_suspend(node, agreed_time_ms - now_ms)
         if self._query_deadline_ms is None:
             self._query_deadline_ms = now_ms + SYNC_TIMEOUT_MS
         self._update(now_ms)
@@ -129,8 +138,10 @@ class ClusterClock:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the node has an agreed time, or has finished waiting for one."""
-        if self._agreed_offset_ms is not None or len(self._known_offsets_ms) + 1 == self._member_count:
+        """Whether the node has an agreed time that it can rely on, or has finished waiting for one."""
+        if self._agreed_offset_ms is not None:
+            return not self._has_unconfirmed_suspend()
+        if len(self._known_offsets_ms) + 1 == self._member_count:
             return True
         return self._sync_deadline_ms is not None and self._monotonic_ms() >= self._sync_deadline_ms
 
@@ -159,6 +170,23 @@ class ClusterClock:
         return self._monotonic_ms() + self._local_offset_ms if self._step_offset_ms is None else 0
 
     # Internals
+
+    def _has_unconfirmed_suspend(self) -> bool:
+        """Return whether the agreed time includes a suspend that only this host has measured.
+
+        The kernel measures a suspend with the hardware clock. If that is set while the host hibernates, as another
+        operating system does, the monotonic clock jumps by hours, and one host would decide the time. A node that is a
+        quorum by itself may have nobody to ask.
+        """
+        return self._quorum_size > 1 and self._suspended_ms() - self._confirmed_suspended_ms > READING_TTL_MS
+
+    def _confirm_suspend(self, node: NodeId, peer_offset_ms: int) -> None:
+        """Check the agreed time against a peer's, and keep the earlier one, because the peer may have slept too."""
+        reading = self._readings.get(node)
+        is_late = reading is not None and reading.late_since_ms is not None  # It may date from before the suspend.
+        if self._agreed_offset_ms is not None and not is_late:
+            self._agreed_offset_ms = min(self._agreed_offset_ms, peer_offset_ms)
+            self._confirmed_suspended_ms = self._suspended_ms()
 
     def _should_adopt(self, node: NodeId, agreed_age_ms: int) -> bool:
         """Return whether the agreement that a peer has just reported should replace this node's."""
@@ -204,6 +232,7 @@ class ClusterClock:
         if agreeing_ms := self._select_agreeing(offsets_ms):
             self._agreed_offset_ms = median_low(agreeing_ms)
             self._agreed_at_ms = now_ms
+            self._confirmed_suspended_ms = self._suspended_ms()
         # The wait begins only with a quorum, which includes a correct clock if a majority has one. If it began with the
         # process, the first node to return from a power failure would wait it out alone. It could then win an election
         # and fire timers by its own clock before the first report arrived.

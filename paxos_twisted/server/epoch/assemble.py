@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
+from paxos_twisted.common.clock import boot_time_ns
 from paxos_twisted.common.portability import release_free_memory
 from paxos_twisted.common.types import NodeId, Slot
 from paxos_twisted.config.config import Config
@@ -75,7 +76,11 @@ class NodeNetwork(NamedTuple):
 
 
 def _make_cluster_clock() -> ClusterClock:
-    return ClusterClock(lambda: time.time_ns() // 1_000_000, lambda: time.monotonic_ns() // 1_000_000)
+    return ClusterClock(
+        wall_ms=lambda: time.time_ns() // 1_000_000,
+        monotonic_ms=lambda: boot_time_ns() // 1_000_000,
+        suspended_ms=lambda: (boot_time_ns() - time.monotonic_ns()) // 1_000_000,
+    )
 
 
 @dataclass(frozen=True)

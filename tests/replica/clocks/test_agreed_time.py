@@ -8,7 +8,7 @@ import pytest
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.state_transfer import ProgressReport
-from paxos_twisted.replica.clocks.cluster_clock import SETTLE_TIME_MS, SYNC_TIMEOUT_MS
+from paxos_twisted.replica.clocks.cluster_clock import LATE_REPORTS_MS, SETTLE_TIME_MS, SYNC_TIMEOUT_MS
 from paxos_twisted.replica.integrity.peer_progress import PROGRESS_INTERVAL_MS
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
@@ -195,6 +195,71 @@ def test_paused_node_ignores_reports_that_waited_in_its_sockets(engine: str) -> 
     cluster.run(10_000)
     cluster.resume(ONE)
     assert is_accurate([cluster.nodes[ONE].cluster_time() - cluster.unix_ms])
+
+
+SLEEP_MS = 45_000
+"""Longer than the error that the invariants tolerate, and shorter than the time for which a step is distrusted."""
+
+
+def sleep(cluster: SimCluster, nodes: Sequence[NodeId], hardware_error_ms: int = 0) -> None:
+    """Suspend hosts and wake them. The hardware clock of node 1 mismeasures the suspend by the given amount."""
+    cluster.run(2 * PROGRESS_INTERVAL_MS)
+    for node in nodes:
+        cluster.suspend(node)
+    cluster.run(SLEEP_MS)
+    cluster.nodes[ONE].clock.wake(hardware_error_ms)
+    for node in nodes:
+        cluster.resume(node)
+
+
+@ENGINES
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_suspend_of_all_hosts_counts_from_the_first_command(engine: str, nodes: int, errors_ms: list[int]) -> None:
+    cluster = start_cluster(engine, {}, nodes)
+    sleep(cluster, cluster.ids)
+    serve(cluster)
+    assert is_accurate(errors_ms)
+
+
+@ENGINES
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_step_of_all_clocks_is_distrusted_after_a_suspend(engine: str, nodes: int, errors_ms: list[int]) -> None:
+    cluster = start_cluster(engine, {}, nodes)
+    sleep(cluster, cluster.ids)
+    for node in cluster.ids:
+        cluster.set_clock_skew(node, DAY_MS)
+    serve(cluster)
+    cluster.run(SETTLE_TIME_MS // 2)
+    serve(cluster)
+    assert is_accurate(errors_ms)
+
+
+@ENGINES
+@WRONG
+def test_bare_quorum_with_a_wrong_clock_keeps_the_time_across_a_suspend(
+    engine: str, wrong_ms: int, errors_ms: list[int]
+) -> None:
+    cluster = start_cluster(engine, {TWO: wrong_ms})
+    cluster.run(PROGRESS_INTERVAL_MS)
+    cluster.kill(THREE)
+    sleep(cluster, [ONE, TWO])
+    serve(cluster)
+    assert is_accurate(errors_ms)
+
+
+@ENGINES
+@pytest.mark.parametrize("sleepers", [[ONE], [ONE, TWO, THREE]], ids=["alone", "with the others"])
+def test_host_that_overstates_its_suspend_has_no_effect(
+    engine: str, sleepers: list[NodeId], errors_ms: list[int]
+) -> None:
+    cluster = start_cluster(engine, {})
+    cluster.set_rules([FaultRule(kinds=("ProgressReport",), loss=1.0)])  # Requests arrive before any report does.
+    sleep(cluster, sleepers, hardware_error_ms=DAY_MS)
+    is_served = send_requests(cluster, cluster.ids)
+    cluster.run(2000)
+    cluster.set_rules([])
+    cluster.run_until(is_served, 2 * LATE_REPORTS_MS, "all members serve")
+    assert is_accurate(errors_ms)
 
 
 @pytest.mark.parametrize("engine", ["multipaxos", "primary-backup"])  # EPaxos logs its reads.

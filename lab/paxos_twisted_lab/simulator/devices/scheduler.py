@@ -136,13 +136,20 @@ class VirtualClock:
 
 
 class HostClock:
-    """A host's monotonic clock, which starts at `start_ms` and can drift, and its wall clock, which can be skewed."""
+    """The three clocks of a host.
+
+    The monotonic clock starts at `start_ms`, can drift, and stops while the host is suspended. The boot clock is the
+    monotonic clock plus the time spent suspended. The wall clock can be skewed.
+    """
 
     def __init__(self, scheduler: Scheduler, start_ms: float) -> None:
         self.rate = 1.0
         """The speed of the monotonic clock relative to virtual time."""
         self.wall_skew_ms = 0
         """The offset of the wall clock from the true time."""
+        self.suspended_ms = 0
+        """The duration of all finished suspends, as the host has measured it."""
+        self._suspended_since_ms: int | None = None
         self._scheduler = scheduler
         self._base_local_ms = start_ms
         self._base_virtual_ms = 0
@@ -153,9 +160,34 @@ class HostClock:
         self._base_virtual_ms = self._scheduler.now_ms
         self.rate = rate
 
+    def suspend(self) -> None:
+        """Stop the monotonic clock until `wake`."""
+        if self._suspended_since_ms is None:
+            self._base_local_ms = self.local_ms()
+            self._suspended_since_ms = self._scheduler.now_ms
+
+    def wake(self, error_ms: int = 0) -> None:
+        """End a suspend, if there is one.
+
+        Args:
+            error_ms: The amount by which the hardware clock overstates the suspend. The kernel adds it to both the
+                boot clock and the wall clock.
+        """
+        if self._suspended_since_ms is not None:
+            self.suspended_ms += self._scheduler.now_ms - self._suspended_since_ms + error_ms
+            self.wall_skew_ms += error_ms
+            self._base_virtual_ms = self._scheduler.now_ms
+            self._suspended_since_ms = None
+
     def local_ms(self) -> float:
         """Return the host's monotonic time in milliseconds."""
+        if self._suspended_since_ms is not None:
+            return self._base_local_ms
         return self._base_local_ms + (self._scheduler.now_ms - self._base_virtual_ms) * self.rate
+
+    def boot_ms(self) -> int:
+        """Return the host's monotonic time in milliseconds, including suspends."""
+        return int(self.local_ms()) + self.suspended_ms
 
     def true_ms(self) -> int:
         """Return the true Unix time in milliseconds."""

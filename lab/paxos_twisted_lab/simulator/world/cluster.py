@@ -269,8 +269,15 @@ class SimCluster:
             self.tracer.on_fault(node, "is paused", Transition.PAUSED)
             host.is_paused = True
 
+    def suspend(self, node: NodeId) -> None:
+        """Put the host of a running node to sleep. Unlike `pause`, this also stops its monotonic clock."""
+        host = self.nodes[node]
+        if host.is_running:
+            self.pause(node)
+            host.clock.suspend()
+
     def resume(self, node: NodeId) -> None:
-        """Resume a paused process, as SIGCONT does."""
+        """Resume a paused process, as SIGCONT does, or wake a suspended host."""
         host = self.nodes[node]
         if host.is_running and host.is_paused:
             self.tracer.on_fault(node, "resumes", Transition.RESUMED)

@@ -181,7 +181,9 @@ class SimNode:
         self.version = max(self.version, self.disk.format_version)  # An older release would refuse to start.
         self._tuning = env.get_tuning(self.node, self.boot + 1)
         self._process_clock = ProcessClock(self._scheduler, self.dispatch)
-        self._cluster_clock = SkippingClusterClock(self._scheduler, self.clock.wall_ms, self.monotonic_ms)
+        self._cluster_clock = SkippingClusterClock(
+            self._scheduler, self.clock.wall_ms, self.clock.boot_ms, lambda: self.clock.suspended_ms
+        )
         clock = cast("IReactorTime", self._process_clock)
         self._connections = ConnectionRegistry(clock, TurnScheduler(clock), {})
         self._host = host = EpochHost(self, FailStopDriver(_reraise), self._connections)
@@ -354,6 +356,7 @@ class SimNode:
             self._host.stop()
         self.is_running = False
         self.is_paused = False
+        self.clock.wake()
         self.driver = self.engine = self.state = self.port = None
         self.reconfigurator = None
         self._deferred_actions.clear()
@@ -374,6 +377,7 @@ class SimNode:
     def resume(self) -> None:
         """Resume the process and handle its queued input. Timers may fire before or after socket events."""
         self.is_paused = False
+        self.clock.wake()
         actions, self._deferred_actions = self._deferred_actions, []
         if self._rng.random() < 0.5:
             self._tick_now()
