@@ -245,6 +245,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The Unix time at which this node first saw each member, by node ID."""
     learner: LearnerStatus | None = None
     """Catch-up progress, or None unless the node has a new data directory."""
+    files_lost: str = ""
+    """What happened to the database of a node that has left the cluster for that reason, or ""."""
+    executed_set: bytes | None = None
+    """The commands that an EPaxos node has applied, if it is not ready; see `PartialOrderEngine.executed_set`."""
 
     @property
     def is_starting(self) -> bool:
