@@ -228,7 +228,7 @@ def read_issue_times(directory: Path, name: str) -> list[int]:
     return sorted(map(int, re.findall(rf"^{re.escape(name)} (\d{{1,14}})$", text, re.MULTILINE)))
 
 
-def _read_revoked_nodes(directory: Path) -> frozenset[str]:
+def read_revoked_nodes(directory: Path) -> frozenset[str]:
     """Return the node IDs in the directory's revocation file, as strings.
 
     Raises:
@@ -377,7 +377,7 @@ class Identity:
         A node's certificate is accepted for `NODE_GRACE_S` after it expires.
 
         Raises:
-            AuthenticationError: The certificate has expired or identifies no principal of this cluster.
+            AuthenticationError: The certificate has expired, is revoked, or identifies no principal of this cluster.
         """
         principal = parse_principal(certificate)
         if principal is None:
@@ -398,13 +398,16 @@ class Identity:
                 f"the certificate of {escape_control_chars(str(principal))} "
                 f"expired on {format_date(expires_s)}; {RENEW_HINT}"
             )
+        # The replicated state may not know of the revocation, for example after a restore from an older backup.
+        if principal.kind == NODE and principal.name in own.revoked:
+            raise AuthenticationError(f"the certificate of {principal} has been revoked")
         return principal
 
     def verify_node(self, certificate: Certificate, node: int | None) -> Principal:
         """Verify that a server's certificate belongs to `node`, or to any node if that is None.
 
         Raises:
-            AuthenticationError: The certificate fails `verify`, is revoked or belongs to a different principal.
+            AuthenticationError: The certificate fails `verify` or belongs to a different principal.
         """
         principal = self.verify(certificate)
         if principal.kind != NODE or principal.name != str(node or principal.name):
@@ -412,8 +415,6 @@ class Identity:
                 f"the certificate identifies {escape_control_chars(str(principal))}, "
                 f"not {'a node' if node is None else f'node {node}'}"
             )
-        if principal.name in self.credentials.revoked:
-            raise AuthenticationError(f"the certificate of {principal} has been revoked")
         return principal
 
     def record_revocations(self, nodes: Iterable[int], reporter: str) -> None:
@@ -544,7 +545,7 @@ def load_credentials(file: Path) -> Credentials:
     anchors = parse_trust_anchors(ca_file, contents[ca_file])
     ca_pem = b"".join(anchor.pem for anchor in anchors)
     client_context = _make_context(ssl.PROTOCOL_TLS_CLIENT, ca_pem)
-    revoked = _read_revoked_nodes(file.parent)
+    revoked = read_revoked_nodes(file.parent)
     if is_token_user:
         _check_unchanged(file, file_stats)
         anonymous = ANONYMOUS._replace(cluster=anchors[0].trust_domain)
