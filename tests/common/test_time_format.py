@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pytest
 
-from paxos_twisted.common.time_format import format_time
+from paxos_twisted.common.time_format import format_time, format_time_of_day
 
 
 @pytest.fixture
@@ -41,3 +41,13 @@ def test_fractions_are_cut_off_and_never_rounded_up(set_zone):
     assert format_time(1_797_948_185_999) == "2026-12-22T14:03:05+00:00"
     assert format_time(1_797_948_185_999, "milliseconds") == "2026-12-22T14:03:05.999+00:00"
     assert format_time(1_797_948_185_999.25, "microseconds") == "2026-12-22T14:03:05.999250+00:00"
+
+
+def test_time_of_day_has_its_offset(set_zone):
+    set_zone("IST-5:30")
+    assert format_time_of_day(1_797_948_185_999, "milliseconds") == "19:33:05.999+05:30"
+
+
+def test_end_of_the_calendar_can_be_printed(set_zone):
+    set_zone("IST-5:30")
+    assert format_time(253_402_300_799_000) == "@253402300799"  # RFC 5280's date for a certificate without expiry.

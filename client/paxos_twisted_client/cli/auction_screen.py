@@ -19,9 +19,9 @@ from paxos_twisted.apps.auction.cli import (
 )
 from paxos_twisted.apps.auction.operations import Auctions, Bid
 from paxos_twisted.apps.auction.state_machine import AuctionEvent, AuctionStatus
-from paxos_twisted.apps.chat.cli import format_time
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.time_format import format_time_of_day
 from paxos_twisted_client.cli.arguments import parse_slash_command
 from paxos_twisted_client.cli.outcomes import (
     EXIT_OK,
@@ -192,7 +192,7 @@ class AuctionScreen:
                 style = "bold green"
             case _:
                 text = f"the auction is over: {escape_control_chars(event.bidder)} has won with {event.highest}"
-        return Text(f"{format_time(event.timestamp_ms)} {text}", style=style)
+        return Text(f"{format_time_of_day(event.timestamp_ms)} {text}", style=style)
 
     # Output
 

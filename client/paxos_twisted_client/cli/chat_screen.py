@@ -8,11 +8,12 @@ from zlib import crc32
 from rich.console import Console
 from rich.text import Text
 
-from paxos_twisted.apps.chat.cli import SLASH_COMMANDS, ChatCli, format_time
+from paxos_twisted.apps.chat.cli import SLASH_COMMANDS, ChatCli
 from paxos_twisted.apps.chat.limits import CHAT_BODY_CHARACTERS_MAX, CHAT_PAGE_MESSAGES_MAX
 from paxos_twisted.apps.chat.operations import History, Rooms
 from paxos_twisted.apps.chat.state_machine import ChatMessage, Page, RoomList
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.time_format import format_time_of_day
 from paxos_twisted_client.cli.arguments import UnknownOptionError, parse_slash_command
 from paxos_twisted_client.cli.chat_outbox import Outbox
 from paxos_twisted_client.cli.command_parser import CommandBuilder
@@ -265,7 +266,10 @@ class ChatScreen:
             else AUTHOR_COLORS[crc32(name.encode()) % len(AUTHOR_COLORS)]
         )
         return Text.assemble(
-            (format_time(message.timestamp_ms), "dim"), " ", (name, style), f": {escape_control_chars(message.body)}"
+            (format_time_of_day(message.timestamp_ms), "dim"),
+            " ",
+            (name, style),
+            f": {escape_control_chars(message.body)}",
         )
 
     # Output
