@@ -31,6 +31,8 @@ class ClusterTarget(NamedTuple):
     Clients apply this table only when they dial, so redirects and member lists keep the nodes' real addresses. A SOCKS
     proxy would need a handshake in each of the three transports, and a setting in the browser.
     """
+    is_lab: bool = False
+    """Whether the cluster is known to have the `lab` profile."""
 
 
 def read_cluster_file(path: Path, first_node: int | None = None, app: App | None = None) -> ClusterTarget:
@@ -97,9 +99,8 @@ def read_cluster_file(path: Path, first_node: int | None = None, app: App | None
         tunnel = parse_tunnel(content.get("tunnel", []))
     except ValueError as error:
         raise ClusterFileError(f"{path}: tunnel: {error}") from error
-    return ClusterTarget(
-        cluster, app.name, tuple(addresses), path.parent / CERT_DIR_NAME if security == "tls" else None, port, tunnel
-    )
+    certs = path.parent / CERT_DIR_NAME if security == "tls" else None
+    return ClusterTarget(cluster, app.name, tuple(addresses), certs, port, tunnel, content.get("profile") == "lab")
 
 
 def _find_loaded_copy(spec: str) -> App | None:

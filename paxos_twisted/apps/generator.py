@@ -34,7 +34,7 @@ class WorkloadProfile(msgspec.Struct, frozen=True, kw_only=True):
     proxy_to: tuple[int, ...] = ()
     """If set, a simulated client can reach only a round-robin TCP proxy in front of these nodes."""
     preserves_data: bool = False
-    """Whether the cluster may hold other data, so that operations with a global effect must be avoided."""
+    """Whether the cluster may hold real data, which the operations must neither change nor read."""
 
 
 class OpGenerator(ABC):
@@ -62,3 +62,11 @@ class OpGenerator(ABC):
             keys: The number of shared keys.
         """
         return ()
+
+    def make_reserved_reads(self, keys: int) -> Sequence[Any]:
+        """Return the final reads of a workload with `preserves_data`. By default, they are the same as without it.
+
+        Args:
+            keys: The number of shared keys.
+        """
+        return self.make_final_reads(keys)

@@ -11,7 +11,7 @@ SAMPLE_SIZE = 100_000
 
 
 def generate_ops(seed: int, process: int = 0, count: int = SAMPLE_SIZE) -> list[BankOp]:
-    workload = BankWorkload(seed, process)
+    workload = BankWorkload(seed, process, real_data=True)
     return [workload.next() for _ in range(count)]
 
 
@@ -68,3 +68,12 @@ def test_sequence_is_stable_across_releases() -> None:
         BankOp(BALANCE, 118),
         BankOp(WITHDRAW, 174, 8439),
     ]
+
+
+def test_test_ledger_gets_the_same_sequence() -> None:
+    first = 9_007_199_254_739_000
+    workload = BankWorkload(1)
+    for op in generate_ops(1, count=100):
+        assert workload.next() == BankOp(
+            op.kind, first + op.account, op.amount, (first + op.to) * (op.kind == TRANSFER)
+        )

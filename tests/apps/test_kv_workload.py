@@ -14,7 +14,9 @@ UNSET_OPTIONS: dict[str, Any] = dict.fromkeys(("reads", "mix", "distribution", "
 
 
 def generate_ops(process: int = 0, count: int = SAMPLE_SIZE, seed: int = 5, **overrides: Any) -> list[KvOp]:
-    options = KV_CLI.pop_workload_options(UNSET_OPTIONS | {"keys": 100, "value_size": 20} | overrides)
+    options = KV_CLI.pop_workload_options(
+        UNSET_OPTIONS | {"keys": 100, "value_size": 20, "real_data": True} | overrides
+    )
     workload = KV_CLI.make_workload(seed, process, options)
     return [workload.next() for _ in range(count)]
 

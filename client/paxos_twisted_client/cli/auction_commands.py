@@ -10,13 +10,13 @@ import click
 from twisted.internet import task
 from twisted.internet.defer import Deferred, gatherResults
 
-from paxos_twisted.apps.auction.cli import AuctionCli, format_status
+from paxos_twisted.apps.auction.cli import BIDDERS_AUCTION, AuctionCli, format_status
 from paxos_twisted.apps.auction.operations import Status
 from paxos_twisted.apps.auction.state_machine import AuctionStatus
 from paxos_twisted_client.adapters.twisted import close_pool, make_reactor_io, send_request
 from paxos_twisted_client.cli.bidders import Bidder, build_report
 from paxos_twisted_client.cli.cli_options import ClientSettings
-from paxos_twisted_client.cli.outcomes import EXIT_OK, EXIT_UNKNOWN
+from paxos_twisted_client.cli.outcomes import EXIT_OK, EXIT_UNKNOWN, format_outcome, get_exit_code
 from paxos_twisted_client.cli.pools import make_pool_factory
 from paxos_twisted_client.cli.reactor import run_reactor
 
@@ -25,9 +25,19 @@ def run_bidders(app_cli: AuctionCli, settings: ClientSettings, count: int, inter
     is_json = settings.is_json
     make_pool = make_pool_factory(app_cli, settings)
     rng = Random(secrets.randbits(64) if seed is None else seed)
+    is_test_auction = not (app_cli.has_explicit_auction or settings.resolve_target(app_cli.application).is_lab)
+    if is_test_auction:
+        click.echo(f"(bidding in {BIDDERS_AUCTION}; --auction selects a real auction)", err=True)
+        app_cli.auction = BIDDERS_AUCTION
 
     async def run(reactor: Any) -> int:
         pools = [make_pool(make_reactor_io(reactor)) for _ in range(count)]
+        if is_test_auction:
+            start = await send_request(pools[0].open_session(), app_cli.make_start())
+            if start.result is None:  # If the start is declined, the auction is already open, and the bidders join it.
+                click.echo(f"cannot start {BIDDERS_AUCTION}: {format_outcome(app_cli, start)}", err=True)
+                await close_pool(pools[0])
+                return get_exit_code(app_cli, start)
         auto_bidders = [
             Bidder(
                 reactor,

@@ -46,7 +46,8 @@ def bidders(settings: ClientSettings, /, count: int, interval: float, seed: int 
     """Run automatic bidders until the auction closes.
 
     Print the winner and check the result against every acknowledged bid. Exit with code 3 if they are inconsistent.
-    With --output json, also list the successful bids.
+    With --output json, also list the successful bids. Unless --auction is given or the cluster has the lab profile,
+    start the auction paxos-test/bidders and bid in that.
     """
     settings.update(params)
     auction_commands.run_bidders(AUCTION_CLI, settings, count, interval, seed)

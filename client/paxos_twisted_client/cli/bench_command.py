@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred, DeferredList, gatherResults
 
 from paxos_twisted.apps.cli import AppCli
 from paxos_twisted.common.address import Address
+from paxos_twisted.common.output_file import STANDARD_STREAM, take_standard_output
 from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted_client.adapters.twisted import close_pool, connect_pool, make_reactor_io
@@ -27,6 +28,7 @@ from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
 from paxos_twisted_client.cli.cli_options import ClientSettings
 from paxos_twisted_client.cli.pools import make_pool_factory
 from paxos_twisted_client.cli.reactor import run_reactor
+from paxos_twisted_client.cli.real_data import confirm_load
 from paxos_twisted_client.cli.report import get_bench_exit_code, print_json, print_tables
 from paxos_twisted_client.core.pool import Pool
 from paxos_twisted_client.history import HistoryWriter
@@ -57,6 +59,9 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         raise click.UsageError(f"--node and --target {params['target']} are mutually exclusive")
     seed = params["seed"] if params["seed"] is not None else secrets.randbelow(2**31)
     target = settings.resolve_target(app_cli.application)
+    if target.is_lab and app_cli.application == "bank":
+        params["real_data"] = True  # [lab 5: accounts 0 to 1000]
+    is_confirmed = params.get("real_data", False)
     pools_per_client = len(make_address_orders(params["target"], target.addresses))
     plan = BenchPlan(
         params["requests"],
@@ -78,6 +83,8 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
     resolve_addresses = _make_address_resolver(app_cli, settings, plan)
     if params["history"] and settings.max_staleness_ms:
         raise click.UsageError("--history cannot be combined with --max-staleness: stale reads are not linearizable")
+    if not is_confirmed:  # This comes before the history is opened, so that a refusal does not truncate it.
+        confirm_load(app_cli.application, settings)
     history = _open_history(params["history"], app_cli)
     show_progress = sys.stderr.isatty() if params["progress"] is None else params["progress"]
     console = Console(stderr=True, markup=False)
@@ -213,9 +220,14 @@ def _open_history(path: Path | None, app_cli: AppCli) -> HistoryWriter | None:
     if path is None:
         return None
     try:
+        if path == STANDARD_STREAM:  # The writer closes its file, so it gets a copy of the descriptor.
+            return HistoryWriter(os.fdopen(os.dup(take_standard_output().fileno()), "wb"), app_cli)
+        is_replaced = path.is_file()
         file: IO[bytes] = path.open("wb")
     except OSError as error:
         raise click.UsageError(f"--history {path}: {error.strerror}") from error
+    if is_replaced:
+        click.echo(f"Replaced the existing {path}.", err=True)
     return HistoryWriter(file, app_cli)
 
 

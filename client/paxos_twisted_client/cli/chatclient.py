@@ -37,9 +37,14 @@ OPTION_ALIASES: Final = CLIENT_ALIASES | {"-uid": OptionAlias("--name")}
 def talk(settings: ClientSettings, /, count: int, interval: float, words: int, seed: int | None, **params: Any) -> None:
     """Post random messages, one at a time.
 
-    Print one line per message with its position, ID and round-trip time.
+    Print one line per message with its position, ID and round-trip time. Without --room, the messages go to
+    paxos-test/hall, or to hall if the cluster has the lab profile.
     """
     settings.update(params)
+    room = CHAT_CLI.choose_load_room(real_data=settings.resolve_target(CHAT_CLI.application).is_lab)
+    if room != CHAT_CLI.room:
+        click.echo(f"(posting to {room}; --room selects a real room)", err=True)
+        CHAT_CLI.room = room
     chat_commands.run_talk(CHAT_CLI, settings, count, interval, words, seed)
 
 

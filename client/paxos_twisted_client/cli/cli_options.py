@@ -261,13 +261,17 @@ class ClientSettings:
             if self.node is not None:
                 raise click.UsageError("--node and --endpoints are mutually exclusive")
             return self._target_from_endpoints(endpoints, application)
-        if path := self._find_config(self._options.get("config"), application):
+        if path := self.find_target_file(application):
             return self._target_from_file(path, application)
         raise click.UsageError(
             f"{CONFIG_NOT_FOUND}. Pass --config FILE or --endpoints host:port,host:port, "
             "set PAXOS_CONFIG or PAXOS_ENDPOINTS, or start a local cluster: "
             f"paxoscluster up --application {application}"
         )
+
+    def find_target_file(self, application: str) -> Path | None:
+        """Return the configuration that describes the cluster, or None if only its addresses are known."""
+        return None if self._get_endpoints() else self._find_config(self._options.get("config"), application)
 
     @cached_property
     def identity(self) -> Identity | None:

@@ -15,9 +15,11 @@ from click.core import ParameterSource
 
 from paxos_twisted import __version__
 from paxos_twisted.apps.cli import AppCli, BenchOption, CliArgument, CliCommand, InputError
+from paxos_twisted.apps.reserved import ISOLATING_APPS
 from paxos_twisted.common.click_support import HintingGroup, add_completion_command, add_help_command
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.limits import NATIVE_COMMAND_BYTES_MAX
+from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted_client.cli.arguments import DataCommand, list_value_options
 from paxos_twisted_client.cli.cli_options import ClientSettings, DurationType, shared_options
 from paxos_twisted_client.cli.command_parser import CommandBuilder
@@ -167,11 +169,22 @@ def _format_help(app_cli: AppCli) -> str:
     )
 
 
+def _real_data_options(application: str) -> list[Callable[[Any], Any]]:
+    if application == "etcd":  # Its benchmark has no workload for real keys.
+        return []
+    if application in ISOLATING_APPS:
+        text = "change real data instead of the part that is reserved for tests."
+    else:
+        text = "change the cluster's data without asking, even if it is not empty."
+    return [click.option("--real-data", is_flag=True, cls=BenchOption, help=BENCH_HELP_PREFIX + text)]
+
+
 def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
     """Return a decorator for the common benchmark options. A new option also belongs in `BenchPlan` and the report."""
     units = f"{app_cli.unit}s"
     options = [
         click.option("--bench", is_flag=True, help=f"Measure latency and throughput with random {units}."),
+        *_real_data_options(app_cli.application),
         click.option(
             "-n",
             "--requests",
@@ -226,9 +239,9 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
         ),
         click.option(
             "--history",
-            type=click.Path(dir_okay=False, path_type=Path),
+            type=click.Path(dir_okay=False, allow_dash=True, path_type=Path),
             cls=BenchOption,
-            help="Bench: record all requests and replies in this file.",
+            help="Bench: record all requests and replies in this file, or - for standard output.",
         ),
         click.option(
             "--progress/--no-progress",
@@ -261,7 +274,7 @@ def _bench_options(app_cli: AppCli) -> Callable[[Any], Any]:
         ),
         click.option(
             "--metrics-file",
-            type=click.Path(dir_okay=False, path_type=Path),
+            type=NamedPath(),
             cls=BenchOption,
             help="Bench: write the metrics to this file, for node-exporter.",
         ),

@@ -1,7 +1,6 @@
 """Commands, output formatting and the benchmark workload for `auctionclient`."""
 
 import os
-import time
 from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, Final
@@ -37,12 +36,20 @@ from paxos_twisted.apps.cli import (
     InputError,
     is_inherited_from_env,
 )
+from paxos_twisted.apps.reserved import TEST_PREFIX
 from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.parsing import parse_duration
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.time_format import format_time
 
 INTEGER_MAX: Final = 2**63 - 1
 """The largest integer in the wire format. The state machine enforces its own, lower limit."""
+
+BENCH_AUCTION: Final = f"{TEST_PREFIX}bench"
+"""The auction that the benchmark restarts and bids in, unless it is given another."""
+
+BIDDERS_AUCTION: Final = f"{TEST_PREFIX}bidders"
+"""The same for the automatic bidders. They run until it closes, which the benchmark's auction never does."""
 
 SLASH_COMMANDS: Final = {
     "/start": "start the auction: /start 45s, or /start open for no deadline",
@@ -134,6 +141,8 @@ class AuctionCli(AppCli):
         self.auction = DEFAULT_AUCTION
         self.bidder = self._process_name = f"{os.environ.get('USER') or 'bidder'}-{os.getpid()}"
         self._has_explicit_name = False
+        self.has_explicit_auction = False
+        """Whether `--auction` was given. Otherwise, generated bids stay out of real auctions."""
         self.format_status_line: Callable[[], str] = lambda: ""
         """A callback, set by the interactive screen, that returns the auction status for the toolbar."""
         self.commands = (
@@ -245,7 +254,7 @@ class AuctionCli(AppCli):
 
     def add_identity_options(self, command: Function) -> Function:
         """Add `--id` and `--auction` to a command that has no auction argument."""
-        help_text = f"Auction to join.  [default: {DEFAULT_AUCTION}]"
+        help_text = f"Auction to join.  [default: {DEFAULT_AUCTION}; for random bids, one under {TEST_PREFIX}]"
         option = click.option(
             "--auction", "current_auction", callback=self._store_option, expose_value=False, help=help_text
         )
@@ -261,6 +270,7 @@ class AuctionCli(AppCli):
         try:
             if option.name == "current_auction":
                 self.auction = parse_auction_name(value)
+                self.has_explicit_auction = True
             else:
                 self.bidder = _parse_bidder(value)
                 self._has_explicit_name = True
@@ -279,7 +289,8 @@ class AuctionCli(AppCli):
         return self.add_identity_options(share_option(command))
 
     def pop_workload_options(self, params: dict[str, Any]) -> Mapping[str, Any]:
-        return {"auction": self.auction, "status_share": params.pop("status_share")}
+        is_real = params.pop("real_data", False) or self.has_explicit_auction
+        return {"auction": self.auction if is_real else BENCH_AUCTION, "status_share": params.pop("status_share")}
 
     def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "AuctionWorkload":
         return AuctionWorkload(seed, process, options)
@@ -294,8 +305,14 @@ class AuctionWorkload:
         self._auction = options["auction"]
         self._status_share = options["status_share"] / 100
         self._amount = 0
+        # Without a restart, the highest bid of an earlier run would make most bids fail. The restart is part of the
+        # workload so that the history includes it.
+        restarts = self._auction == BENCH_AUCTION and not process
+        self._setup = [Close(BENCH_AUCTION), Start(BENCH_AUCTION, 0)] if restarts else []
 
     def next(self) -> AuctionOp:
+        if self._setup:
+            return self._setup.pop(0)
         if self._rng.random() < self._status_share:
             return Status(self._auction, self._bidder)
         self._amount += self._rng.randrange(1, 20)
@@ -307,7 +324,7 @@ def format_status(status: AuctionStatus) -> str:
     name = escape_control_chars(status.name)
     bidder = escape_control_chars(status.bidder)
     highest = f"highest bid {status.highest} by {bidder}" if status.highest else "no bids"
-    started = f"started {status.started // 1000} ({time.strftime('%H:%M:%S', time.localtime(status.started / 1000))})"
+    started = f"started {status.started // 1000} ({format_time(status.started)})"
     if not status.is_live:
         won_suffix = " - you have won" if status.is_yours else ""
         result = f"won by {bidder} with {status.highest}" if status.highest else "no bids"

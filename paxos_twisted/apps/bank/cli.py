@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from paxos_twisted.apps.bank.error_messages import format_bank_error
-from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX
+from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, FIRST_TEST_ACCOUNT
 from paxos_twisted.apps.bank.state_machine import BALANCE, DEPOSIT, TRANSFER, WITHDRAW, BankOp, BankResult
 from paxos_twisted.apps.bank.workload import BankWorkload
 from paxos_twisted.apps.cli import AppCli, CliArgument, CliCommand
@@ -58,11 +58,12 @@ class BankCli(AppCli):
         ("", "enter transactions at a prompt"),
         ("deposit 17 100", "send one transaction"),
         ("--bench -n 500", "benchmark 500 random transactions"),
+        ("test-ledger", "show the benchmark's accounts"),
     )
     example = "deposit 17 100"
     hints = (
         "Omit arguments to be prompted. Commands can be abbreviated (d 17 100); Tab completes.\n"
-        f"  Accounts range from 0 to {BANK_ACCOUNT_MAX} and are created on first use."
+        f"  Accounts range from 0 to {FIRST_TEST_ACCOUNT - 1} and are created on first use."
     )
     commands = (
         CliCommand(
@@ -104,8 +105,21 @@ class BankCli(AppCli):
             text += f", account {op.to}: balance {result.to_balance}"
         return text
 
+    def format_note(self, op: BankOp, result: BankResult) -> str:
+        """Return a warning if money was moved into the test ledger."""
+        account = op.to if op.kind == TRANSFER else op.account
+        if op.kind in (DEPOSIT, TRANSFER) and account >= FIRST_TEST_ACCOUNT:
+            return f"account {account} is in the test ledger, which benchmarks and failover tests change"
+        return ""
+
+    def pop_workload_options(self, params: dict[str, Any]) -> Mapping[str, Any]:
+        return {"real_data": params.pop("real_data", False)}
+
     def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> BankWorkload:
-        return BankWorkload(seed, process)
+        return BankWorkload(seed, process, real_data=options.get("real_data", False))
+
+    def describe_workload(self, options: Mapping[str, Any]) -> str:
+        return "real accounts" if options["real_data"] else "test ledger"
 
 
 BANK_CLI: Final = BankCli()

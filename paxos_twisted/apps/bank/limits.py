@@ -11,4 +11,9 @@ BANK_BALANCE_MAX: Final = 2**62
 BANK_ACCOUNT_MAX: Final = 2**53 - 1
 """Maximum account number, chosen to stay exact in JSON parsers that use doubles."""
 
+FIRST_TEST_ACCOUNT: Final = 9_007_199_254_739_000
+"""Account 0 of the test ledger, which consists of all accounts from here on. See `paxos_twisted.apps.reserved`."""
+
+TEST_ACCOUNT_COUNT: Final = BANK_ACCOUNT_MAX + 1 - FIRST_TEST_ACCOUNT
+
 assert BANK_AMOUNT_MAX < BANK_BALANCE_MAX

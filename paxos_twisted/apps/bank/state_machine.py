@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX
+from paxos_twisted.apps.bank.limits import BANK_ACCOUNT_MAX, BANK_AMOUNT_MAX, BANK_BALANCE_MAX, FIRST_TEST_ACCOUNT
 from paxos_twisted.statemachine.optional import Redacts
 from paxos_twisted.statemachine.state_machine import Footprint
 from paxos_twisted.statemachine.tables.row_validation import InvalidRow
@@ -105,11 +105,12 @@ class Bank(Redacts):
         return KIND_NAMES[op.kind] if 0 <= op.kind < len(KIND_NAMES) else "unknown"
 
     def describe(self, op: BankOp) -> str:
+        account = _abbreviate(op.account)
         if op.kind == BALANCE:
-            return f"balance of account {op.account}"
+            return f"balance of account {account}"
         if op.kind == TRANSFER:
-            return f"transfer {op.amount} from account {op.account} to {op.to}"
-        return f"{self.op_name(op)} {op.amount} {'into' if op.kind == DEPOSIT else 'from'} account {op.account}"
+            return f"transfer {op.amount} from account {account} to {_abbreviate(op.to)}"
+        return f"{self.op_name(op)} {op.amount} {'into' if op.kind == DEPOSIT else 'from'} account {account}"
 
     def outcome(self, result: BankResult) -> str:
         return "ok" if result.error is None else "rejected"
@@ -162,3 +163,8 @@ class Bank(Redacts):
         self.accounts[op.account] = balance - op.amount
         self.accounts[op.to] = to_balance + op.amount
         return BankResult(op.account, balance - op.amount, to_balance=to_balance + op.amount)
+
+
+def _abbreviate(account: int) -> str:
+    """Format an account number for a trace, in which the 16 digits of the test ledger would be unreadable."""
+    return str(account) if account < FIRST_TEST_ACCOUNT else f"test-{account - FIRST_TEST_ACCOUNT}"

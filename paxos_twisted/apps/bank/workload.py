@@ -3,6 +3,7 @@
 from random import Random
 from typing import Final
 
+from paxos_twisted.apps.bank.limits import FIRST_TEST_ACCOUNT
 from paxos_twisted.apps.bank.state_machine import BALANCE, TRANSFER, BankOp
 
 ACCOUNT_MAX: Final = 1000
@@ -15,8 +16,12 @@ AMOUNT_MAX: Final = 10_000
 class BankWorkload:
     """An infinite source of transactions with uniformly distributed kinds, accounts and amounts."""
 
-    def __init__(self, seed: int, process: int = 0) -> None:
-        """Seed the generator from the benchmark's `seed` and the client index `process`."""
+    def __init__(self, seed: int, process: int = 0, *, real_data: bool = False) -> None:
+        """Seed the generator from the benchmark's `seed` and the client index `process`.
+
+        The accounts are those of the test ledger, unless `real_data` is set.
+        """
+        self._first_account = 0 if real_data else FIRST_TEST_ACCOUNT
         self._getrandbits = Random(f"{seed}/{process}").getrandbits
 
     def next(self) -> BankOp:
@@ -29,6 +34,7 @@ class BankWorkload:
             pass
         while (account := getrandbits(_ACCOUNT_BITS)) > ACCOUNT_MAX:
             pass
+        account += self._first_account
         if kind == BALANCE:
             return BankOp(kind, account)
         while (amount := getrandbits(_AMOUNT_BITS)) > AMOUNT_MAX:
@@ -37,7 +43,7 @@ class BankWorkload:
             return BankOp(kind, account, amount)
         while (to := getrandbits(_ACCOUNT_BITS)) > ACCOUNT_MAX:
             pass
-        return BankOp(kind, account, amount, to)
+        return BankOp(kind, account, amount, to + self._first_account)
 
 
 _KIND_COUNT: Final = TRANSFER + 1  # A new kind must not change the benchmark's mix.

@@ -2,7 +2,6 @@
 
 import os
 import secrets
-import time
 from collections.abc import Mapping
 from random import Random
 from typing import Any, Final
@@ -28,10 +27,15 @@ from paxos_twisted.apps.cli import (
     InputError,
     is_inherited_from_env,
 )
+from paxos_twisted.apps.reserved import TEST_PREFIX
 from paxos_twisted.common.names import is_valid_name
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.time_format import format_time, format_time_of_day
 
 DEFAULT_ROOM: Final = "hall"
+
+TEST_ROOM: Final = TEST_PREFIX + DEFAULT_ROOM
+"""The default room for generated messages, which would evict the real ones from any other."""
 
 VOCABULARY: Final = (
     "acceptor", "ballot", "commit", "decree", "epoch", "failover", "gossip", "heartbeat", "island", "journal", "kernel",
@@ -102,6 +106,7 @@ class ChatCli(AppCli):
         self.room = DEFAULT_ROOM
         self.name = get_default_name()
         self._has_explicit_name = False
+        self._has_explicit_room = False
         self.commands = (
             CliCommand(
                 "post",
@@ -203,7 +208,7 @@ class ChatCli(AppCli):
 
     def add_identity_options(self, command: Function) -> Function:
         """Add `--name` and `--room` to a command that has no required room argument."""
-        help_text = f"Room to join.  [default: {DEFAULT_ROOM}]"
+        help_text = f"Room to join.  [default: {DEFAULT_ROOM}; for random messages, {TEST_ROOM}]"
         option = click.option("--room", "current_room", callback=self._store_option, expose_value=False, help=help_text)
         return option(self.add_command_options(command))
 
@@ -217,6 +222,7 @@ class ChatCli(AppCli):
         try:
             if option.name == "current_room":
                 self.room = _parse_room(value)
+                self._has_explicit_room = True
             else:
                 self.name = _parse_author(value)
                 self._has_explicit_name = True
@@ -248,8 +254,13 @@ class ChatCli(AppCli):
             command = option(command)
         return self.add_identity_options(command)
 
+    def choose_load_room(self, *, real_data: bool) -> str:
+        """Return the room for generated messages, which is a real one only with `--room` or `real_data`."""
+        return self.room if real_data or self._has_explicit_room else TEST_ROOM
+
     def pop_workload_options(self, params: dict[str, Any]) -> Mapping[str, Any]:
-        return {"room": self.room, "rooms": params.pop("room_count"), "words": params.pop("word_count")}
+        room = self.choose_load_room(real_data=params.pop("real_data", False))
+        return {"room": room, "rooms": params.pop("room_count"), "words": params.pop("word_count")}
 
     def make_workload(self, seed: int, process: int, options: Mapping[str, Any]) -> "ChatWorkload":
         return ChatWorkload(seed, process, options)
@@ -276,15 +287,10 @@ def generate_body(rng: Random, word_count: int) -> str:
     return " ".join(rng.choice(VOCABULARY) for _ in range(word_count))
 
 
-def format_time(timestamp_ms: int) -> str:
-    """Format a Unix timestamp in milliseconds as a local time of day."""
-    return time.strftime("%H:%M:%S", time.localtime(timestamp_ms / 1000))
-
-
 def format_message(message: ChatMessage) -> str:
     """Format a message as one line, with control characters escaped."""
     author = escape_control_chars(message.author) or "anonymous"
-    return f"{format_time(message.timestamp_ms)} {author}: {escape_control_chars(message.body)}"
+    return f"{format_time_of_day(message.timestamp_ms)} {author}: {escape_control_chars(message.body)}"
 
 
 def get_room(op: ChatOp) -> str:

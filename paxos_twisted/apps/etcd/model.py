@@ -3,6 +3,7 @@
 from collections.abc import Hashable, Sequence
 from typing import Any, Final, NamedTuple
 
+from paxos_twisted.apps import reserved
 from paxos_twisted.apps.default_model import ANY, StateMachineModel
 from paxos_twisted.apps.etcd.operations import (
     DeleteRange,
@@ -18,7 +19,7 @@ from paxos_twisted.apps.etcd.operations import (
 from paxos_twisted.apps.etcd.state_machine import Etcd
 from paxos_twisted.apps.model import Operation, State
 
-TEST_PREFIX: Final = b"paxos-test/"
+TEST_PREFIX: Final = reserved.TEST_PREFIX.encode()
 """The prefix of the keys that benchmarks and failover tests write."""
 
 

@@ -286,7 +286,7 @@ class KvCli(AppCli):
             raise click.UsageError("--skew requires --distribution zipf")
         reads = 50.0 if reads is None else reads
         mix = mix or {kind: share for kind, share in (("get", reads), ("put", 100 - reads)) if share}
-        options = {"mix": mix, "keys": keys, "value_size": value_size}
+        options = {"mix": mix, "keys": keys, "value_size": value_size, "real_data": params.pop("real_data", False)}
         if conflicts is not None:
             return options | {"conflicts": conflicts}
         options["distribution"] = distribution or UNIFORM
@@ -296,9 +296,9 @@ class KvCli(AppCli):
         return KvWorkload(seed, process, options)
 
     def describe_workload(self, options: Mapping[str, Any]) -> str:
-        """Return a summary such as "get 50%, put 50%, 1000 keys, uniform, 100 bytes"."""
+        """Return a summary such as "get 50%, put 50%, 1000 test keys, uniform, 100 bytes"."""
         parts = [f"{kind} {share:g}%" for kind, share in options["mix"].items()]
-        parts.append(f"{options['keys']} keys")
+        parts.append(f"{options['keys']} {'real' if options.get('real_data') else 'test'} keys")
         if "conflicts" in options:
             parts.append(f"conflicts {options['conflicts']:g}%")
         else:

@@ -8,6 +8,7 @@ from random import Random
 from typing import Any, Final
 
 from paxos_twisted.apps.kv.state_machine import CompareAndSet, Delete, Get, KvOp, List, Put
+from paxos_twisted.apps.reserved import TEST_PREFIX
 
 KINDS: Final = ("get", "put", "delete", "cas", "list")
 UNIFORM: Final = "uniform"
@@ -29,13 +30,15 @@ class KvWorkload:
 
     With the `conflicts` option, that percentage of operations uses one shared key and the rest use per-client keys, as
     in the EPaxos paper. Otherwise all clients use the same key space. Unless truncated by `value_size`, each value is
-    unique and identifies its writer, which makes linearizability checks more sensitive.
+    unique and identifies its writer, which makes linearizability checks more sensitive. Keys start with
+    `TEST_PREFIX`, unless the `real_data` option is set.
     """
 
     def __init__(self, seed: int, process: int, options: Mapping[str, Any]) -> None:
         """Create the workload for client `process`, with `options` from `KvCli.pop_workload_options`."""
         self._rng = Random(f"kv/{seed}/{process}")
         self._process = process
+        self._prefix = "" if options.get("real_data") else TEST_PREFIX
         self._kinds, self._shares = zip(*options["mix"].items(), strict=True)
         self._value_size: int = options["value_size"]
         self._key_count: int = options["keys"]
@@ -70,11 +73,11 @@ class KvWorkload:
         rng = self._rng
         if self._conflict_percent is not None:
             if rng.random() * 100 < self._conflict_percent:
-                return HOT_KEY
-            return f"c{self._process}/{rng.randrange(self._key_count)}"
+                return self._prefix + HOT_KEY
+            return f"{self._prefix}c{self._process}/{rng.randrange(self._key_count)}"
         if self._cumulative_weights is None:
-            return f"k{rng.randrange(self._key_count)}"
-        return f"k{bisect_right(self._cumulative_weights, rng.randrange(self._cumulative_weights[-1]))}"
+            return f"{self._prefix}k{rng.randrange(self._key_count)}"
+        return f"{self._prefix}k{bisect_right(self._cumulative_weights, rng.randrange(self._cumulative_weights[-1]))}"
 
     def _next_value(self) -> bytes:
         self._write_count += 1

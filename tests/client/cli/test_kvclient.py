@@ -181,9 +181,9 @@ READ_HEAVY, WRITE_ONLY = {"mix": {"get": 90.0, "put": 10.0}}, {"mix": {"put": 10
 @pytest.mark.parametrize(
     ("options", "output"),
     [
-        (READ_HEAVY | {"distribution": "uniform"}, "get 90%, put 10%, 5 keys, uniform, 3 bytes"),
-        (WRITE_ONLY | {"distribution": "zipf", "skew": 0.99}, "put 100%, 5 keys, zipf 0.99, 3 bytes"),
-        (WRITE_ONLY | {"conflicts": 2.0}, "put 100%, 5 keys, conflicts 2%, 3 bytes"),
+        (READ_HEAVY | {"distribution": "uniform"}, "get 90%, put 10%, 5 test keys, uniform, 3 bytes"),
+        (WRITE_ONLY | {"distribution": "zipf", "skew": 0.99}, "put 100%, 5 test keys, zipf 0.99, 3 bytes"),
+        (WRITE_ONLY | {"conflicts": 2.0}, "put 100%, 5 test keys, conflicts 2%, 3 bytes"),
     ],
 )
 def test_workload_description(options: dict[str, Any], output: str) -> None:
