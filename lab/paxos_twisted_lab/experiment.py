@@ -14,7 +14,6 @@ Results accumulate in `Experiment.report`, from which the terminal, JSON and HTM
 
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from datetime import UTC, datetime
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,6 +29,7 @@ from paxos_twisted.admin.consistency_check import (
 )
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.common.time_format import format_time
 from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.backend import Backend, ClusterError, UnsupportedFaultError
@@ -116,7 +116,18 @@ class Experiment:
     load: "loads.Load"
     """The clients. This attribute is set by `start`."""
 
-    def __init__(self, backend: Backend, name: str, title: str, seed: int, reporter: Reporter | None = None) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        name: str,
+        title: str,
+        seed: int,
+        reporter: Reporter | None = None,
+        *,
+        is_disposable: bool = False,
+    ) -> None:
+        """Prepare a run. Unless the cluster was created for it and `is_disposable`, the load preserves its data."""
+        self._is_disposable = is_disposable
         shared = backend.config.shared
         self.backend = backend
         self.reporter = reporter or Reporter()
@@ -171,8 +182,9 @@ class Experiment:
         detail = f"ready after {self._seconds_since(start_ns):.1f} s{pids and f'; PIDs {pids}'}"
         self.reporter.on_step(self.backend.describe_environment()["nodes"].replace(",", " nodes,", 1), detail)
         await self._report_statuses()
+        rng = Random(self.rng.getrandbits(64))
         self.load = loads.Load(
-            self.backend, clients=clients, keys=keys, rng=Random(self.rng.getrandbits(64)), **options
+            self.backend, clients=clients, keys=keys, rng=rng, is_disposable=self._is_disposable, **options
         )
         if clients:
             request_suffix = f", {self.load.requests:,} requests each" if self.load.requests else ""
@@ -255,7 +267,7 @@ class Experiment:
         if resume:
             self.load.run()
         reply_counts = self.load.count_replies()
-        timestamp = datetime.fromtimestamp(to_wall_time_ns(injected.start_ns) / 1e9, UTC).strftime("%H:%M:%S.%f")[:-3]
+        timestamp = format_time(to_wall_time_ns(injected.start_ns) / 1e6, "milliseconds")
         impact = FaultImpact(name, timestamp, injected, (int(leader), rnd))
         self.scenario.faults.append(impact)
         self.observations.impacts.append(impact)

@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
 from paxos_twisted.apps.generator import OpGenerator, WorkloadProfile
-from paxos_twisted.apps.registry import APPLICATIONS
+from paxos_twisted.apps.registry import APPLICATIONS, BUILTIN_APPS
 from paxos_twisted.checker.failover.loaders import ClientTimeline, load_timelines
 from paxos_twisted.checker.history import History, read_history
 from paxos_twisted.common.types import ReconnectCause
@@ -71,6 +71,7 @@ class Load:
         think_s: The mean delay between a reply and the next request, or 0 for none.
         link: The behavior of the clients' connections.
         generator: The source of operations, or None for the application's default mix.
+        is_disposable: Whether the cluster was created for this test. Otherwise, it may hold real data.
     """
 
     def __init__(  # noqa: PLR0913 - independent keyword options
@@ -85,11 +86,17 @@ class Load:
         think_s: float = 0.0,
         link: ClientLink = RELIABLE_LINK,
         generator: OpGenerator | None = None,
+        is_disposable: bool = False,
     ) -> None:
         self.backend = backend
         app = APPLICATIONS[backend.config.shared.application]
         self.generator = generator or app.make_generator()
-        self.profile = WorkloadProfile(accounts=keys, transfer_share=MULTI_KEY_FRACTION, preserves_data=True)
+        # A disposable cluster also gets listings and removals. The full mix of etcd can be checked only by the
+        # simulator, and the same may hold for a custom application.
+        has_full_mix = is_disposable and app.name in BUILTIN_APPS
+        self.profile = WorkloadProfile(
+            accounts=keys, transfer_share=MULTI_KEY_FRACTION, preserves_data=not has_full_mix
+        )
         self.requests = requests
         self.think_s = think_s
         self.rng = rng
@@ -194,7 +201,9 @@ class Load:
             LoadError: A read failed.
         """
         assert self.is_paused
-        read_ops = self.generator.make_final_reads(self.profile.accounts)
+        generator = self.generator
+        make_reads = generator.make_reserved_reads if self.profile.preserves_data else generator.make_final_reads
+        read_ops = make_reads(self.profile.accounts)
         for client in self.clients:
             if client.in_doubt and read_ops:
                 await client.execute_with_retries(read_ops[0])

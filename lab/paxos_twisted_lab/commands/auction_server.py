@@ -15,6 +15,7 @@ import click
 
 from paxos_twisted.apps.auction.limits import DEFAULT_DURATION_MS
 from paxos_twisted.cli.command_line import DurationType
+from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.config.config import Config, load
 from paxos_twisted.config.render import HTTP_PORT_OFFSET, ServiceKeys
 from paxos_twisted_lab.local.cluster import CONFIG_FILE, ClusterError, LocalCluster, has_cluster
@@ -31,7 +32,7 @@ _PORT: Final = click.IntRange(2, 65_000)
 @click.option(
     "--dir",
     "directory",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=NamedPath(is_directory=True),
     default="clusters/auction-lab",
     show_default=True,
     help="The directory that the servers share. Delete it to start over.",

@@ -8,6 +8,7 @@ import click
 
 from paxos_twisted.cli.command_line import READ_ONLY_COMMANDS
 from paxos_twisted.common.limits import NODES_MAX
+from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY, AmbiguousClusterError, discover_cluster_dir
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -19,7 +20,7 @@ def directory_option(function: Function) -> Function:
     return click.option(
         "--dir",
         "directory",
-        type=click.Path(file_okay=False, path_type=Path),
+        type=NamedPath(is_directory=True),
         default=LOCAL_DIRECTORY if creates_cluster else _discover_directory,
         envvar="PAXOS_CLUSTER_DIR",
         show_envvar=True,

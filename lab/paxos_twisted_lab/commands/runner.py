@@ -15,6 +15,7 @@ from rich.console import Console
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
 from paxos_twisted.cli.command_line import EXIT_OK, EXIT_UNKNOWN, EXIT_VIOLATION
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
 from paxos_twisted_lab.backend import Backend
 from paxos_twisted_lab.commands.command_line import f_option
@@ -48,7 +49,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 keep_option: Final = click.option(
-    "--dir", "directory", type=click.Path(file_okay=False, path_type=Path), help="Keep logs and data in this directory."
+    "--dir", "directory", type=NamedPath(is_directory=True), help="Keep logs and data in this directory."
 )
 
 
@@ -63,7 +64,7 @@ def report_options(command: Command) -> Command:
         click.option("--output", type=click.Choice(["table", "json"]), default="table", show_default=True),
         click.option(
             "--report",
-            type=click.Path(file_okay=False, path_type=Path),
+            type=NamedPath(is_directory=True),
             help="Write an HTML report to this directory.",
         ),
         keep_option,
@@ -97,11 +98,17 @@ def require_processes(reason: str) -> Callable[[Command], Command]:
     )
 
 
-inventory_option: Final = click.option(
-    "--inventory",
-    type=click.Path(exists=True, path_type=Path),
-    help="Use the cluster that ansible/deploy.yml deployed to this inventory.",
-)
+def inventory_option(command: Command) -> Command:
+    """Add the options that run an experiment on a deployed cluster."""
+    real_data = click.option(
+        "--real-data", is_flag=True, help="With --inventory, let the load of a custom application change its data."
+    )
+    inventory = click.option(
+        "--inventory",
+        type=click.Path(exists=True, path_type=Path),
+        help="Use the cluster that ansible/deploy.yml deployed to this inventory.",
+    )
+    return inventory(real_data(command))
 
 
 def make_step_reporter(console: Console) -> StepReporter:
@@ -144,7 +151,7 @@ def run_experiment(
         working_directory(name, directory) as (output_dir, keep),
         open_backend(output_dir, seed, name, **options) as backend,
     ):
-        experiment = Experiment(backend, name, title, seed, reporter)
+        experiment = Experiment(backend, name, title, seed, reporter, is_disposable=options.get("inventory") is None)
         try:
             result = backend.run(lambda: run_script(experiment, script))
         except live_backend.ExperimentInterruptedError:
@@ -193,6 +200,7 @@ def open_backend(
     *,
     backend: str = PROCESSES,
     inventory: Path | None = None,
+    real_data: bool = False,
     f: int = 1,
     **options: Any,
 ) -> Iterator[Backend]:
@@ -201,10 +209,12 @@ def open_backend(
         if backend == SIMULATED:
             raise click.UsageError("--inventory cannot be combined with --backend simulated")
         with tempfile.TemporaryDirectory(prefix="paxos-failover-") as work_dir:
-            remote.prepare_hosts(inventory, Path(work_dir))
+            remote.prepare_hosts(inventory, Path(work_dir), is_load_confirmed=real_data)
             with remote.RemoteBackend(Path(work_dir), output_dir) as remote_backend:
                 yield remote_backend
         return
+    if real_data:
+        raise click.UsageError("--real-data requires --inventory")
     if backend == SIMULATED:
         yield simulated.SimulatedBackend(seed, output_dir, f=f, cluster=name, **options)
         return

@@ -123,7 +123,7 @@ async def auction(
     if experiment.backend.config.auction.duration is None:
         with _start_client(experiment, "start", "auction", f"{seconds:g}s") as auctioneer:
             await deferToThread(auctioneer.wait, CLIENT_TIMEOUT_S)
-    args = f"bidders --output json --count {bidders} --interval {interval_ms}ms --id bidder".split()
+    args = f"bidders --output json --count {bidders} --interval {interval_ms}ms --id bidder --auction auction".split()
     with _start_client(experiment, *args) as client:
         for _ in range(kills):
             await experiment.sleep(seconds / (kills + 1))

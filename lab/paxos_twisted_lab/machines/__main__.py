@@ -121,6 +121,8 @@ def get_skip_reason(backend: RemoteBackend, spec: ScenarioSpec) -> str:
     required_nodes = 2 * spec.fault_count + 1
     if spec.fault_count > 1 and len(backend.config.members) < required_nodes:
         return f"the inventory has {len(backend.config.members)} nodes, but the scenario requires {required_nodes}"
+    if spec.remote_clients:
+        return backend.explain_unsafe_clients()
     return backend.unsupported_reason(Fault(faults.FAULTS[spec.fault].kind, ())) if spec.fault else ""
 
 

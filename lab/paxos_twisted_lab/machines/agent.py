@@ -125,6 +125,7 @@ class Host:
             "has_small_disk": self._has_small_disk(),
             "boot_ns": read_boot_ns(),
             "node_count": count_deployed_nodes(),
+            "preserves_data": True,  # The clients of 0.6.0 and earlier write to real accounts, keys and rooms.
         }
 
     def set_restarts(self, *, enabled: bool) -> None:

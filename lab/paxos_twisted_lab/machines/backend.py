@@ -20,11 +20,12 @@ import paxos_twisted
 from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError, query_all
 from paxos_twisted.admin.cluster_events import ClockOffset, measure_clock_offset
 from paxos_twisted.admin.consistency_check import Statuses
+from paxos_twisted.apps.registry import BUILTIN_APPS
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config, load
-from paxos_twisted_lab.backend import ClusterError, RemoteHistory
+from paxos_twisted_lab.backend import ClusterError, RemoteHistory, UnsupportedFaultError
 from paxos_twisted_lab.faults import (
     BANDWIDTH_LIMIT,
     DISK_FULL,
@@ -216,8 +217,17 @@ class RemoteBackend(LiveBackend):
         self._unhealed -= 1
         await self.start_nodes(*nodes)
 
+    def explain_unsafe_clients(self) -> str:
+        """Return why clients on the hosts would change real data, or "" if they are as safe as the controller's."""
+        hosts = [self.agent_config.hosts[node] for node, agent in self._agents.items() if not agent.preserves_data]
+        if hosts and self.config.shared.application in BUILTIN_APPS:
+            return f"the clients of the release on {', '.join(hosts)} would change real data; run upgrade.yml first"
+        return ""
+
     async def run_remote_clients(self, count: int, requests: int, seed: int) -> list[RemoteHistory]:
         """Run one client on each of the first `count` hosts concurrently, with `requests` requests each."""
+        if reason := self.explain_unsafe_clients():
+            raise UnsupportedFaultError(reason)
         nodes = list(self._agents)[:count]
         agent_requests = {node: {"action": "run-client", "requests": requests, "seed": seed + node} for node in nodes}
         histories = []
@@ -315,8 +325,10 @@ def open_tunnel(gateway: Sequence[str], config: Config) -> Iterator[Config]:
         subprocess.run([program, "-O", "cancel", *options], stdin=subprocess.DEVNULL, capture_output=True, check=False)
 
 
-def prepare_hosts(inventory: Path, work_dir: Path) -> None:
+def prepare_hosts(inventory: Path, work_dir: Path, *, is_load_confirmed: bool = False) -> None:
     """Start the agents with Ansible, and write their SSH commands and the credentials to `work_dir`.
+
+    Unless `is_load_confirmed` is set, the playbook refuses a custom application whose cluster may hold data.
 
     Raises:
         ClusterError: The playbook could not be run or failed. Its output goes to stderr.
@@ -324,6 +336,8 @@ def prepare_hosts(inventory: Path, work_dir: Path) -> None:
     playbooks = Path(paxos_twisted.__file__).parents[1] / "ansible"
     args = ["ansible-playbook", "--inventory", str(inventory.absolute()), "failover_test.yml"]
     variables = {"crash_test_agents_dir": str(work_dir.absolute())}
+    if is_load_confirmed:
+        variables["confirm_load"] = "{{ cluster_name }}"
     try:
         result = subprocess.run(
             [*args, "--extra-vars", json.dumps(variables)],
@@ -347,6 +361,7 @@ class _AgentClient:
         except OSError as error:
             raise ClusterError(f"cannot connect to paxos-agent on {host}: {error}") from error
         self.host_info = self.call({"action": "describe"})
+        self.preserves_data = bool(self.host_info.get("preserves_data"))
 
     def call(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """Send a request and return the reply.
