@@ -1,7 +1,9 @@
 ---
 # Inject faults into a deployed cluster under load, heal them, and check the result: no acknowledged write is lost, no
 # command is applied twice, all replicas agree, and the leader changes no more often than expected. The playbook fails if
-# any check does. It writes a report to reports/<run>/. The load modifies data: do not run it against production.
+# any check does. It writes a report to reports/<run>/.
+# The faults cause outages. The load stays apart from real data, except that of a custom application: unless its cluster is
+# empty, that needs -e confirm_load=CLUSTER_NAME.
 #
 #   ansible-playbook failover_test.yml
 #   ansible-playbook failover_test.yml -e crash_test_scenarios=leader-killed,power-loss

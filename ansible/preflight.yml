@@ -7,6 +7,7 @@
 #
 #   prepare_monitoring         Whether the monitoring will be deployed too.
 #   preflight_may_be_partial   Whether hosts that are down may be left out.
+#   preflight_checks_load      Whether the playbook runs the test load, if that is enabled.
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
@@ -47,6 +48,12 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: preflight_install
+
+    - name: Check the test load
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: check_load
+      when: preflight_checks_load | default(false) and cluster_test_load_enabled | default(false) | bool
 
 # upgrade.yml does not touch monitoring.
 - name: Check for existing monitoring services

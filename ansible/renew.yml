@@ -44,6 +44,13 @@
       vars:
         cluster_unused_sources: [cluster_source, cluster_application_source]
 
+    - name: Check the test load
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: check_load
+        apply: {become: true}
+      when: cluster_test_load_enabled | default(false) | bool
+
     - name: Reissue all certificates
       ansible.builtin.include_role:
         name: cluster

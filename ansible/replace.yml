@@ -25,6 +25,7 @@
   ansible.builtin.import_playbook: preflight.yml
   vars:
     prepare_monitoring: true
+    preflight_checks_load: true
 
 - name: Check the quorum
   hosts: paxosnodes
@@ -79,9 +80,15 @@
       when: cluster_machine.facts.unit.exists
 
     - name: Rename the old data directory
-      ansible.builtin.shell: cd {{ cluster_layout.state_dir | quote }} && mv data "data-until-$(date +%Y%m%d-%H%M%S)"
+      ansible.builtin.shell: cd {{ cluster_layout.state_dir | quote }} && mv -v data "data-until-$(date -u +%Y%m%dT%H%M%SZ)"
+      register: replace_renamed
       changed_when: true
       when: cluster_machine.facts.data.has_log
+
+    - name: Report where the old data is
+      ansible.builtin.debug:
+        msg: "In {{ cluster_layout.state_dir }}: {{ replace_renamed.stdout }}"
+      when: replace_renamed is not skipped
 
 - name: Add the replacement node to the cluster
   ansible.builtin.import_playbook: scale.yml

@@ -15,6 +15,7 @@
   ansible.builtin.import_playbook: preflight.yml
   vars:
     prepare_monitoring: true
+    preflight_checks_load: true
 
 - name: Start the test load
   hosts: clients

@@ -32,6 +32,7 @@
   ansible.builtin.import_playbook: prepare.yml
   vars:
     prepare_may_restart_unavailable: true
+    preflight_checks_load: true
 
 - name: Restart the nodes
   ansible.builtin.import_playbook: rolling_restart.yml

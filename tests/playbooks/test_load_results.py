@@ -21,7 +21,7 @@ def evaluate_load(directory: Path, results: str, code: int) -> str:
         "run_dir": str(directory),
         "units": {"paxos-load": "load.service"},
     }
-    evaluation, _verification = yaml.safe_load((ANSIBLE / "roles/cluster/tasks/stop_load.yml").read_text())
+    evaluation, *_ = yaml.safe_load((ANSIBLE / "roles/cluster/tasks/stop_load.yml").read_text())
     play = {
         "hosts": "all",
         "connection": "local",

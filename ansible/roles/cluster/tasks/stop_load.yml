@@ -2,7 +2,7 @@
 # Stop the benchmark that start_load.yml started. Fail if any request failed or the replicas have diverged.
 
 - name: Evaluate the test load
-  when: cluster_test_load_enabled | bool and not ansible_check_mode
+  when: cluster_test_load_enabled | bool and not ansible_check_mode and not cluster_load_is_skipped | default(false)
   run_once: true
   block:
     - name: Stop the test load's service
@@ -43,6 +43,14 @@
         # After a rollback, the report is that of 0.5.0, which does not count unsupported calls.
         cluster_lost_requests: >-
           {{ cluster_bench.totals.failed + cluster_bench.totals.unknown - cluster_bench.totals.unsupported | default(0) }}
+
+- name: Report that there was no test load
+  ansible.builtin.debug:
+    msg: >-
+      Availability was not checked, because the benchmark of the release on {{ inventory_hostname }} changes real data. To run
+      it anyway, pass -e confirm_load={{ cluster_name }}.
+  when: cluster_load_is_skipped | default(false)
+  run_once: true
 
 - name: Verify that the replicas are consistent
   ansible.builtin.import_tasks: verify.yml

@@ -39,13 +39,22 @@
         msg: The test needs every node, but {{ crash_test_status.stdout | readiness_problems | join('; ') }}. Run status.yml for details.
       when: crash_test_status is not skipped and crash_test_status.stdout | readiness_problems | length > 0
 
-    # Without nftables, the nodes drop messages themselves.
-    - name: Install nftables
-      paxos_apt:
-        name: nftables
-        install_recommends: false
-        update_cache: true
-      when: cluster_machine.facts.can_install_packages and 'nft' not in cluster_machine.facts.commands
+- name: Check the test load
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: check_load
+  become: true
+
+# Without nftables, the nodes drop messages themselves.
+- name: Install nftables
+  paxos_apt:
+    name: nftables
+    install_recommends: false
+    update_cache: true
+  become: true
+  when:
+    - inventory_hostname in groups['paxosnodes']
+    - cluster_machine.facts.can_install_packages and 'nft' not in cluster_machine.facts.commands
 
 - name: Find out how to reach the services
   when: inventory_hostname in groups['paxosnodes'] + [crash_test_relay_host, cluster_gateway]
