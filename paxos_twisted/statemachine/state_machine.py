@@ -147,6 +147,13 @@ class StateMachine(ABC):
 
     # Permissions. The operator has all permissions; `paxosctl user list` shows those of other users.
 
+    permission_forms: Sequence[str] = ()
+    """All permissions that it can require, such as "read {key}" or, for an integer, "account {number:d}".
+
+    Nodes refuse to grant others. If a class overrides a method that requires permissions, but not this attribute, its
+    permissions count as unknown, and any can be granted.
+    """
+
     def required_permissions(self, op: Any) -> Sequence[str]:
         """Return the permissions needed to execute `op`. They must not depend on the state.
 

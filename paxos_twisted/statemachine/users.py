@@ -181,6 +181,11 @@ class UserTable:
         """Return the name of an existing user."""
         return self.table[user_id].name if user_id else OPERATOR
 
+    def get_permissions(self, name: str) -> tuple[str, ...]:
+        """Return the permissions in a user's row, or none if the user does not exist."""
+        user = self.table.get(self.get_user_id(name))
+        return () if user is None else user.permissions or ()
+
     def revoked_nodes(self) -> tuple[int, ...]:
         """Return the IDs of the nodes whose certificates have been revoked."""
         return tuple(sorted(int(name.partition("-")[2]) for name in self._ids_by_name if name.startswith(f"{NODE}-")))
@@ -303,22 +308,20 @@ class UserTable:
 
     def _add_token(self, digest: str, token: TokenInfo) -> None:
         """Store a token. A new password replaces the previous one."""
-        token_hashes = self._list_token_hashes(token.user_id)
-        for token_hash in token_hashes:
-            if token.is_password and self.tokens[token_hash].is_password:
-                self.tokens.pop(token_hash)
-        if not token.is_password and len(token_hashes) >= TOKENS_MAX:
-            self.tokens.pop(
-                min(
-                    token_hashes,
-                    key=lambda token_hash: (
-                        self.tokens[token_hash].is_password,
-                        self.tokens[token_hash].expires_ms,
-                        token_hash,
-                    ),
-                )
-            )
+        if token.is_password:
+            for token_hash in self._list_token_hashes(token.user_id):
+                if self.tokens[token_hash].is_password:
+                    self.tokens.pop(token_hash)
+        elif (displaced := self.find_displaced_token(token.user_id)) is not None:
+            self.tokens.pop(displaced)
         self.tokens[digest] = token
+
+    def find_displaced_token(self, user_id: int) -> str | None:
+        """Return the hash of the token that a user's next token replaces, or None if there is room for it."""
+        token_hashes = self._list_token_hashes(user_id)
+        if len(token_hashes) < TOKENS_MAX:
+            return None
+        return min(token_hashes, key=lambda each: (self.tokens[each].is_password, self.tokens[each].expires_ms, each))
 
     def _list_token_hashes(self, user_id: int) -> list[str]:
         return [digest for digest, token in self.tokens.items() if token.user_id == user_id]

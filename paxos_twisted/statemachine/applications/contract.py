@@ -10,7 +10,7 @@ from msgspec import inspect
 
 from paxos_twisted.protocol.schema import Schema, compute_digest, find_mismatch
 from paxos_twisted.statemachine.applications.methods import Interface, Signature
-from paxos_twisted.statemachine.applications.permission_templates import PermissionTemplate
+from paxos_twisted.statemachine.applications.permission_templates import PermissionTemplate, escape_braces
 from paxos_twisted.statemachine.tables.shapes import describe_type, find_excess, find_member
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.tables.table_schema import decode_untyped
@@ -119,17 +119,22 @@ class Contract:
 
     def describe_ambiguous_permission(self) -> str:
         """Return why granting one of the permissions could grant something else as well, or "" if none can."""
-        return next(
-            filter(None, (PermissionTemplate(text).describe_ambiguity() for text in self._list_permissions())), ""
-        )
+        return next(filter(None, (template.describe_ambiguity() for template, _ in self._list_permissions())), "")
 
-    def _list_permissions(self) -> Iterator[str]:
-        for options in self._interface.options.values():
-            yield from () if options.is_internal else options.permissions
+    @cached_property
+    def permission_forms(self) -> list[str]:
+        """The permissions of all methods and topics, as `StateMachine.permission_forms`."""
+        return [template.to_form(integers) for template, integers in self._list_permissions()]
+
+    def _list_permissions(self) -> Iterator[tuple[PermissionTemplate, list[str]]]:
+        """Yield each permission, with the names of the integer arguments that it can refer to."""
+        for tag, signature in self._public.items():
+            info = self._op_infos[tag]
+            assert isinstance(info, inspect.StructType)
+            integers = [field.name for field in info.fields if isinstance(field.type, inspect.IntType)]
+            for text in self._interface.options[signature.name].permissions:
+                yield PermissionTemplate(text), integers
         for name, family in self._families.items():
-            topic = _escape_braces(name).replace("*", "{name}")
-            yield from (_escape_braces(text).replace("{{topic}}", topic) for text in family.permissions)
-
-
-def _escape_braces(text: str) -> str:
-    return text.replace("{", "{{").replace("}", "}}")
+            topic = escape_braces(name).replace("*", "{name}")
+            for text in family.permissions:
+                yield PermissionTemplate(escape_braces(text).replace("{{topic}}", topic)), []

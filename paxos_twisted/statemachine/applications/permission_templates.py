@@ -1,7 +1,7 @@
 """The permissions that an application's methods and topics require, such as "account {number}"."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from itertools import pairwise
 from string import Formatter
 from typing import Any, Final
@@ -40,6 +40,17 @@ class PermissionTemplate:
                 pieces.append(format(value, specification or "").translate(escapes))
         return "".join(pieces)
 
+    def to_form(self, integers: Collection[str]) -> str:
+        """Return this as one of `StateMachine.permission_forms`, given the names of the integer arguments."""
+        pieces = []
+        for literal, field, specification, conversion in self._parts:
+            pieces.append(escape_braces(literal))
+            if specification or conversion:  # It can turn the argument into any text, including padding.
+                pieces.append(f"{{{field}!s}}")
+            elif field is not None:
+                pieces.append(f"{{{field}:d}}" if field in integers else f"{{{field}}}")
+        return "".join(pieces)
+
     def describe_ambiguity(self) -> str:
         """Return why granting this permission could grant something else as well, or "" if it cannot."""
         if any(not after[0] and None not in (before[1], after[1]) for before, after in pairwise(self._parts)):
@@ -53,6 +64,11 @@ class PermissionTemplate:
                     f"use another name, such as {'app ' + self.text!r}"
                 )
         return ""
+
+
+def escape_braces(text: str) -> str:
+    """Return the template that stands for `text` itself."""
+    return text.replace("{", "{{").replace("}", "}}")
 
 
 def _make_escapes(separator: str) -> dict[int, str]:

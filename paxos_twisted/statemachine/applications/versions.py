@@ -74,6 +74,22 @@ class InstalledVersions:
         schema = self._get_schema(version.number) if get_rules(format_version).records_schema else ""
         return ApplicationVersion(version.number, version.fingerprint, schema)
 
+    def list_permission_forms(self, active: StateMachine) -> list[str] | None:
+        """Return the permissions that `active` or a later version can require, or None if they are unknown.
+
+        Users need those of a later version before the cluster switches to it, or they would be locked out meanwhile.
+        """
+        later = [self._empty.get(number) or cls() for number, cls in self._classes.items() if number > active.version]
+        forms: list[str] = []
+        for application in (active, *later):
+            if isinstance(application, ApplicationAdapter):
+                forms += application.contract.permission_forms
+            elif _declares_permissions(type(application)):
+                forms += application.permission_forms
+            else:
+                return None
+        return forms
+
     def describe_incompatibility(self, version: ApplicationVersion | None) -> str:
         """Return the end of an error message if `version` is unsupported, or "" if it is supported or None."""
         if version is None:
@@ -239,6 +255,16 @@ def check_version_history(newest_class: type[StateMachine]) -> None:
         }
         if missing := " and ".join(aspect for aspect in is_kept if not is_kept[aspect]):
             raise ValueError(f"{new_class.__name__} must keep {missing} of {old_class.__name__}. {_GUIDE}")
+
+
+def _declares_permissions(cls: type[StateMachine]) -> bool:
+    """Return whether `permission_forms` is as recent as the methods that require permissions."""
+    for base in cls.__mro__:
+        if "permission_forms" in vars(base):
+            return True
+        if vars(base).keys() & {"required_permissions", "result_permissions", "attach_users"}:
+            break
+    return False
 
 
 def _find_missing_tables(old_tables: Iterable[Table[Any, Any]], successor: StateMachine) -> list[str]:
