@@ -5,11 +5,12 @@ import datetime as dt
 import click
 from rich import box
 from rich.console import Console
-from rich.table import Table
+from rich.table import Column, Table
 
 from paxos_twisted.cli.command_line import EXIT_CODES_HELP, GlobalOptions, fail, pass_options, print_json
+from paxos_twisted.common.time_format import format_time
 from paxos_twisted.config.certificates import ensure_certificates
-from paxos_twisted.security.identity import IdentityError, format_date
+from paxos_twisted.security.identity import CA_NAME, IdentityError, locate_credentials
 
 
 @click.group("cert", epilog=EXIT_CODES_HELP)
@@ -30,31 +31,47 @@ def list_command(options: GlobalOptions) -> None:
 
 @cert_group.command("issue")
 @click.argument("users", nargs=-1, metavar="[USER]...")
+@click.option("--new-ca", is_flag=True, help="First create the CA, for a cluster that has none.")
 @pass_options
-def issue_command(options: GlobalOptions, users: tuple[str, ...]) -> None:
+def issue_command(options: GlobalOptions, users: tuple[str, ...], new_ca: bool) -> None:
     """Issue certificates that are missing or out of date.
 
     Covers the configured nodes, the operator and each USER. A user needs ca.crt, USER.crt and USER.key.
 
     A certificate is out of date if it expires soon, or lacks an address of its node.
     """
-    _issue(options, users, reissue=False)
+    _issue(options, users, new_ca=new_ca)
 
 
 @cert_group.command("renew")
 @click.argument("users", nargs=-1, metavar="[USER]...")
 @pass_options
 def renew_command(options: GlobalOptions, users: tuple[str, ...]) -> None:
-    """Reissue all certificates except the CA's."""
+    """Reissue all certificates except the CA's.
+
+    This always covers the configured nodes and every user in the directory. A USER who has no certificate gets one.
+    """
     _issue(options, users, reissue=True)
 
 
-def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool) -> None:
+def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool = False, new_ca: bool = False) -> None:
+    from paxos_twisted.security.ca import check_key_pairs  # noqa: PLC0415 - cryptography is slow to import
+
+    config = options.config()
+    ca_file = locate_credentials(config.cert_dir) / f"{CA_NAME}.crt"
+    if new_ca and ca_file.exists():
+        fail(f"{ca_file} already exists. Omit --new-ca, or see docs/security.md#replace-the-ca")
     try:
-        issued_names = ensure_certificates(options.config(), users, renew=reissue)
+        issued = ensure_certificates(config, users, renew=reissue, may_create_ca=new_ca)
+        if new_ca:
+            click.echo(f"created a new CA in {config.cert_dir}", err=True)
+        if changes := issued.describe():
+            click.echo(changes, err=True)
+        check_key_pairs(config.cert_dir)
     except (IdentityError, OSError, ValueError) as error:
         fail(str(error))
-    click.echo(f"issued: {', '.join(issued_names)}" if issued_names else "nothing to do", err=True)
+    if not changes:
+        click.echo("nothing to do", err=True)
     _print_certificates(options)
 
 
@@ -63,11 +80,11 @@ def _print_certificates(options: GlobalOptions) -> None:
 
     config = options.config()
     try:
-        certificates = list_certificates(config.cert_dir)
+        certificates = list_certificates(locate_credentials(config.cert_dir))
     except (IdentityError, OSError, ValueError) as error:
         fail(str(error))
     if not certificates:
-        fail(f"no certificates found in {config.cert_dir}; run: paxosctl cert issue")
+        fail(f"no certificates found in {config.cert_dir}; copy yours from the host that has the CA key")
     if options.is_json:
         print_json(
             [
@@ -76,7 +93,7 @@ def _print_certificates(options: GlobalOptions) -> None:
             ]
         )
         return
-    table = Table("file", "subject", "expires", "", box=box.SIMPLE_HEAD, pad_edge=False)
+    table = Table("file", "subject", Column("expires", no_wrap=True), "", box=box.SIMPLE_HEAD, pad_edge=False)
     for certificate in certificates:
         remaining = certificate.expires_at - dt.datetime.now(dt.UTC)
         cluster, *principal = certificate.uri.removeprefix("spiffe://").split("/")
@@ -84,7 +101,7 @@ def _print_certificates(options: GlobalOptions) -> None:
         table.add_row(
             f"{certificate.name}.crt",
             subject,
-            format_date(certificate.expires_at.timestamp()),
+            format_time(certificate.expires_at.timestamp() * 1000),
             "" if remaining.days >= 30 else "soon",
         )
     Console(markup=False, highlight=False).print(table)

@@ -1,5 +1,6 @@
 """`paxosctl config`: generate and validate cluster configurations."""
 
+import os
 from pathlib import Path
 
 import click
@@ -16,12 +17,13 @@ from paxos_twisted.cli.command_line import (
 )
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import NODES_MAX
+from paxos_twisted.common.output_file import STANDARD_STREAM, replace_file
 from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load, make_config, parse
 from paxos_twisted.config.discovery import CONFIG_FILENAME
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.render import ServiceKeys, convert_for_file, is_lab_auction
-from paxos_twisted.security.identity import CERT_DIR_NAME, IdentityError
+from paxos_twisted.security.identity import CA_NAME, CERT_DIR_NAME, IdentityError
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
 
 
@@ -115,6 +117,8 @@ def generate(  # noqa: PLR0913 - one parameter per option
     With --out, also issues certificates in a directory next to the file. An auction with the lab profile starts with
     one node, which `paxoscluster auction-server` can add to.
     """
+    if out == STANDARD_STREAM:
+        out = None
     host_names = [host.strip().removeprefix("[").removesuffix("]") for host in hosts.split(",")]
     keys = ServiceKeys(engine=engine, application=application, profile=profile)
     if f:
@@ -137,17 +141,19 @@ def generate(  # noqa: PLR0913 - one parameter per option
     if out is None:
         click.echo(text, nl=False)
         return
+    if os.path.lexists(out):
+        fail(f"{out} already exists; not overwriting it")
     try:
         out.parent.mkdir(parents=True, exist_ok=True)
-        with out.open("x", encoding="utf-8") as file:
-            file.write(convert_for_file(text, out))
-        ensure_certificates(load(out))
-    except FileExistsError:
-        fail(f"{out} already exists; not overwriting it")
+        # The file comes last, so that the command can be repeated after any failure.
+        issued = ensure_certificates(config)
+        replace_file(out, convert_for_file(text, out).encode())
     except OSError as error:
-        fail(f"{error.filename}: {error.strerror}")
+        fail(f"{error.filename or out}: {error.strerror}")
     except IdentityError as error:
         fail(str(error))
+    if CA_NAME not in issued.new:
+        click.echo(f"using the existing CA in {config.cert_dir}\n{issued.describe()}".rstrip(), err=True)
     nodes = "1 node" if count == 1 else f"{count} nodes"
     click.echo(f"{out}: {nodes}; the certificates are in {out.parent / CERT_DIR_NAME}")
     if count == 1 and out.name == CONFIG_FILENAME:

@@ -28,7 +28,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from paxos_twisted.common.principal import NODE, OPERATOR, USER
+from paxos_twisted.common.portability import sync_file
+from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER
 from paxos_twisted.security.identity import (
     CA_NAME,
     ISSUE_LOG_FILE,
@@ -50,6 +51,10 @@ SHARED_NODE_HOSTNAME: Final = "paxosnode"
 
 CLOCK_SKEW_ALLOWANCE: Final = dt.timedelta(days=1)
 """Amount by which the validity period is backdated, to tolerate clock skew."""
+
+
+class MissingAuthorityError(IdentityError):
+    """The certificate directory is missing or empty. The message leaves the advice to the caller."""
 
 
 class CertificateInfo(NamedTuple):
@@ -76,9 +81,10 @@ def issue_certificates(
     users: Iterable[str] = (OPERATOR,),
     *,
     force: bool = False,
+    may_create_ca: bool = True,
     days: int = VALIDITY_DAYS,
 ) -> list[str]:
-    """Issue missing certificates and renew those that expire soon or lack a host name, creating the CA if necessary.
+    """Issue missing certificates and renew those that expire soon or lack a host name.
 
     Args:
         directory: The certificate directory.
@@ -86,28 +92,34 @@ def issue_certificates(
         nodes: The host names or IP addresses of each node. Only browsers and other external tools verify them.
         users: Users who need a certificate, in addition to those who already have one in the directory.
         force: Whether to reissue all certificates except that of the CA.
+        may_create_ca: Whether the cluster is new, so that an empty directory means that it has no CA yet.
         days: Validity period of the new certificates.
 
     Returns:
         The names of the issued certificates.
 
     Raises:
-        IdentityError: The CA is unusable, its key is missing, or a user name is invalid.
+        IdentityError: The CA is missing or unusable, its key is missing, or a user name is invalid.
         OSError: The directory cannot be written.
     """
-    directory.mkdir(mode=0o755, parents=True, exist_ok=True)
+    users = list(users)
+    for user in users:
+        check_user_name(user)
     cert_file = directory / f"{CA_NAME}.crt"
     key_file = directory / f"{CA_NAME}.key"
     issued_names = []
     if not cert_file.exists():
-        if key_file.exists():
-            raise IdentityError(f"{cert_file} not found; add it, or delete {key_file} to create a new CA")
+        _check_unused(directory, cert_file)
+        if not may_create_ca:
+            raise MissingAuthorityError(
+                f"{cert_file} does not exist, and the cluster would reject the certificates of a new CA"
+            )
+        directory.mkdir(mode=0o755, parents=True, exist_ok=True)
         _create_ca(cert_file, key_file, cluster)
         issued_names.append(CA_NAME)
     subjects = {f"{NODE}-{node}": (NODE, str(node), [SHARED_NODE_HOSTNAME, *hosts]) for node, hosts in nodes.items()}
     existing_users = {file.stem for file in directory.glob("*.crt") if USER_NAME_PATTERN.fullmatch(file.stem)}
     for user in sorted({*users, *existing_users}):
-        check_user_name(user)
         subjects[user] = USER, user, []
     anchors = parse_trust_anchors(cert_file, cert_file.read_bytes())
     issuers = [x509.load_pem_x509_certificate(anchor.pem) for anchor in anchors]
@@ -128,6 +140,28 @@ def issue_certificates(
         _issue_certificate(authority, directory, name, f"{kind}/{principal_name}", hosts, days)
         issued_names.append(name)
     return issued_names
+
+
+def _check_unused(directory: Path, cert_file: Path) -> None:
+    """Raise `IdentityError` if a directory without a CA certificate has files that show that it once had one."""
+    patterns = f"{CA_NAME}.*", "*.crt", "*.key"
+    if names := sorted({file.name for pattern in patterns for file in directory.glob(pattern)}):
+        raise IdentityError(
+            f"{cert_file} does not exist, but the directory has {names[0]}; restore the CA's files. If they are lost, "
+            "see docs/security.md#create-a-new-ca"
+        )
+
+
+def check_key_pairs(directory: Path) -> None:
+    """Raise `IdentityError` if a certificate has another's key, as after an interrupted renewal."""
+    for file in sorted(directory.glob("*.crt")):
+        key_file = file.with_suffix(".key")
+        try:
+            key = serialization.load_pem_private_key(key_file.read_bytes(), None)
+        except (OSError, TypeError, ValueError, UnsupportedAlgorithm):
+            continue  # Its owner may have taken it away or encrypted it.
+        if file.stem != CA_NAME and key.public_key() != _read_chain(file)[0].public_key():
+            raise IdentityError(f"{key_file} does not match {file}; {RENEW_HINT}")
 
 
 def list_certificates(directory: Path) -> list[CertificateInfo]:
@@ -317,4 +351,6 @@ def write_atomically(file: Path, data: bytes, mode: int) -> None:
     temp_file = file.with_name(f".{file.name}.{secrets.token_hex(4)}")
     with open(os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as stream:
         stream.write(data)
+        stream.flush()
+        sync_file(stream.fileno())
     temp_file.replace(file)

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
+from paxos_twisted.common.time_format import format_time
 
 if TYPE_CHECKING:
     import ssl
@@ -154,7 +155,8 @@ class Credentials:
             (ca_file, ca_expires_s, "replace the CA (docs/security.md#replace-the-ca)"),
         ):
             if (remaining_s := expires_s - time.time()) <= EXPIRY_WARNING_S:
-                return f"{file} {'expires' if remaining_s > 0 else 'expired'} on {format_date(expires_s)}; {hint}"
+                verb = "expires" if remaining_s > 0 else "expired"
+                return f"{file} {verb} on {format_time(expires_s * 1000)}; {hint}"
         return ""
 
 
@@ -245,11 +247,6 @@ def read_revoked_nodes(directory: Path) -> frozenset[str]:
     if entry_pattern.sub("", text).strip():
         raise IdentityError(f"{file} is malformed: each line must name a node, such as {NODE}-4")
     return frozenset(entry_pattern.findall(text))
-
-
-def format_date(time_s: float) -> str:
-    """Format a Unix time as a human-readable UTC date."""
-    return time.strftime("%-d %B %Y", time.gmtime(time_s))
 
 
 def describe_tls_error(reason: str, *, is_established: bool) -> str:
@@ -396,7 +393,7 @@ class Identity:
         if now_s > expires_s:
             raise AuthenticationError(
                 f"the certificate of {escape_control_chars(str(principal))} "
-                f"expired on {format_date(expires_s)}; {RENEW_HINT}"
+                f"expired on {format_time(expires_s * 1000)}; {RENEW_HINT}"
             )
         # The replicated state may not know of the revocation, for example after a restore from an older backup.
         if principal.kind == NODE and principal.name in own.revoked:
@@ -455,8 +452,7 @@ def load_client_identity(directory: Path, path: str | None = None) -> Identity:
         IdentityError: No readable credentials exist, or the choice is ambiguous.
     """
     path = path or os.environ.get("PAXOS_IDENTITY")
-    if not os.path.exists(directory) and os.path.exists(directory.parent / f"{CA_NAME}.crt"):
-        directory = directory.parent
+    directory = locate_credentials(directory)
     if not path and (token := os.environ.get("PAXOS_TOKEN")):
         return make_token_identity(directory, _parse_token(token, "PAXOS_TOKEN"))
     if path and not path.endswith((".crt", TOKEN_SUFFIX)) and not os.access(path, os.F_OK):
@@ -465,6 +461,12 @@ def load_client_identity(directory: Path, path: str | None = None) -> Identity:
             "to pass a token's value, set PAXOS_TOKEN"
         )
     return Identity(Path(path) if path else _find_default_credentials(directory))
+
+
+def locate_credentials(directory: Path) -> Path:
+    """Return the certificate directory or, if it does not exist, its parent if that has the CA's certificate."""
+    is_in_parent = not os.path.exists(directory) and os.path.exists(directory.parent / f"{CA_NAME}.crt")
+    return directory.parent if is_in_parent else directory
 
 
 def make_token_identity(directory: Path, token: str) -> Identity:

@@ -14,7 +14,8 @@ from twisted.internet.interfaces import IReactorTime
 
 from paxos_twisted.common.limits import FAILED_LOGINS_MAX, USERS_MAX
 from paxos_twisted.common.principal import AuthenticationError, Principal
-from paxos_twisted.security.identity import ANONYMOUS, Identity, format_date
+from paxos_twisted.common.time_format import format_time
+from paxos_twisted.security.identity import ANONYMOUS, Identity
 from paxos_twisted.statemachine.users import UserTable, hash_token
 
 LOCKOUT_WINDOW_S: Final = 60.0
@@ -84,6 +85,6 @@ class Authenticator:
             raise AuthenticationError(f"invalid or revoked password or token{hint}", known_name)
         if not credential.is_password and credential.expires_ms <= now_ms:
             raise AuthenticationError(
-                f"token for {users.get_name(credential.user_id)} expired on {format_date(credential.expires_ms / 1000)}"
+                f"token for {users.get_name(credential.user_id)} expired on {format_time(credential.expires_ms)}"
             )
         return credential.user_id

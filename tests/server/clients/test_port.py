@@ -254,7 +254,7 @@ def test_token_and_password_authentication_with_lockout_and_revocation() -> None
         users.apply(UserChange("", 2, kind, "ann", (), hash_token(token), expires_ms))  # type: ignore[arg-type]
     assert log_in("") == "authentication requires a certificate for this cluster or a token"
     assert [log_in("ann:a"), log_in("ann:password")] == ["user 1"] * 2
-    assert log_in("ann:old") == "token for ann expired on 1 January 1970"
+    assert log_in("ann:old").startswith("token for ann expired on 19")
     for _ in range(3 * FAILED_LOGINS_MAX):
         assert log_in("ann:0") == "invalid or revoked password or token"
     assert log_in("ann:password") == "user 1", "retries of one credential count as one guess"
