@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from copy import copy
+from pathlib import Path
+from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
@@ -314,6 +316,33 @@ class _ClockResponse(msgspec.Struct, frozen=True):
     unix_ns: int
 
 
+class CallerIdentity:
+    """The current user's TLS identity. Each use tries to load it until that has succeeded once.
+
+    A command can start while its certificate and key are being replaced one after the other. If it kept that error, it
+    would never work. `Identity` takes care of later replacements.
+    """
+
+    def __init__(self, cert_dir: Path) -> None:
+        self._cert_dir = cert_dir
+        self._identity: Identity | None = None
+        self._lock = Lock()
+
+    def get(self) -> Identity:
+        """Return the identity.
+
+        Raises:
+            NodeError: The credentials cannot be loaded.
+        """
+        with self._lock:
+            if self._identity is None:
+                try:
+                    self._identity = load_client_identity(self._cert_dir)
+                except IdentityError as error:
+                    raise NodeError(str(error)) from error
+            return self._identity
+
+
 class AdminClient:
     """Client for the HTTP endpoints of one node.
 
@@ -326,7 +355,7 @@ class AdminClient:
         node: NodeId,
         address: Address | None,
         timeout_s: float = TIMEOUT_S,
-        identity: Identity | IdentityError | None = None,
+        identity: Identity | CallerIdentity | None = None,
         tunnel: Mapping[Address, Address] | None = None,
     ) -> None:
         self._tunnel = tunnel or {}
@@ -334,7 +363,7 @@ class AdminClient:
         self.address = address
         """The HTTP address, or None if the node has none configured."""
         self._identity = identity
-        """The caller's TLS identity, the error from loading it, or None if TLS is disabled."""
+        """The caller's TLS identity, or None if TLS is disabled."""
         self.timeout_s = timeout_s
         """The timeout for each socket operation."""
 
@@ -440,19 +469,20 @@ class AdminClient:
         if address is None:
             raise NodeUnreachableError(f"node {self.node} has no http address configured")
         headers = {"Content-Type": "application/json"} if body else {}
-        if isinstance(self._identity, Identity) and self._identity.token:
-            headers["Authorization"] = f"Bearer {self._identity.token}"
+        identity = self._identity.get() if isinstance(self._identity, CallerIdentity) else self._identity
+        if identity is not None and identity.token:
+            headers["Authorization"] = f"Bearer {identity.token}"
         connection = http_client.HTTPConnection(address.host, address.port, timeout=self.timeout_s)
         is_sent = False
         try:
-            connection.sock = self._connect(address)
+            connection.sock = self._connect(address, identity)
             is_sent = True
             connection.request(method, path, body, headers)
             response = connection.getresponse()
             if response.status >= 300:
                 message = response.read(2000).decode(errors="replace").strip() or response.reason
-                if response.status == 403 and isinstance(self._identity, Identity):
-                    message = self._identity.explain_rejection(message)
+                if response.status == 403 and identity is not None:
+                    message = identity.explain_rejection(message)
                 raise NodeRejectedError(message, response.status)
             yield response
         except TimeoutError as error:
@@ -481,36 +511,31 @@ class AdminClient:
         finally:
             connection.close()
 
-    def _connect(self, address: Address) -> socket.socket:
+    def _connect(self, address: Address, identity: Identity | None) -> socket.socket:
         """Connect to the node and, if TLS is enabled, verify its certificate."""
-        if isinstance(self._identity, IdentityError):
-            raise NodeError(str(self._identity))
         connection = connect(self._tunnel.get(address, address), self.timeout_s)
-        if self._identity is None:
+        if identity is None:
             return connection
-        context = self._identity.credentials.client_context
-        tls_socket = context.wrap_socket(connection, server_hostname=self._identity.server_name)
+        context = identity.credentials.client_context
+        tls_socket = context.wrap_socket(connection, server_hostname=identity.server_name)
         try:
-            self._identity.verify_node(Certificate.from_ssl(tls_socket), self.node)
+            identity.verify_node(Certificate.from_ssl(tls_socket), self.node)
         except AuthenticationError:
             tls_socket.close()
             raise
         return tls_socket
 
 
-def load_caller_identity(config: Config) -> Identity | IdentityError | None:
-    """Return the current user's TLS identity, the error from loading it, or None if TLS is disabled."""
-    try:
-        return load_client_identity(config.cert_dir) if config.tls_enabled else None
-    except IdentityError as error:
-        return error
+def make_caller_identity(config: Config) -> CallerIdentity | None:
+    """Return the current user's TLS identity, or None if TLS is disabled."""
+    return CallerIdentity(config.cert_dir) if config.tls_enabled else None
 
 
 def make_admin_clients(
-    config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | None = None
+    config: Config, timeout_s: float = TIMEOUT_S, identity: Identity | CallerIdentity | None = None
 ) -> dict[NodeId, AdminClient]:
     """Create a client for each configured node. `identity` defaults to the current user's."""
-    caller = identity or load_caller_identity(config)
+    caller = identity or make_caller_identity(config)
     return {node.id: AdminClient(node.id, node.http, timeout_s, caller, config.tunnel) for node in config.nodes}
 
 
@@ -528,6 +553,17 @@ def query_all(apis: Iterable[AdminClient], query: Callable[[AdminClient], Value]
         return {}
     with ThreadPoolExecutor(len(clients), "admin-query") as pool:
         return dict(zip([api.node for api in clients], pool.map(query_node, clients), strict=True))
+
+
+def describe_errors(results: Mapping[NodeId, object]) -> str:
+    """Describe the `NodeError`s among the nodes' results, or return "". A reason that nodes share is given once."""
+    nodes_by_reason: dict[str, list[str]] = {}
+    for node, result in results.items():
+        if isinstance(result, NodeError):
+            nodes_by_reason.setdefault(str(result), []).append(str(node))
+    return "; ".join(
+        f"node{'s' * (len(nodes) > 1)} {', '.join(nodes)}: {reason}" for reason, nodes in nodes_by_reason.items()
+    )
 
 
 def fetch_statuses(apis: Mapping[NodeId, AdminClient]) -> dict[NodeId, NodeStatus | NodeError]:

@@ -15,6 +15,7 @@ from rich.text import Text
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeEvent, query_all
 from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.time_format import format_time
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.observability.traces.trace_templates import describe_event
 
@@ -106,11 +107,10 @@ def render_events_table(entries: Iterable[ClusterEvent], collected: CollectedEve
     """Render one row per event, with the time elapsed since the previous event."""
     table = Table(box=None, pad_edge=False, caption=_format_clock_offsets(collected), caption_justify="left")
     for name in ("time", "delta (ms)", "node", "event"):
-        table.add_column(name, justify="right" if name in ("delta (ms)", "node") else "left")
+        table.add_column(name, justify="right" if name in ("delta (ms)", "node") else "left", no_wrap=name != "event")
     previous_ns: int | None = None
     for entry in entries:
-        seconds, fraction_ns = divmod(entry.time_ns, 1_000_000_000)
-        timestamp = time.strftime("%H:%M:%S", time.localtime(seconds)) + f".{fraction_ns // 1000:06d}"
+        timestamp = format_time(entry.time_ns // 1000 / 1000, "microseconds")
         delta = "" if previous_ns is None else f"{(entry.time_ns - previous_ns) / 1e6:,.1f}"
         table.add_row(timestamp, delta, str(entry.node), Text(describe_event(entry.event, entry.node)))
         previous_ns = entry.time_ns

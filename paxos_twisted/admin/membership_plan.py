@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from paxos_twisted.admin.admin_client import MemberStatus, NodeError, NodeStatus
+from paxos_twisted.admin.admin_client import MemberStatus, NodeError, NodeStatus, describe_errors
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.common.types import NO_NODE, NodeId, Role
 from paxos_twisted.config.config import Config
@@ -109,8 +109,7 @@ def find_latest_status(statuses: Statuses) -> NodeStatus:
     reachable = [status for status in statuses.values() if isinstance(status, NodeStatus) and status.members]
     if not reachable:
         raise ChangeRefusedError(
-            "no node is reachable: " + "; ".join(f"node {node}: {error}" for node, error in statuses.items()),
-            is_unreachable=True,
+            f"no node reports the membership: {describe_errors(statuses) or 'they are starting'}", is_unreachable=True
         )
     # The nodes that a forced recovery has excluded can be in a later epoch than the recovered cluster.
     recovery_id = max((status.recovery_id for status in reachable if status.ready), default="")

@@ -17,12 +17,14 @@ from rich.text import Text
 from paxos_twisted.admin.admin_client import (
     TIMEOUT_S,
     AdminClient,
+    CallerIdentity,
     MemberStatus,
     NodeError,
     NodeRejectedError,
     NodeStatus,
-    load_caller_identity,
+    describe_errors,
     make_admin_clients,
+    make_caller_identity,
 )
 from paxos_twisted.admin.consistency_check import Statuses
 from paxos_twisted.common.address import parse_address
@@ -120,6 +122,7 @@ class GlobalOptions:
 
     def __init__(self) -> None:
         self._values: dict[str, Any] = {}
+        self._callers: dict[Path, CallerIdentity | None] = {}
 
     def update(self, config: Path | None, output: str | None, timeout: float | None) -> "GlobalOptions":
         """Merge in the options that are not None, and return self."""
@@ -159,14 +162,18 @@ class GlobalOptions:
         """Load the cluster configuration, or exit if it is invalid."""
         return load_or_exit(self.config_path())
 
+    def caller(self, config: Config) -> CallerIdentity | None:
+        """Return the user's identity. All clients share it, so a renewal cannot break one that is created later."""
+        return self._callers.setdefault(config.cert_dir, make_caller_identity(config))
+
     def apis(self, config: Config) -> dict[NodeId, AdminClient]:
         """Return an admin client for each configured node."""
-        return make_admin_clients(config, self.timeout_s)
+        return make_admin_clients(config, self.timeout_s, self.caller(config))
 
     def api(self, config: Config, member: MemberStatus) -> AdminClient:
         """Return an admin client for a member, which need not be in the configuration."""
         http = parse_address(member.http) if member.http else None
-        return AdminClient(NodeId(member.node), http, self.timeout_s, load_caller_identity(config), config.tunnel)
+        return AdminClient(NodeId(member.node), http, self.timeout_s, self.caller(config), config.tunnel)
 
     def member_apis(self, config: Config, members: list[MemberStatus], statuses: Statuses) -> dict[NodeId, AdminClient]:
         """Return an admin client for each member. One that has moved is reached at the address in its status."""
@@ -240,24 +247,40 @@ def exit_with_results(
     raise SystemExit(EXIT_FAILED if any(isinstance(result, NodeError) for result in results.values()) else EXIT_OK)
 
 
-def post_to_any_node(apis: list[AdminClient], action: str, request: dict[str, Any]) -> Any:
-    """Try each node until one accepts an admin request, which must be idempotent."""
+class ReachabilityNotices:
+    """Notices on stderr for a polling command: one per new reason why a node fails, and one at its return."""
+
+    def __init__(self) -> None:
+        self._reasons: dict[NodeId, str] = {}
+
+    def update(self, node: NodeId, error: NodeError | None) -> None:
+        """Record the outcome of a request to a node."""
+        reason = str(error or "")
+        if reason != self._reasons.get(node, ""):
+            self._reasons[node] = reason
+            click.echo(f"node {node}: {reason or 'reachable again'}", err=True)
+
+
+def post_to_any_node(
+    apis: list[AdminClient], action: str, request: dict[str, Any], explain: Callable[[NodeError], str] = str
+) -> Any:
+    """Try each node until one accepts an admin request, which must be idempotent. `explain` words a refusal."""
     deadline = time.monotonic() + RETRY_TIMEOUT_S
     is_in_doubt = False
     while True:
-        errors = []
+        errors = {}
         for api in apis:
             try:
                 return api.post(action, request)
             except NodeError as error:
                 if isinstance(error, NodeRejectedError) and error.code < 409:  # The error is permanent.
                     if is_in_doubt:
-                        fail(f"{error}; an earlier attempt may have been applied", EXIT_UNKNOWN)
-                    fail(str(error))
+                        fail(f"{explain(error)}; an earlier attempt may have been applied", EXIT_UNKNOWN)
+                    fail(explain(error))
                 is_in_doubt |= error.may_be_applied and bool(request)  # An empty request only reads.
-                errors.append(f"node {api.node}: {error}")
+                errors[api.node] = error
         if time.monotonic() >= deadline:
-            fail("; ".join(errors), EXIT_UNKNOWN)
+            fail(describe_errors(errors), EXIT_UNKNOWN)
         time.sleep(RETRY_DELAY_S)
         if is_in_doubt:  # On distant links, a proposal can take longer than the timeout.
             apis = [api.with_timeout(max(api.timeout_s, min(2 * api.timeout_s, RETRY_TIMEOUT_S))) for api in apis]

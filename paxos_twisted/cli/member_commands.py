@@ -18,6 +18,7 @@ from paxos_twisted.admin.admin_client import (
     NodeNotListeningError,
     NodeRejectedError,
     NodeStatus,
+    describe_errors,
     fetch_statuses,
     query_all,
 )
@@ -42,11 +43,12 @@ from paxos_twisted.cli.command_line import (
     pass_options,
     print_json,
 )
-from paxos_twisted.cli.tables import format_elapsed
+from paxos_twisted.cli.tables import format_elapsed, print_uncropped
 from paxos_twisted.common.address import parse_address
 from paxos_twisted.common.format_version import describe_incompatibility
 from paxos_twisted.common.resolver import connect
 from paxos_twisted.common.socket_errors import describe_socket_error
+from paxos_twisted.common.time_format import format_time
 from paxos_twisted.common.types import NodeId, Role
 from paxos_twisted.config.config import Config, ConfigError
 from paxos_twisted.consensus.engine import DiskState
@@ -320,7 +322,7 @@ def _print_members(
         status = statuses.get(node, NodeError("not in this configuration"))
         address = str(config.node(node).address) if member is None else member.address
         joined_ms = join_times_ms.get(node)
-        since = "" if joined_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(joined_ms / 1000))
+        since = "" if joined_ms is None else format_time(joined_ms, "minutes")
         if isinstance(status, NodeError):
             table.add_row(str(node), address, "voter", since, "", "", "")
             notes.append(f"node {node}: {status}")
@@ -355,7 +357,7 @@ def _print_members(
     size = len(latest.members)
     failure_tolerance = config.shared.count_tolerated_failures(size)
     console.print(f"epoch {latest.epoch}: {size} member{'s' * (size > 1)}, failure tolerance {failure_tolerance}\n")
-    console.print(table)
+    print_uncropped(console, table)
     if notes:
         console.print("", *notes, sep="\n", soft_wrap=True)
     if conflict := _detect_split_cluster(statuses):
@@ -444,7 +446,10 @@ def _finalize_upgrade(options: GlobalOptions, config: Config, statuses: Statuses
         if version is not None:
             click.echo(f"application {version} is now active", err=True)
     elif not common_format:
-        fail("cannot determine the versions of unreachable members. Nothing was changed", EXIT_UNKNOWN)
+        fail(
+            f"cannot determine the versions of unreachable members ({describe_errors(statuses)}). Nothing was changed",
+            EXIT_UNKNOWN,
+        )
     elif max(status.newest_format for status in reachable) > common_format:
         outdated = ", ".join(
             f"node {status.node} runs {status.version}" for status in reachable if status.newest_format == common_format
@@ -505,6 +510,7 @@ def _apply_membership(
             _prepare_snapshots(leaving | step_apis, latest, step.members, deadline)
             versions = _EpochVersions(latest.format)
             _reconfigure(config, options, statuses, step.members, step.target, len(step_apis), deadline, versions)
+            _print_removals(latest.members, step.members)
             if step.members == step.target:
                 return
             statuses = _discover_statuses(options, config, configured_ids, deadline)
@@ -524,6 +530,19 @@ def _apply_membership(
             "To migrate a cluster, keep its members in the file until the new nodes have joined",
             err=True,
         )
+
+
+def _print_removals(old_members: list[MemberStatus], new_members: list[MemberStatus]) -> None:
+    """Name the members that a change has removed, or replaced with another data directory or address."""
+    successors = {member.node: member for member in new_members}
+    for old in old_members:
+        new = successors.get(old.node)
+        if new is None:
+            click.echo(f"removed node {old.node} at {old.address}", err=True)
+        elif new.storage_id != old.storage_id:
+            click.echo(f"replaced the data directory of node {old.node}; the old one is no longer a member", err=True)
+        elif new.address != old.address:
+            click.echo(f"moved node {old.node} from {old.address} to {new.address}", err=True)
 
 
 def _plan_step(
@@ -563,14 +582,15 @@ def _wait_for_majority(options: GlobalOptions, config: Config, latest: NodeStatu
     """
     apis = {NodeId(member.node): options.api(config, member) for member in latest.members}
     while latest.epoch:
-        reachable = [status for status in fetch_statuses(apis).values() if isinstance(status, NodeStatus)]
+        statuses = fetch_statuses(apis)
+        reachable = [status for status in statuses.values() if isinstance(status, NodeStatus)]
         transitioned = [status.storage_id for status in reachable if status.epoch >= latest.epoch]
         if has_quorum_joined([member.storage_id for member in latest.members], transitioned):
             return
         if time.monotonic() >= deadline:
             fail(
                 "the membership matches, but no majority has confirmed that it has the state. Do not "
-                "stop or erase removed nodes. Start the members and retry",
+                f"stop or erase removed nodes. Start the members and retry\n{describe_errors(statuses)}".rstrip(),
                 EXIT_UNKNOWN,
             )
         time.sleep(POLL_INTERVAL_S)
@@ -711,6 +731,7 @@ def _reconfigure(
         if len(reachable_ids) <= len(target) // 2:  # Nodes have failed since the initial check.
             names = ", ".join(reachable_ids) or "none"
             errors = [f"too few of the new members are reachable from here (reachable: {names})"]
+            errors += filter(None, [describe_errors(statuses)])
         elif not is_decided and now - submitted_s >= RESUBMIT_INTERVAL_S:
             submitted_s = now
             errors = _submit_reconfiguration(old_apis, request)

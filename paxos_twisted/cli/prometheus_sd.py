@@ -14,6 +14,7 @@ import yaml
 
 from paxos_twisted.admin.admin_client import MemberStatus, NodeError
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
+from paxos_twisted.common.output_file import NamedPath, replace_file
 from paxos_twisted.config.config import Config
 
 POLL_INTERVAL_S: Final = 2.0
@@ -36,7 +37,7 @@ def render_targets(cluster: str, targets: ScrapeTargets) -> str:
 
 
 @click.command("prometheus-sd")
-@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@click.argument("file", type=NamedPath())
 @pass_options
 def prometheus_sd(options: GlobalOptions, file: Path) -> None:
     """Keep a Prometheus target file up to date.
@@ -48,29 +49,32 @@ def prometheus_sd(options: GlobalOptions, file: Path) -> None:
     last_error = ""
     while True:
         previous_error, last_error = last_error, ""
-        current = _read_targets(file)
+        current = _read_targets(file, config.shared.cluster)
         try:
             targets = _discover_targets(options, config, current)
         except NodeError as error:
             targets = current or configured_targets(config)
             last_error = str(error)
-        if last_error and not previous_error:
-            click.echo(f"waiting: {last_error}", err=True)
+        if last_error != previous_error:
+            click.echo(f"waiting: {last_error}" if last_error else "the cluster is reachable again", err=True)
         if targets != current:
-            temp_path = file.with_suffix(".new")
             try:
-                temp_path.write_text(render_targets(config.shared.cluster, targets), encoding="utf-8")
-                temp_path.replace(file)
+                replace_file(file, render_targets(config.shared.cluster, targets).encode())
             except OSError as error:
                 fail(f"{file}: {error.strerror}")
-            click.echo(f"{file}: nodes {', '.join(map(str, sorted(targets)))}", err=True)
+            removed = [
+                f"; removed node {node} at {http}" for node, http in current.items() if targets.get(node) != http
+            ]
+            click.echo(f"{file}: nodes {', '.join(map(str, sorted(targets)))}{''.join(removed)}", err=True)
         time.sleep(POLL_INTERVAL_S)
 
 
-def _read_targets(file: Path) -> ScrapeTargets:
-    """Read a target file, treating a missing file as empty. Exit if it is malformed."""
+def _read_targets(file: Path, cluster: str) -> ScrapeTargets:
+    """Read a target file, treating a missing file as empty. Exit if it is malformed or has another cluster's nodes."""
     try:
         entries = yaml.safe_load(file.read_bytes()) or []
+        if others := {str(dict(entry["labels"]).get("cluster", cluster)) for entry in entries} - {cluster}:
+            fail(f"{file} has the targets of cluster {min(others)}, not {cluster}; choose another file or delete it")
         return {int(entry["labels"]["node"]): str(entry["targets"][0]) for entry in entries}
     except FileNotFoundError:
         return {}

@@ -6,7 +6,7 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from paxos_twisted.admin.admin_client import NodeError, query_all
+from paxos_twisted.admin.admin_client import NodeError, fetch_statuses
 from paxos_twisted.cli.command_line import (
     EXIT_CODES_HELP,
     EXIT_UNKNOWN,
@@ -33,7 +33,7 @@ def show_settings(options: GlobalOptions) -> None:
     """Show the values in effect on each node."""
     rows = []
     errors = []
-    for node, status in query_all(options.apis(options.config()).values(), lambda api: api.status()).items():
+    for node, status in fetch_statuses(options.apis(options.config())).items():
         if isinstance(status, NodeError):
             errors.append(f"node {node}: {status}")
         elif status.replicated_settings is None:
@@ -66,7 +66,13 @@ def set_settings(options: GlobalOptions, /, **values: int | None) -> None:
     request = {name: value for name, value in values.items() if value is not None}
     if not request:
         raise click.UsageError("specify --state-quota-mib, --session-ttl-slots or both")
-    settings = post_to_any_node(list(options.apis(options.config()).values()), "settings", request)
+    apis = options.apis(options.config())
+    statuses = [status for status in fetch_statuses(apis).values() if not isinstance(status, NodeError)]
+    previous = max(statuses, key=lambda status: status.applied).replicated_settings if statuses else None
+    settings = post_to_any_node(list(apis.values()), "settings", request)
+    for name in request:
+        if previous is not None and getattr(previous, name) != settings[name]:
+            click.echo(f"changed {name}, previously {getattr(previous, name)}", err=True)
     if options.is_json:
         print_json(settings)
     else:

@@ -5,6 +5,7 @@ from typing import Final
 
 from rich import box
 from rich.console import Console, ConsoleOptions, Group, JustifyMethod, RenderableType, RenderResult
+from rich.segment import Segments
 from rich.table import Table
 from rich.text import Text
 
@@ -128,6 +129,11 @@ def render_checks(checks: Sequence[CheckResult]) -> Table:
         details = Text(check.text, style="" if check.verdict is Verdict.OK else style)
         table.add_row(Text(symbol, style=style), Text(check.name), details)
     return table
+
+
+def print_uncropped(console: Console, table: Table) -> None:
+    """Print a table whose cells are useless unless whole, such as addresses and times, even on a narrow terminal."""
+    console.print(Segments(console.render(table, console.options.update(width=UNBOUNDED_WIDTH))), crop=False)
 
 
 def format_elapsed(seconds: float) -> str:

@@ -8,7 +8,7 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, query_all
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, describe_errors, query_all
 from paxos_twisted.admin.cluster_events import measure_clock_offset
 from paxos_twisted.common.clock import to_wall_time_ns
 from paxos_twisted.common.types import NO_SLOT, NodeId
@@ -41,8 +41,11 @@ class RequestTrace(msgspec.Struct, frozen=True):
 def fetch_recordings(
     apis: Mapping[NodeId, AdminClient],
     fetch: Callable[[AdminClient], RecordingUpdate] = AdminClient.last_minute_segments,
+    on_missing: Callable[[str], object] = lambda reasons: None,
 ) -> dict[NodeId, tuple[int, RecordingUpdate]]:
     """Return each reachable node's clock offset in microseconds and its recorded segments.
+
+    If some nodes are left out, `on_missing` receives the reasons.
 
     Raises:
         NodeError: No node is reachable.
@@ -57,8 +60,15 @@ def fetch_recordings(
     results = query_all(apis.values(), fetch_with_offset)
     recordings = {node: result for node, result in results.items() if not isinstance(result, NodeError)}
     if not recordings:
-        raise NodeError("; ".join(f"node {node}: {error}" for node, error in results.items()))
+        raise NodeError(describe_errors(results))
+    if reasons := describe_errors(results):
+        on_missing(reasons)
     return recordings
+
+
+def warn_of_missing_nodes(reasons: str) -> None:
+    """Say that a trace or recording lacks some nodes. That is no error, since a failed node is often its subject."""
+    click.echo(f"warning: the records of some nodes are missing ({reasons})", err=True)
 
 
 NodeRecordings = Mapping[NodeId, tuple[int, RecordingUpdate]]
@@ -81,7 +91,7 @@ def trace_request(apis: Mapping[NodeId, AdminClient], request_id: str, *, slowes
     """
     segments = [
         (segment.start - offset_us, segment)
-        for offset_us, recording in fetch_recordings(apis, AdminClient.recent_segments).values()
+        for offset_us, recording in fetch_recordings(apis, AdminClient.recent_segments, warn_of_missing_nodes).values()
         for segment in recording.segments
     ]
     arrivals: dict[tuple[str, int], list[tuple[int, int]]] = {}

@@ -17,9 +17,9 @@ from typing import Any, Final
 
 import click
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeNotListeningError, query_all
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeNotListeningError, describe_errors, query_all
 from paxos_twisted.admin.ui_actions import FAULT_RULES, HEAL, RESIGN, rules_for_action
-from paxos_twisted.cli.command_line import EXIT_FAILED, GlobalOptions, fail
+from paxos_twisted.cli.command_line import EXIT_FAILED, GlobalOptions, ReachabilityNotices, fail
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.recording.page import LIVE_UI_CSP, Recording
@@ -33,7 +33,7 @@ def serve(options: GlobalOptions, port: int) -> None:
     apis = options.apis(config)
     results = query_all(apis.values(), AdminClient.clock_ns)
     if all(isinstance(result, NodeError) for result in results.values()):
-        fail("; ".join(f"node {node}: {error}" for node, error in results.items()), EXIT_FAILED)
+        fail(describe_errors(results), EXIT_FAILED)
     try:
         proxy = _ProxyServer(port, config, apis)
     except OSError as error:
@@ -49,6 +49,7 @@ class _ProxyServer(ThreadingHTTPServer):
     def __init__(self, port: int, config: Config, apis: Mapping[NodeId, AdminClient]) -> None:
         super().__init__(("127.0.0.1", port), _ProxyRequestHandler)
         self.key = secrets.token_hex(16)
+        self._notices = ReachabilityNotices()
         self._apis = {str(node): api for node, api in apis.items() if api.address is not None}
         recording = Recording(config.shared.cluster, config.shared.engine, config.shared.application, config.members, 0)
         node_urls = {node: f"/{self.key}/{node}" if api.address else "" for node, api in apis.items()}
@@ -67,7 +68,7 @@ class _ProxyServer(ThreadingHTTPServer):
             case "GET", "":
                 return 200, "text/html; charset=utf-8", self._html
             case "GET", node, endpoint if node in self._apis and re.fullmatch(r"segments\?after=[0-9]+", endpoint):
-                return 200, "application/json", self._apis[node].get(f"/{endpoint}")
+                return 200, "application/json", self._poll(self._apis[node], f"/{endpoint}")
             case "POST", node, action if node in self._apis and action in (RESIGN, HEAL, *FAULT_RULES):
                 api = self._apis[node]
                 if action == RESIGN:
@@ -76,6 +77,16 @@ class _ProxyServer(ThreadingHTTPServer):
                     api.post("fault", {"seed": 0, "rules": rules_for_action(action, api.node)})
                 return 200, TEXT_PLAIN, b"done\n"
         return 404, TEXT_PLAIN, b"not found\n"
+
+    def _poll(self, api: AdminClient, path: str) -> bytes:
+        """Fetch a node's recording. The page shows only that a node is silent, so print why."""
+        try:
+            body = api.get(path)
+        except NodeError as error:
+            self._notices.update(api.node, error)
+            raise
+        self._notices.update(api.node, None)
+        return body
 
 
 class _ProxyRequestHandler(BaseHTTPRequestHandler):

@@ -3,6 +3,7 @@
 import re
 import secrets
 import time
+from collections.abc import Iterable
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -10,9 +11,9 @@ from typing import Any
 import click
 from rich import box
 from rich.console import Console
-from rich.table import Table
+from rich.table import Column, Table
 
-from paxos_twisted.admin.admin_client import NodeError, load_caller_identity, query_all
+from paxos_twisted.admin.admin_client import NodeError, describe_errors, query_all
 from paxos_twisted.cli.command_line import (
     EXIT_CODES_HELP,
     EXIT_UNKNOWN,
@@ -23,11 +24,21 @@ from paxos_twisted.cli.command_line import (
     print_json,
 )
 from paxos_twisted.common.limits import PASSWORD_CHARACTERS_MIN, REVOKED_ISSUE_TIMES_MAX, STATE_QUOTA_MIB_MAX
+from paxos_twisted.common.output_file import replace_file
 from paxos_twisted.common.principal import NODE
+from paxos_twisted.common.time_format import format_time
 from paxos_twisted.config.config import Config
-from paxos_twisted.security.identity import DAY_S, REVOCATION_FILE, Identity, read_issue_times
+from paxos_twisted.security.identity import (
+    DAY_S,
+    REVOCATION_FILE,
+    IdentityError,
+    locate_credentials,
+    read_issue_times,
+    read_revoked_nodes,
+)
 from paxos_twisted.security.password import derive_token
-from paxos_twisted.statemachine.users import hash_token
+from paxos_twisted.statemachine.known_permissions import UNKNOWN_PERMISSION
+from paxos_twisted.statemachine.users import TOKENS_MAX, hash_token
 
 
 class DaysType(click.ParamType[int]):
@@ -42,11 +53,15 @@ class DaysType(click.ParamType[int]):
         return int(match[1])
 
 
-def _prompt_password_token(config: Config, name: str) -> str:
+def _prompt_password_token(options: GlobalOptions, config: Config, name: str) -> str:
     """Prompt for a new password and return the token derived from it."""
-    identity = load_caller_identity(config)
-    if not isinstance(identity, Identity):
-        fail(str(identity or "passwords are not used when TLS is disabled (security: plaintext)"))
+    caller = options.caller(config)
+    if caller is None:
+        fail("passwords are not used when TLS is disabled (security: plaintext)")
+    try:
+        identity = caller.get()
+    except NodeError as error:
+        fail(str(error))
     password = click.prompt("New password", hide_input=True, confirmation_prompt=True, err=True)
     if len(password) < PASSWORD_CHARACTERS_MIN:
         fail(f"the password must have at least {PASSWORD_CHARACTERS_MIN} characters")
@@ -66,7 +81,7 @@ def user_group() -> None:
 @pass_options
 def list_users(options: GlobalOptions) -> None:
     """List users with their permissions and quota usage."""
-    users = post_to_any_node(list(options.apis(options.config()).values()), "users", {})["users"]
+    users = _fetch_users(options, options.config())
     if options.is_json:
         print_json(users)
         return
@@ -85,10 +100,23 @@ def list_users(options: GlobalOptions) -> None:
 )
 @pass_options
 def add_user(options: GlobalOptions, name: str, permissions: tuple[str, ...]) -> None:
-    """Create a user, or replace a user's permissions."""
+    """Create a user, or replace a user's permissions.
+
+    Permissions that the cluster and its application do not know are refused.
+    """
     if "" in permissions:
         raise click.UsageError("--permission must not be empty. Example: --permission 'account 17'")
-    _change_user(options, options.config(), "set", name, {"permissions": permissions})
+    config = options.config()
+    previous = _find_user(options, config, name)
+    _change_user(options, config, "set", name, {"permissions": permissions})
+    granted = _format_permissions(permissions)
+    if previous is None:
+        click.echo(f"created user {name} with {granted}", err=True)
+    elif set(previous["permissions"]) == set(permissions):
+        click.echo(f"user {name} already has {granted}; nothing has changed", err=True)
+    else:
+        replaced = _format_permissions(previous["permissions"])
+        click.echo(f"replaced the permissions of {name}: now {granted}, previously {replaced}", err=True)
 
 
 @user_group.command("passwd", context_settings={"allow_extra_args": True})
@@ -99,7 +127,9 @@ def set_password(options: GlobalOptions, name: str) -> None:
     if click.get_current_context().args:  # Click's own error would quote them.
         raise click.UsageError("expected only a user name; the command prompts for the password")
     config = options.config()
-    _change_user(options, config, "password", name, {"token_hash": hash_token(_prompt_password_token(config, name))})
+    token = _prompt_password_token(options, config, name)
+    _change_user(options, config, "password", name, {"token_hash": hash_token(token)})
+    click.echo(f"set the password of {name}, which replaces any earlier one", err=True)
 
 
 @user_group.command("token")
@@ -110,8 +140,14 @@ def create_token(options: GlobalOptions, name: str, days: int) -> None:
     """Create and print an access token for a user."""
     token = f"{name}:{secrets.token_urlsafe(32)}"
     expiry_ms = int(time.time() + days * DAY_S) * 1000
-    _change_user(options, options.config(), "token", name, {"expires_ms": expiry_ms, "token_hash": hash_token(token)})
+    fields = {"expires_ms": expiry_ms, "token_hash": hash_token(token)}
+    response = _change_user(options, options.config(), "token", name, fields)
     click.echo(token)
+    if (displaced_ms := response.get("displaced_expires_ms", 0)) > time.time() * 1000:
+        expiry = format_time(displaced_ms)
+        click.echo(
+            f"a user can have {TOKENS_MAX} tokens; revoked the one that would have expired on {expiry}", err=True
+        )
 
 
 @user_group.command("set-quota")
@@ -122,7 +158,12 @@ def create_token(options: GlobalOptions, name: str, days: int) -> None:
 @pass_options
 def set_quota(options: GlobalOptions, name: str, mib: int | None) -> None:
     """Limit a user's share of the application state."""
-    _change_user(options, options.config(), "quota", name, {"quota_bytes": (mib or 0) * 2**20})
+    config = options.config()
+    previous = _find_user(options, config, name)
+    _change_user(options, config, "quota", name, {"quota_bytes": (mib or 0) * 2**20})
+    quota = "the default" if mib is None else f"{mib} MiB"
+    suffix = "" if previous is None else f", previously {previous['quota_bytes'] / 2**20:.0f} MiB"
+    click.echo(f"the quota of {name} is now {quota}{suffix}", err=True)
 
 
 @user_group.command("revoke-credentials")
@@ -135,8 +176,11 @@ def revoke_credentials(options: GlobalOptions, name: str) -> None:
     """
     config = options.config()
     _change_user(options, config, "revoke", name, _revocation_fields(config, name))
-    if name.startswith(f"{NODE}-") and config.cert_dir.is_dir():
-        _append_revocation(config.cert_dir / REVOCATION_FILE, name)
+    if name.startswith(f"{NODE}-"):
+        click.echo(f"revoked the certificate of {name}", err=True)
+        _append_revocation(locate_credentials(config.cert_dir) / REVOCATION_FILE, name)
+    else:
+        click.echo(f"revoked all certificates, tokens and passwords of {name}", err=True)
 
 
 @user_group.command("delete")
@@ -145,7 +189,25 @@ def revoke_credentials(options: GlobalOptions, name: str) -> None:
 def delete_user(options: GlobalOptions, name: str) -> None:
     """Delete a user and revoke their credentials."""
     config = options.config()
+    previous = _find_user(options, config, name)
     _change_user(options, config, "delete", name, _revocation_fields(config, name))
+    if previous is None:
+        click.echo(f"user {name} was already deleted", err=True)
+    else:
+        permissions = _format_permissions(previous["permissions"])
+        click.echo(f"deleted user {name}, who had {permissions}, and revoked their credentials", err=True)
+
+
+def _fetch_users(options: GlobalOptions, config: Config) -> list[dict[str, Any]]:
+    return list(post_to_any_node(list(options.apis(config).values()), "users", {})["users"])
+
+
+def _find_user(options: GlobalOptions, config: Config, name: str) -> dict[str, Any] | None:
+    return next((user for user in _fetch_users(options, config) if user["name"] == name), None)
+
+
+def _format_permissions(permissions: Iterable[str]) -> str:
+    return ", ".join(map(repr, permissions)) or "no permissions"
 
 
 def _revocation_fields(config: Config, name: str) -> dict[str, Any]:
@@ -155,11 +217,18 @@ def _revocation_fields(config: Config, name: str) -> dict[str, Any]:
     }
 
 
-def _change_user(options: GlobalOptions, config: Config, kind: str, name: str, fields: dict[str, Any]) -> None:
+def _change_user(options: GlobalOptions, config: Config, kind: str, name: str, fields: dict[str, Any]) -> Any:
+    def quote_permission(error: NodeError) -> str:
+        """Replace the position of an unknown permission, which is all that a node reveals, with its text."""
+        return UNKNOWN_PERMISSION.sub(
+            lambda match: f"permission {fields['permissions'][int(match[1]) - 1]!r} is unknown", str(error), count=1
+        )
+
     apis = options.apis(config)
     # A compromised node could falsely acknowledge its own revocation.
     others = [api for api in apis.values() if name != f"{NODE}-{api.node}"]
-    post_to_any_node(others or list(apis.values()), "users", {"kind": kind, "name": name, "permissions": (), **fields})
+    request = {"kind": kind, "name": name, "permissions": (), **fields}
+    return post_to_any_node(others or list(apis.values()), "users", request, quote_permission)
 
 
 @click.command(epilog=EXIT_CODES_HELP)
@@ -170,7 +239,6 @@ def audit(options: GlobalOptions) -> None:
     Each node stores the last 1000 requests that it executed. Rejected requests are kept only until the node stops.
     """
     responses = query_all(options.apis(options.config()).values(), lambda api: api.post("audit", {}))
-    failed = {node: response for node, response in responses.items() if isinstance(response, NodeError)}
     entries = [
         {"node": node, **entry}
         for node, response in responses.items()
@@ -181,13 +249,14 @@ def audit(options: GlobalOptions) -> None:
     if options.is_json:
         print_json(entries)
     else:
-        table = Table("date (UTC)", "node", "user", "from", "request", "outcome", box=box.SIMPLE_HEAD, pad_edge=False)
+        columns = (Column(name, overflow="fold") for name in ("node", "user", "from", "request", "outcome"))
+        table = Table(Column("time", no_wrap=True), *columns, box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
         for entry in entries:
-            timestamp = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(entry["time_ms"] / 1000))
+            timestamp = format_time(entry["time_ms"])
             table.add_row(timestamp, *(str(entry[name]) for name in ("node", "user", "address", "request", "outcome")))
         Console(markup=False, highlight=False).print(table)
-    if failed:
-        fail("; ".join(f"node {node}: {error}" for node, error in failed.items()), EXIT_UNKNOWN)
+    if errors := describe_errors(responses):
+        fail(errors, EXIT_UNKNOWN)
 
 
 def _append_revocation(file: Path, node: str) -> None:
@@ -196,9 +265,11 @@ def _append_revocation(file: Path, node: str) -> None:
     Running clients learn of the revocation from the nodes, but new clients must know it before they connect.
     """
     try:
-        with file.open("a", encoding="ascii") as revocations:
-            revocations.write(f"{node}\n")
+        revoked = {f"{NODE}-{number}" for number in read_revoked_nodes(file.parent)} | {node}
+        replace_file(file, "".join(f"{name}\n" for name in sorted(revoked)).encode())
         file.chmod(0o644)
+    except IdentityError as error:
+        fail(f"the cluster now rejects {node}, but {error}")
     except OSError as error:
         fail(f"the cluster now rejects {node}, but {file} cannot be written: {error.strerror}")
     click.echo(f"Distribute {file} to every host that has ca.crt, so that clients also reject {node}.", err=True)

@@ -10,10 +10,12 @@ import msgspec
 from rich.console import Console
 from rich.text import Text
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeError, query_all
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, describe_errors, query_all
 from paxos_twisted.admin.cluster_events import measure_clock_offset
 from paxos_twisted.admin.consistency_check import LEADERLESS_ENGINES
+from paxos_twisted.cli.command_line import ReachabilityNotices
 from paxos_twisted.common.clock import to_wall_time_ns
+from paxos_twisted.common.time_format import format_time_of_day
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.observability.traces.trace_types import DECIDED, FAULT, TraceBatch, TraceLine
@@ -48,10 +50,20 @@ NODE_COLORS: Final = (
 
 
 class TraceMerger:
-    """Poller that merges the traces of all nodes in chronological order on the local clock."""
+    """Poller that merges the traces of all nodes in chronological order on the local clock.
 
-    def __init__(self, apis: Mapping[NodeId, AdminClient]) -> None:
+    Args:
+        apis: The nodes.
+        on_polled: Receives each polled node with its error, or with None if it has responded.
+    """
+
+    def __init__(
+        self,
+        apis: Mapping[NodeId, AdminClient],
+        on_polled: Callable[[NodeId, NodeError | None], object] = lambda node, error: None,
+    ) -> None:
         self._apis = apis
+        self._on_polled = on_polled
         self._last_batches: dict[NodeId, TraceBatch] = {}
         """The last response from each reachable node."""
         self._clock_offsets_ns: dict[NodeId, int] = {}
@@ -69,16 +81,19 @@ class TraceMerger:
         """
         now = time.monotonic()
         due = [api for node, api in self._apis.items() if self._retry_at.get(node, 0) <= now]
-        for node, batch in query_all(due, self._fetch_batch).items():
+        results = query_all(due, self._fetch_batch)
+        if not self._has_connected and all(isinstance(batch, NodeError) for batch in results.values()):
+            raise NodeError(describe_errors(results))
+        self._has_connected = True
+        for node, batch in results.items():
+            self._on_polled(node, batch if isinstance(batch, NodeError) else None)
             if isinstance(batch, NodeError):
                 self._retry_at[node] = time.monotonic() + RETRY_DELAY_S
                 self._last_batches.pop(node, None)
-                error = batch
             else:
                 previous = self._last_batches.get(node, batch)
                 self._retry_at.pop(node, None)
                 self._last_batches[node] = batch
-                self._has_connected = True
                 offset_ns = self._clock_offsets_ns[node]
                 dropped = (
                     batch.total_lines - previous.total_lines - len(batch.lines)
@@ -93,8 +108,6 @@ class TraceMerger:
                 self._pending += [
                     msgspec.structs.replace(line, time_ns=line.time_ns - offset_ns) for line in batch.lines
                 ]
-        if not self._has_connected:
-            raise error
         watermark_ns = min(
             (batch.now_ns - self._clock_offsets_ns[node] for node, batch in self._last_batches.items()), default=0
         )
@@ -183,7 +196,7 @@ class TracePrinter:
 
     EPaxos instances are named after replicas, which are numbered from 0 in the order of their node IDs. With
     `names_replicas`, messages about an instance show their route as replicas too, such as "R3 → R4 R0". This requires
-    `members` to be the current membership.
+    `members` to be the current membership. Times are minutes and seconds of virtual time, unless `is_live` is set.
     """
 
     def __init__(
@@ -193,12 +206,14 @@ class TracePrinter:
         *,
         is_json: bool = False,
         names_replicas: bool = False,
+        is_live: bool = False,
         console: Console | None = None,
     ) -> None:
         if members and (unknown := trace_filter.nodes.difference(members)):
             raise click.UsageError(f"--node: unknown node {min(unknown)}")
         self._console = console or Console(markup=False, highlight=False)
         self._is_json = is_json
+        self._is_live = is_live
         self._members = set(members)
         self._replicas = {node: f"R{index}" for index, node in enumerate(sorted(members)) if names_replicas}
         self._filter = trace_filter
@@ -214,6 +229,10 @@ class TracePrinter:
             else:
                 self._print_line(line)
         self._console.file.flush()
+
+    def forget_decisions(self) -> None:
+        """Show the next decision whatever its slot, because the cluster may have been replaced by a younger one."""
+        self._last_decided = -1
 
     def filter_lines(self, lines: Iterable[TraceLine]) -> Iterator[TraceLine]:
         """Yield the lines that match the filter, omitting duplicate decisions."""
@@ -251,10 +270,15 @@ class TracePrinter:
             return names[0]
         return f"{names[0]} → {'all' if len(line.to) > 1 and set(nodes) == self._members else ' '.join(names[1:])}"
 
+    def _format_time(self, time_ms: int) -> str:
+        if self._is_live:
+            return format_time_of_day(time_ms, "milliseconds")
+        seconds, fraction_ms = divmod(time_ms, 1000)
+        return f"{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction_ms:03}"
+
     def _print_line(self, line: TraceLine) -> None:
         style = NODE_COLORS[(line.node - 1) % len(NODE_COLORS)]
-        seconds, fraction_ns = divmod(line.time_ns, 1_000_000_000)
-        timestamp = f"{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction_ns // 1_000_000:03}"
+        timestamp = self._format_time(line.time_ns // 1_000_000)
         route = self._format_route(line)
         if line.to:
             text = Text.assemble((line.kind, style), f": {line.text}")
@@ -281,13 +305,30 @@ def make_banner(config: Config) -> str:
     return banner
 
 
+def make_live_merger(apis: Mapping[NodeId, AdminClient], printer: TracePrinter) -> TraceMerger:
+    """Return a merger that says why a node is missing from the trace, which would otherwise just look idle."""
+    notices = ReachabilityNotices()
+    reachable: set[NodeId] = set()
+
+    def on_polled(node: NodeId, error: NodeError | None) -> None:
+        notices.update(node, error)
+        if error is not None:
+            reachable.discard(node)
+            return
+        if not reachable:
+            printer.forget_decisions()
+        reachable.add(node)
+
+    return TraceMerger(apis, on_polled)
+
+
 def stream_traces(apis: Mapping[NodeId, AdminClient], printer: TracePrinter, banner: str) -> None:
     """Print `banner` once tracing has started, and then the merged trace until interrupted.
 
     Raises:
         NodeError: No node is reachable at the start.
     """
-    merger = TraceMerger(apis)
+    merger = make_live_merger(apis, printer)
     printer.show(merger.poll())
     click.echo(banner, err=True)
     while True:

@@ -35,7 +35,7 @@ def plan(nodes: Sequence[int], changes: Changes, config: Config = CONFIG) -> Mem
 
 
 REFUSALS: list[tuple[str, list[int], Changes, bool]] = [
-    ("no node is reachable", [1, 2, 3], dict.fromkeys(CONFIG.members), True),
+    ("no node reports the membership", [1, 2, 3], dict.fromkeys(CONFIG.members), True),
     ("two clusters are running", [1, 2, 3], {3: {"recovery_id": "r"}}, False),
     ("node 4 has data from epoch 2", [1, 2, 4], {4: {"epoch": 2, "members": []}}, False),
     ("node 4 has data of a newer cluster", [1, 2, 4], {4: {"incarnation": "2-b"}}, False),

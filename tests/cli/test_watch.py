@@ -8,7 +8,7 @@ import click
 import pytest
 from rich.console import Console
 
-from paxos_twisted.admin.admin_client import AdminClient, NodeUnreachableError
+from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeUnreachableError
 from paxos_twisted.admin.cluster_events import ClockOffset
 from paxos_twisted.cli import watch as module
 from paxos_twisted.cli.watch import TraceFilter, TraceMerger, TracePrinter, make_banner, parse_filter
@@ -63,7 +63,7 @@ def test_dropped_lines_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_poll_fails_if_no_node_is_reachable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "measure_clock_offset", lambda api, wall_offset_ns: ClockOffset(0, 0))
-    with pytest.raises(NodeUnreachableError):
+    with pytest.raises(NodeError, match="node 1: connection refused"):
         TraceMerger({NodeId(1): ScriptedNode(1, 0, [])}).poll()
 
 
