@@ -9,6 +9,9 @@ from typing import Any, Final
 from paxos_twisted.common.nonblocking_output import flush_all_writers
 from paxos_twisted.common.portability import FD_SETSIZE, USES_SELECT
 
+EXIT_USAGE: Final = 2
+"""Exit code for an invalid command line or configuration, or an unusable certificate or data directory."""
+
 EXIT_FAILED: Final = 70
 """Exit code after an internal error or a disk failure (EX_SOFTWARE in sysexits.h)."""
 
@@ -45,16 +48,16 @@ def tune_garbage_collection() -> None:
     gc.set_threshold(GC_THRESHOLD, 20, 50)
 
 
-def exit_with_failure(reactor: Any) -> None:
-    """Stop the reactor and exit with `EXIT_FAILED`. twistd would otherwise exit with 0."""
-    reactor.addSystemEventTrigger("after", "shutdown", _exit_now)
-    reactor.callLater(EXIT_TIMEOUT_S, _exit_now)
+def exit_with_failure(reactor: Any, status: int = EXIT_FAILED) -> None:
+    """Stop the reactor and exit with `status`. twistd would otherwise exit with 0."""
+    reactor.addSystemEventTrigger("after", "shutdown", _exit_now, status)
+    reactor.callLater(EXIT_TIMEOUT_S, _exit_now, status)
     if reactor.running:
         reactor.stop()
     else:
         reactor.callWhenRunning(reactor.stop)
 
 
-def _exit_now() -> None:
+def _exit_now(status: int) -> None:
     flush_all_writers()
-    os._exit(EXIT_FAILED)
+    os._exit(status)

@@ -6,35 +6,33 @@ Options and configuration are validated before the reactor runs. Both commands r
 # twisted.application and twisted.python.usage are mostly unannotated.
 
 import errno
-import faulthandler
 import os
 import socket
-import sqlite3
 import sys
-import syslog
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, Final, NoReturn
+from typing import Any, ClassVar, NoReturn
 
+import msgspec
 from twisted.application.service import Service
-from twisted.logger import ILogObserver
 from twisted.python import usage
-from twisted.python.logfile import LogFile
 from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-defined]  # exported on each platform
 
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import monotonic_reactor
-from paxos_twisted.common.nonblocking_output import FileDescriptorWriter, NonBlockingWriter, flush_all_writers
 from paxos_twisted.common.parsing import parse_duration, parse_fraction
-from paxos_twisted.common.process import exit_with_failure, raise_fd_limit
+from paxos_twisted.common.process import EXIT_USAGE
 from paxos_twisted.common.types import LOG_LEVELS, NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
 from paxos_twisted.observability import logs
-from paxos_twisted.security.identity import IdentityError
 from paxos_twisted.server.command_line import FLAGS, LONG_DESCRIPTION, PARAMETERS, VERSION, format_help
+from paxos_twisted.server.daemon import log_output, pid_file
+from paxos_twisted.server.daemon.startup_report import fork_waiting_command
+from paxos_twisted.server.daemon.twistd_options import check_supported, is_daemon
 from paxos_twisted.server.runtime_options import (
     DEFAULT_RUNTIME_OPTIONS,
     RuntimeOptions,
@@ -55,9 +53,6 @@ OPTION_ALIASES = {
 
 TWISTD_OPTIONS = ("-n", "--nodaemon", "--pidfile", "-l", "--logfile", "--syslog")
 """Options of twistd that are often misplaced after the plugin name."""
-
-EXIT_USAGE = 2
-"""Exit status for an invalid command line or configuration."""
 
 
 class Options(usage.Options):
@@ -81,6 +76,7 @@ class Options(usage.Options):
     node_id: NodeId | None
     """The ID of the node to run. It can be None only with `--check`."""
     runtime_options: RuntimeOptions = DEFAULT_RUNTIME_OPTIONS
+    log_file: log_output.LogFile | None = None
 
     def __str__(self) -> str:
         """Return the help text for the command that was invoked."""
@@ -131,6 +127,9 @@ class Options(usage.Options):
         """
         if not __debug__:
             raise usage.UsageError("python -O is not supported because the node relies on assertions")
+        twistd = self.parent if isinstance(self.parent, ServerOptions) else None
+        if twistd is not None:
+            check_supported(twistd)
         path = find_config(self["config"], environ=self.environ)
         if path is None:
             raise usage.UsageError(
@@ -155,16 +154,21 @@ class Options(usage.Options):
                 if not self["check"]:
                     self._check_not_running(self.node_id)
                     self._check_data_dir(self.node_id)
-                    if isinstance(self.parent, ServerOptions) and not self.parent["nodaemon"]:
+                    if twistd is not None and is_daemon(twistd):
                         self._check_ports(self.node_id)
         except ConfigError as error:
             _exit_with_errors(error.problems)
+        except OSError as error:
+            _exit_with_errors([f"node {self.node_id}: {error}"])
         for warning in self.config.warnings:
             print(f"warning: {warning}", file=sys.stderr)
         if self["check"]:
             sys.stdout.write(render_effective(self.config, self.node_id))
             raise SystemExit(0)
-        self._configure_logging()
+        # The node is created after twistd has changed to --rundir.
+        self.config = msgspec.structs.replace(self.config, path=self.config.path.absolute())
+        if twistd is not None:
+            self._prepare_twistd(twistd)
 
     def _parse_node_id(self, config_path: Path) -> NodeId | None:
         if self["uid"] or self["port"]:
@@ -215,13 +219,15 @@ class Options(usage.Options):
                 check_gap_fits(skip_slots, self.config.settings.alpha)
                 if self.node_id is not None:
                     check_skip_slots(self.config.shared.engine, self.config.members, self.node_id)
+            if self["applied-log"] == "-":
+                raise ValueError("--applied-log needs a file or a pipe, because standard output is the node's log")
         except ValueError as error:
             raise usage.UsageError(str(error)) from error
         return RuntimeOptions(
             service_address=self._parse_address_option("service-address"),
             on_promote=self["on-promote"] or "",
             on_demote=self["on-demote"] or "",
-            applied_log=Path(self["applied-log"]) if self["applied-log"] else None,
+            applied_log=Path(self["applied-log"]).absolute() if self["applied-log"] else None,
             reply_delay_ms=delay_ms,
             loss=loss,
             trust_copy=bool(self["unsafe-trust-copy"]),
@@ -273,7 +279,7 @@ class Options(usage.Options):
             raise ConfigError([f"{self.config.path}: node {node_id} is already running with PID {pid}"])
 
     def _check_ports(self, node_id: NodeId) -> None:
-        """Report port conflicts before daemonizing, after which twistd exits with 0 and errors only reach the log."""
+        """Report port conflicts before a daemon creates its files."""
         node = self.config.node(node_id)
         for address in filter(None, (node.listen, node.http_listen or node.http, node.etcd_listen or node.etcd)):
             family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
@@ -286,82 +292,56 @@ class Options(usage.Options):
                         [f"{self.config.path}: node {node_id} cannot listen on {address}: address already in use"]
                     ) from error
 
-    def _configure_logging(self) -> None:
-        """Install the node's log observer for twistd's log destination, unless `--logger` was given."""
-        twistd_options = self.parent
-        if twistd_options is None:
+    def _prepare_twistd(self, twistd: ServerOptions) -> None:
+        """Clear the way for twistd's PID file, and install the node's log observer unless `--logger` was given."""
+        if twistd["pidfile"]:
+            try:
+                pid_file.remove_if_stale(Path(twistd["pidfile"]))
+            except OSError as error:
+                raise usage.UsageError(f"twistd's --pidfile: {error}") from error
+        if twistd["logger"]:
+            if self["json-log"] or self["log-level"] != self.defaults["log-level"]:
+                raise usage.UsageError("--json-log and --log-level cannot be combined with twistd's --logger")
             return
-        if twistd_options.get("logger"):
-            if self["json-log"]:
-                raise usage.UsageError("--json-log cannot be combined with twistd's --logger")
-            return
-        file = twistd_options.get("logfile") or ("-" if twistd_options.get("nodaemon") else "twistd.log")
-        if file == "-" and not twistd_options.get("nodaemon"):
-            raise usage.UsageError("a daemon cannot log to stdout; pass -n or --logfile FILE to twistd")
-        _log_config.update(
-            lines=logs.LogFormatter(self.node_id, as_json=bool(self["json-log"])),
-            level=self["log-level"],
-            syslog=twistd_options.get("prefix") if twistd_options.get("syslog") else None,
-            file=file,
-        )
-        twistd_options["logger"] = f"{log_observer.__module__}.{log_observer.__name__}"
+        formatter = logs.LogFormatter(self.node_id, as_json=bool(self["json-log"]))
+        twistd["logger"] = log_output.register_observer(self._open_log(twistd), formatter, self["log-level"])
 
-
-ROTATED_LOGS_MAX: Final = 100
-"""The number of old log files, of 1 MB each, that a daemon keeps."""
-
-_log_config: dict[str, Any] = {}
-"""Arguments for `log_observer`, which twistd looks up by name and calls without arguments."""
-
-
-def log_observer() -> ILogObserver:
-    """Create the configured log observer. This is called by twistd when it starts logging."""
-    formatter = _log_config["lines"]
-    output = NonBlockingWriter(_make_log_sink(_log_config["syslog"], _log_config["file"]), formatter.format_drop_notice)
-    return logs.make_log_observer(formatter, output.write, level=_log_config["level"])
-
-
-def _make_log_sink(prefix: str | None, file: str) -> Callable[[bytes], object]:
-    """Return a function that writes log data to syslog, a file or stdout. The function may block."""
-    if prefix is not None:
-        syslog.openlog(prefix)
-        return lambda data: [syslog.syslog(line) for line in data.decode().splitlines()]
-    if file != "-":
-        return LogFile.fromFullPath(file, maxRotatedFiles=ROTATED_LOGS_MAX).write  # type: ignore[no-any-return]
-    if sys.__stdout__ is None:  # Stdout is closed, and its descriptor may have been reused.
-        return lambda data: None
-    return FileDescriptorWriter(sys.__stdout__.fileno()).write
+    def _open_log(self, twistd: ServerOptions) -> Callable[[bytes], object]:
+        if twistd["syslog"]:
+            return log_output.open_syslog(twistd["prefix"])
+        file = twistd["logfile"] or ("twistd.log" if is_daemon(twistd) else "-")
+        if file == "-":
+            if is_daemon(twistd):
+                raise usage.UsageError("a daemon cannot log to stdout; pass -n or --logfile FILE to twistd")
+            return log_output.open_stdout()
+        try:
+            self.log_file = log_output.LogFile(Path(file))
+        except OSError as error:
+            raise usage.UsageError(f"twistd's --logfile: cannot write {file}: {error.strerror}") from error
+        return self.log_file.write
 
 
 def makeService(options: Options) -> Service:
-    """Create the node's service tree for twistd, and dedicate the process to it.
-
-    Raises:
-        SystemExit: The TLS identity or the data directory is unusable. The error is printed to stderr.
-    """
-    from paxos_twisted.server.net.connection_limits import DESIRED_FD_LIMIT  # noqa: PLC0415
-    from paxos_twisted.server.service import make_node  # noqa: PLC0415  # Keep --help fast.
-    from paxos_twisted.storage.errors import StoreError, describe_error  # noqa: PLC0415
+    """Return the service that dedicates twistd's process to the node. For a daemon, it returns in a child process."""
+    from paxos_twisted.server.daemon.node_process import NodeProcess  # noqa: PLC0415  # Keep --help fast.
+    from paxos_twisted.server.service import make_node  # noqa: PLC0415
 
     assert options.node_id is not None
-    faulthandler.enable(2)  # Show where a hung node is when the watchdog sends SIGABRT.
+    twistd = options.parent
+    report = fork_waiting_command() if twistd is not None and is_daemon(twistd) else None
     reactor = monotonic_reactor()
-    # twistd exits by signal, which skips atexit hooks.
-    reactor.addSystemEventTrigger("after", "shutdown", flush_all_writers)
-    raise_fd_limit(DESIRED_FD_LIMIT)
-    try:
-        return make_node(
-            options.config,
-            options.node_id,
-            reactor=reactor,
-            init=bool(options["init"]),
-            tune_gc=True,
-            environ=options.environ,
-            on_failure=lambda reason: exit_with_failure(reactor),
-            runtime_options=options.runtime_options,
-        )
-    except (IdentityError, StoreError, OSError, sqlite3.Error) as error:
-        _exit_with_errors([f"node {options.node_id}: {describe_error(error)}"])
+    make = partial(
+        make_node,
+        options.config,
+        options.node_id,
+        reactor=reactor,
+        init=bool(options["init"]),
+        tune_gc=True,
+        environ=options.environ,
+        runtime_options=options.runtime_options,
+    )
+    pid_path = Path(twistd["pidfile"]) if twistd is not None and twistd["pidfile"] else None
+    return NodeProcess(reactor, options.node_id, make, options.log_file, pid_path, report)
 
 
 def _exit_with_errors(problems: Sequence[str]) -> NoReturn:

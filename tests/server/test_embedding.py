@@ -46,16 +46,18 @@ def test_only_paxosnode_changes_the_process(
     monkeypatch.setattr(resource, "setrlimit", process.raise_fd_limit)
     monkeypatch.setattr("paxos_twisted.server.services.replica_service.tune_garbage_collection", process.tune_gc)
     monkeypatch.setattr("paxos_twisted.server.services.systemd.SystemdNotifier.send", process.notify)
-    monkeypatch.setattr("paxos_twisted.server.options.exit_with_failure", process.exit)
+    monkeypatch.setattr("paxos_twisted.server.daemon.node_process.exit_with_failure", process.exit)
+    monkeypatch.setattr("signal.signal", process.handle_signal)
     monkeypatch.setattr("paxos_twisted.server.options.monotonic_reactor", lambda: reactor)
     options = Options()
     options.config, options.node_id, options["init"] = config, 1, True
-    node: Any = make_node(config, 1, reactor, init=True) if is_embedded else makeService(options)
-    node.startService()
+    service: Any = make_node(config, 1, reactor, init=True) if is_embedded else makeService(options)
+    service.startService()
+    (node,) = [service] if is_embedded else service
     assert wait(pump, node.when_ready()) is None
     node.lifecycle.fail("broken")
     assert wait(pump, node.stopService()) is None
-    expected = set() if is_embedded else {"raise_fd_limit", "tune_gc", "notify", "exit"}
+    expected = set() if is_embedded else {"raise_fd_limit", "tune_gc", "notify", "exit", "handle_signal"}
     assert {name for name, _, _ in process.mock_calls} == expected
 
 

@@ -16,12 +16,14 @@ import pytest
 from twisted.application.service import IServiceMaker
 from twisted.plugin import getPlugins
 from twisted.python.usage import UsageError
+from twisted.scripts.twistd import ServerOptions
 
 from paxos_twisted import __version__
 from paxos_twisted.common.address import Address
 from paxos_twisted.config.config import load, make_config
 from paxos_twisted.config.effective import render_effective
 from paxos_twisted.server import options as options_module
+from paxos_twisted.server.daemon.log_output import get_observer
 from paxos_twisted.server.options import Options
 from paxos_twisted.storage.directory import DirectoryLock
 from paxos_twisted.storage.errors import REPLACEMENT_ADVICE
@@ -41,7 +43,6 @@ def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     (tmp_path / "bad.yml").write_text("cluster: demo\napplication: bnk\nalpha: 0\nnodes: []\n")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(Options, "environ", {})
-    monkeypatch.setattr(options_module, "_log_config", {})
     yield tmp_path
 
 
@@ -222,35 +223,23 @@ def test_help_and_version(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.usefixtures("workdir")
-def test_node_log_observer_is_used_unless_overridden() -> None:
-    class FakeTwistdOptions(dict[str, object]):
-        subCommand = "paxosnode"
+def test_node_log_observer_is_used_unless_overridden(capsys: pytest.CaptureFixture[str]) -> None:
+    def selected_logger(twistd_arguments: list[str], *arguments: str) -> object:
+        twistd = ServerOptions()
+        twistd.parseOptions([*twistd_arguments, "paxosnode", *NODE_ARGS, "2", *arguments])
+        return twistd["logger"]
 
-    def selected_logger(*arguments: str, **twistd: object) -> object:
-        options = Options()
-        parent = FakeTwistdOptions(twistd)
-        options.parent = parent  # type: ignore[assignment]
-        options.parseOptions([*NODE_ARGS, "2", *arguments])
-        return parent.get("logger")
-
-    node_observer = "paxos_twisted.server.options.log_observer"
-    assert selected_logger(nodaemon=1) == node_observer
-    assert selected_logger(nodaemon=0) == node_observer
-    assert selected_logger("--json-log", nodaemon=1, logfile="x") == node_observer
-    assert selected_logger(nodaemon=1, logger="other") == "other"
-    with pytest.raises(UsageError, match="--json-log cannot be combined"):
-        selected_logger("--json-log", nodaemon=1, logger="other")
-    with pytest.raises(UsageError, match="a daemon cannot log to stdout"):
-        selected_logger(nodaemon=0, logfile="-")
-
-
-def test_daemon_keeps_a_bounded_number_of_log_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(options_module, "ROTATED_LOGS_MAX", 2)
-    write = options_module._make_log_sink(None, str(tmp_path / "node.log"))
-    for _ in range(5):
-        write(b"x" * 1_000_000)
-    write.__self__.close()
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["node.log", "node.log.1", "node.log.2"]
+    assert selected_logger(["-n"]) is get_observer
+    assert selected_logger(["-n", "--logfile=x"], "--json-log") is get_observer
+    assert selected_logger(["-n", "--logger=builtins.print"]) is print
+    for arguments, message in [
+        ((["-n", "--logger=builtins.print"], "--json-log"), "cannot be combined"),
+        ((["-n", "--logger=builtins.print"], "--log-level=debug"), "cannot be combined"),
+        ((["-n"], "--applied-log=-"), "--applied-log needs a file"),
+    ]:
+        with pytest.raises(SystemExit):
+            selected_logger(*arguments)
+        assert message in capsys.readouterr().err
 
 
 def test_twistd_finds_the_plugin() -> None:
