@@ -160,9 +160,14 @@ class HostClock:
         self._base_virtual_ms = self._scheduler.now_ms
         self.rate = rate
 
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the host is asleep."""
+        return self._suspended_since_ms is not None
+
     def suspend(self) -> None:
         """Stop the monotonic clock until `wake`."""
-        if self._suspended_since_ms is None:
+        if not self.is_suspended:
             self._base_local_ms = self.local_ms()
             self._suspended_since_ms = self._scheduler.now_ms
 
@@ -181,7 +186,7 @@ class HostClock:
 
     def local_ms(self) -> float:
         """Return the host's monotonic time in milliseconds."""
-        if self._suspended_since_ms is not None:
+        if self.is_suspended:
             return self._base_local_ms
         return self._base_local_ms + (self._scheduler.now_ms - self._base_virtual_ms) * self.rate
 

@@ -426,6 +426,9 @@ class SimNode:
         self._scheduler.after(delay_ms, lambda: action() if self.is_running and self._host is host else None)
 
     def _tick(self) -> None:
+        if self.clock.is_suspended:  # A sleep of hours must not use up the run's budget of events.
+            self._deferred_actions.append(self._tick)
+            return
         if not self.is_paused:
             self._tick_now()
         self._call_later(max(1, int(TICK_MS / self.clock.rate)), self._tick)
