@@ -72,7 +72,18 @@ def chat(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def test_subscriber_misses_no_messages_across_failover(chat: LocalCluster, tmp_path: Path) -> None:
     """Give the subscriber only the service address, which moves to the new leader."""
-    sender_args = ["talk", "--output", "json", "--count", "20", "--interval", "100ms", "--timeout", "30s"]
+    sender_args = [
+        "talk",
+        "--room=hall",
+        "--output",
+        "json",
+        "--count",
+        "20",
+        "--interval",
+        "100ms",
+        "--timeout",
+        "30s",
+    ]
     subscriber_args = ["listen", "--from", "0", "--count", "20", "--output", "json"]
     subscriber_args += ["--endpoints", (tmp_path / "service").read_text()]
     with (

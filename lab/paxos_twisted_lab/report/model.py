@@ -81,7 +81,7 @@ class FaultImpact:
     name: str
     """The fault's name in the catalog."""
     timestamp: str
-    """UTC time of the injection, formatted as in node logs."""
+    """The time of the injection, with its UTC offset."""
     injected: InjectedFault
     previous_leader: tuple[int, int]
     """The leader and its round before the fault."""

@@ -464,7 +464,7 @@ def test_report_goes_to_stdout_and_progress_to_stderr(server: ServerProcess, tmp
         PAXOS_ENDPOINTS=server.endpoints(),
     )
     assert result.returncode == 0
-    assert result.stdout.startswith("2 clients x 100 transactions, 1 in flight per client, seed 1")
+    assert result.stdout.startswith("2 clients x 100 transactions, 1 in flight per client, test ledger, seed 1")
     assert "total" in result.stdout
     assert "reconnects" in result.stdout
     assert "200/200" in result.stderr

@@ -2,6 +2,7 @@
 
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,13 +10,16 @@ from click.testing import CliRunner
 from twisted.internet.defer import maybeDeferred
 
 from paxos_twisted.admin.consistency_check import CheckResult, Verdict
+from paxos_twisted.apps.bank.limits import FIRST_TEST_ACCOUNT
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.checker.history import read_history
+from paxos_twisted.common.types import NodeId
 from paxos_twisted_lab.backend import ClusterError
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
 from paxos_twisted_lab.host_load import HostSample
 from paxos_twisted_lab.machines import __main__ as runner
 from paxos_twisted_lab.machines import publisher
+from paxos_twisted_lab.machines.backend import AgentConfig, RemoteBackend
 from paxos_twisted_lab.report.model import Report, ScenarioResult
 from paxos_twisted_lab.simulator.world.backend import SimulatedBackend
 
@@ -70,6 +74,22 @@ def test_violation_is_kept_if_healing_fails(backend: Any, state: runner.RunState
     scenario = run_scenario(backend, state)
     assert (scenario.verdict, scenario.safety) == (Verdict.VIOLATION, Verdict.VIOLATION)
     assert "node 3 is not ready" in [check.text for check in scenario.checks]
+
+
+def test_scenario_leaves_real_accounts_alone(backend: Any, state: runner.RunState, tmp_path: Path) -> None:
+    scenario = run_scenario(backend, state)
+    history = read_history([tmp_path / scenario.artifacts["client history"]], APPLICATIONS["bank"].make_model())
+    assert min(operation.op.account for operation in history.operations) >= FIRST_TEST_ACCOUNT
+
+
+@pytest.mark.parametrize(("preserves_data", "reason"), [(True, ""), (False, "node1 would change real data")])
+def test_hosts_with_an_older_release_run_no_clients(backend: Any, preserves_data: bool, reason: str) -> None:
+    remote: Any = RemoteBackend.__new__(RemoteBackend)
+    remote.config = backend.config
+    remote.agent_config = AgentConfig({}, {NodeId(1): "node1"})
+    remote._agents = {1: SimpleNamespace(preserves_data=preserves_data)}
+    skip_reason = runner.get_skip_reason(remote, SCENARIOS["one-client"])
+    assert reason in skip_reason and bool(skip_reason) is not preserves_data
 
 
 def test_latency_is_compared_only_between_clients_on_the_same_host() -> None:

@@ -31,10 +31,13 @@ class DoublingCounter(Counter):
 
 def test_external_application_is_deployed_and_upgraded_under_load(run: Run, tmp_path: Path) -> None:
     source = Path(shutil.copy(ANSIBLE.parent / "examples" / "counter.py", tmp_path))
-    variables = ("-e", f"cluster_application=counter cluster_application_source={source}")
+    variables: tuple[str, ...] = ("-e", f"cluster_application=counter cluster_application_source={source}")
     add = "sudo -i paxosclient counter add visits 10"
     run(*playbook("deploy", "--skip-tags", "monitoring", *variables))
     assert "10" in run("./paxoslab", "ssh", "monitor", add).splitlines()
+    for name in "upgrade", "renew", "failover_test":
+        assert "confirm_load=virtual" in run(*playbook(name, *variables), code=2)
+    variables += ("-e", "confirm_load=virtual")
     original = source.read_text()
     source.write_text(f"from paxos_twisted.api import Removed\n{original}")
     assert "Adapt counter to this release" in attempt_upgrade(run, *variables)
@@ -53,7 +56,7 @@ def test_application_from_an_outdated_checkout_is_refused(run: Run, tmp_path: Pa
         run(*git, *command)
     source.write_text(f"# A later change.\n{source.read_text()}")
     run(*git, "commit", "--all", "--message", "Change the counter")
-    settings = {"cluster_application": "counter", "cluster_application_source": str(source)}
+    settings = {"cluster_application": "counter", "cluster_application_source": str(source), "confirm_load": "virtual"}
     (tmp_path / "settings.yml").write_text(json.dumps({"all": {"vars": settings}}))
     inventory = "-i", str(tmp_path / "settings.yml")
     run(*playbook("upgrade", *inventory))
@@ -135,7 +138,7 @@ def test_package_is_deployed_with_its_dependencies_repaired_while_down_and_upgra
     module.with_name("__init__.py").touch()
     module.with_name("limits.py").write_text("NAME_MAX = 20\n")
     module.write_text(LEDGER)
-    variables = ("-e", f"cluster_application=acme.ledger cluster_application_source={tmp_path}")
+    variables = ("-e", f"cluster_application=acme.ledger cluster_application_source={tmp_path} confirm_load=virtual")
 
     def call(arguments: str, code: int = 0) -> str:
         return run("./paxoslab", "ssh", "monitor", f"sudo -i paxosclient acme.ledger {arguments}", code=code)
