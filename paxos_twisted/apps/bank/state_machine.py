@@ -62,6 +62,7 @@ class Bank(Redacts):
     name = "bank"
     op_type = BankOp
     result_type = BankResult
+    permission_forms = ("account {number:d}",)
     op_names: tuple[str, ...] = (*KIND_NAMES, "unknown")
 
     def __init__(self) -> None:

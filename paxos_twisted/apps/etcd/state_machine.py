@@ -114,6 +114,7 @@ class Etcd(ChecksUsers, HasDeadlines, HasExactQuota, Metered, Recoverable, Trims
     name = "etcd"
     op_type = EtcdOp
     result_type = EtcdResult
+    permission_forms = ("read {key}", "write {key}")
     op_names = tuple(dict.fromkeys(_OP_NAMES.values()))
     read_types = (Range, ReadTxn, LeaseTimeToLive, LeaseLeases)
     metrics = (

@@ -142,6 +142,7 @@ class KeyValueStore(StateMachine):
     name = "kv"
     op_type = KvOp
     result_type = KvResult
+    permission_forms = ("read {key}", "write {key}")
     op_names = tuple(_OP_NAMES.values())
     read_types = (Get, List)
 
