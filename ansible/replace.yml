@@ -83,7 +83,7 @@
       ansible.builtin.shell: cd {{ cluster_layout.state_dir | quote }} && mv -v data "data-until-$(date -u +%Y%m%dT%H%M%SZ)"
       register: replace_renamed
       changed_when: true
-      when: cluster_machine.facts.data.has_log
+      when: cluster_machine.facts.data.entries | reject('in', ['lost+found', 'lock']) | length > 0
 
     - name: Report where the old data is
       ansible.builtin.debug:
