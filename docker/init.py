@@ -38,7 +38,7 @@ def write_file(path: Path, content: bytes, mode: int = 0o644) -> None:
 
 
 def create_cluster(volumes: Path, prefix: str, engine: str, application: str) -> None:
-    """Create the configuration and the data directories of a new cluster, or complete an interrupted attempt."""
+    """Create the configuration, CA and data directories of a new cluster, or complete an interrupted attempt."""
     draft = volumes / "ca" / "cluster.new"
     if not draft.exists() and any(volumes.glob("node*/data")):
         raise click.ClickException(
@@ -53,7 +53,9 @@ def create_cluster(volumes: Path, prefix: str, engine: str, application: str) ->
     ]
     settings = {"cluster": CLUSTER, "engine": engine, "application": application, "nodes": nodes}
     write_file(draft, yaml.safe_dump(settings, sort_keys=False).encode())
-    for node in load(draft).nodes:
+    config = load(draft)
+    ensure_certificates(config)
+    for node in config.nodes:
         create(volumes / f"node{node.id}" / "data", CLUSTER, node.id)
     draft.rename(draft.with_suffix(".yml"))
 
@@ -104,7 +106,8 @@ def main(prefix: str, engine: str, application: str, volumes: Path) -> None:
                 f"the existing cluster uses {addresses}, but the prefix is {prefix}; "
                 "use the original prefix, or remove all volumes to start over"
             )
-        ensure_certificates(config, ["prometheus"])
+        if changes := ensure_certificates(config, ["prometheus"], may_create_ca=False).describe():
+            click.echo(changes)
         distribute(config, volumes, prefix)
     except (ConfigError, IdentityError, StoreError, OSError) as error:
         raise click.ClickException(str(error)) from error

@@ -16,6 +16,7 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.statemachine.applications.adapter import get_state_machine_class
 from paxos_twisted.statemachine.applications.methods import find_previous_version
 from paxos_twisted.statemachine.applications.versions import get_installed_versions
+from paxos_twisted.statemachine.known_permissions import check_permissions
 from paxos_twisted.statemachine.state_machine import StateMachine
 from paxos_twisted.statemachine.users import ALL_PERMISSIONS
 from paxos_twisted_client.adapters.blocking import BlockingRunner
@@ -63,10 +64,16 @@ class Cluster:
         Args:
             user: The name of a user to create and to authenticate as. The default is the operator.
             permissions: That user's permissions.
+
+        Raises:
+            ValueError: A real cluster would refuse one of the permissions.
         """
         simulation = self._simulation
         env = self._simulation.env
         if user:
+            application = simulation.model.application
+            installed = get_installed_versions(self._app.state_machine())
+            check_permissions(permissions, installed.list_permission_forms(application))
             simulation.operator.change_users("set", user, permissions)
             self._wait_until(lambda: simulation.model.has_user(user))
             simulation.run(SETTLE_MS)

@@ -168,6 +168,13 @@ def test_init_changes_nothing_if_the_ca_volume_is_lost(volumes: Path) -> None:
     assert read_files(volumes) == before
 
 
+def test_init_does_not_replace_a_lost_ca(volumes: Path) -> None:
+    shutil.rmtree(volumes / "ca" / "certs")
+    before = read_files(volumes)
+    assert "ca.crt does not exist" in run_init(volumes).output
+    assert read_files(volumes) == before
+
+
 def test_init_rejects_a_changed_prefix(volumes: Path) -> None:
     result = run_init(volumes, "--prefix=10.1.2")
     assert result.exit_code == 1

@@ -63,6 +63,8 @@ def test_timers_run_on_time_through_faults(engine: str) -> None:
 
 def test_users_and_permissions() -> None:
     with testing.cluster(Alarms) as cluster:
+        with pytest.raises(ValueError, match="permission 1 is unknown"):
+            cluster.connect("ann", ("alarm one",))
         ann = cluster.connect("ann", ("alarm 1",))
         assert ann.call(Alarms.arm, 1, 5) == "ann"
         assert cluster.call(Alarms.arm, 3, 5) == "operator"

@@ -13,6 +13,7 @@ from rich.console import Console
 from paxos_twisted.cli.command_line import DurationType
 from paxos_twisted.common.click_support import FractionRange
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.common.output_file import OutputFile, OutputFileType
 from paxos_twisted.config.render import convert_for_file
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab.commands.runner import (
@@ -85,14 +86,17 @@ def run_chat(
 @click.option("--loss", type=FractionRange(0, 0.5), default=0.0, help="Fraction of messages to drop, such as 0.05.")
 @click.option("--timeout", type=DurationType(), help="Client read timeout, such as 400ms.")
 @click.option("--skip-slots", help="Slots that the first leader skips before it is killed, such as 4,7.")
-@click.option(
-    "--config", "config", type=click.Path(dir_okay=False, path_type=Path), help="Write the configuration to this file."
-)
+@click.option("--config", "config", type=OutputFileType(), help="Write the configuration to this file.")
 @click.option("--engine", type=_LEADER_ENGINES, default="multipaxos", show_default=True)
 @_chat_backend_option
 @experiment_options
 def chat(
-    timeout: float | None, skip_slots: str | None, config: Path | None, report: Path | None, output: str, **options: Any
+    timeout: float | None,
+    skip_slots: str | None,
+    config: OutputFile | None,
+    report: Path | None,
+    output: str,
+    **options: Any,
 ) -> None:
     """Run a chat workload and compare the nodes' logs."""
     skips = _parse_slots(skip_slots)
@@ -112,7 +116,7 @@ def chat(
     console = Console(markup=False, highlight=False, quiet=output == "json")
     result = run_chat("Chat", make_step_reporter(console), skip_slots=skips, read_timeout_s=timeout, **options)
     if config is not None:
-        config.write_text(convert_for_file(result.settings, config), encoding="utf-8")
+        config.write(convert_for_file(result.settings, config.path))
     report_and_exit(result, console, report, output, is_brief=True)
 
 

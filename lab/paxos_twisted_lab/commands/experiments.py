@@ -16,6 +16,7 @@ from rich.table import Table
 
 from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.common.output_file import OutputFile, OutputFileType
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.commands.reporters import WIDTH, ProgressReporter
@@ -30,7 +31,7 @@ from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.experiments.demo import demo as demo_script
 from paxos_twisted_lab.experiments.failover import FAILOVER_FAULTS
 from paxos_twisted_lab.experiments.failover import failover as failover_script
-from paxos_twisted_lab.report.console_svg import save_svg
+from paxos_twisted_lab.report.console_svg import render_svg
 
 if TYPE_CHECKING:
     from paxos_twisted_lab.experiments import epaxos_examples as examples
@@ -47,11 +48,13 @@ else:
 )
 @click.option("--kill-at", type=click.IntRange(1), help="Kill the leader after this many replies. Default: halfway.")
 @click.option("--profile", type=click.Choice(["default", "lab"]), default="default", show_default=True)
-@click.option("--svg", type=click.Path(dir_okay=False, path_type=Path), help="Save the output as an SVG image.")
+@click.option("--svg", type=OutputFileType(), help="Save the output as an SVG image.")
 @backend_option
 @inventory_option
 @experiment_options
-def demo(clients: int, requests: int, kill_at: int | None, profile: str, svg: Path | None, **options: Any) -> None:
+def demo(
+    clients: int, requests: int, kill_at: int | None, profile: str, svg: OutputFile | None, **options: Any
+) -> None:
     """Kill the leader under load and verify that no data is lost."""
     total = clients * requests
     if kill_at is not None and kill_at > total:
@@ -212,10 +215,11 @@ def experiment(file: Path, **options: Any) -> None:
 
 
 @contextlib.contextmanager
-def _save_svg_on_exit(console: Console, svg: Path | None) -> Iterator[None]:
+def _save_svg_on_exit(console: Console, svg: OutputFile | None) -> Iterator[None]:
     """Save the console output to `svg` on exit, even after an exception."""
     try:
         yield
     finally:
         if svg is not None:
-            save_svg(console, svg, "make demo")
+            svg.path.parent.mkdir(parents=True, exist_ok=True)
+            svg.write(render_svg(console, "make demo"))

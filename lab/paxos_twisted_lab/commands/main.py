@@ -21,11 +21,10 @@ from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.command_line import EXIT_CODES_HELP, EXIT_FAILED, EXIT_OK, EXIT_UNKNOWN, fail, new_engine_option
 from paxos_twisted.cli.tables import render_cluster_status
-from paxos_twisted.cli.watch import TraceMerger, TracePrinter
+from paxos_twisted.cli.watch import TracePrinter, make_live_merger
 from paxos_twisted.common.principal import OPERATOR
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.common.types import NodeId
-from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import LOCAL_DIRECTORY
 from paxos_twisted.config.option_aliases import OptionAlias, expand_aliases
@@ -174,6 +173,7 @@ def up(directory: Path, roles_file: Path | None, fresh: bool, detach: bool, show
     cluster = _open_or_create(directory, die_with_parent=not detach, **options)
     if fresh:
         cluster.erase()
+    cluster.refresh_certificates()
     running = cluster.alive()
     if running:
         raise ClusterError(
@@ -265,8 +265,6 @@ def _open_or_create(directory: Path, *, die_with_parent: bool, **options: Any) -
             options["base_port"] += 10 * len(list(directory.parent.glob(f"*/{CONFIG_FILE}")))
         return LocalCluster.create(directory, die_with_parent=die_with_parent, **options)
     config = load(directory / CONFIG_FILE)
-    if config.tls_enabled:
-        ensure_certificates(config)  # Certificates may be missing or about to expire.
     cluster = LocalCluster(directory, die_with_parent=die_with_parent)
     shared = cluster.config.shared
     if not _matches_options(config, options):
@@ -306,8 +304,8 @@ def _supervise(cluster: LocalCluster, directory: Path, console: Console, *, show
         signal.signal(signum, stop)
     name = cluster.config.shared.cluster
     hints = _build_hints(cluster, directory, "")
-    traces = TraceMerger(cluster.apis)
-    screen = TracePrinter(cluster.members, names_replicas=True, console=console)
+    screen = TracePrinter(cluster.members, names_replicas=True, is_live=True, console=console)
+    traces = make_live_merger(cluster.apis, screen)
     try:
         if show_trace or not console.is_terminal:
             _print_when_available(cluster, console)
@@ -409,6 +407,8 @@ def _start(cluster: LocalCluster, nodes: list[NodeId]) -> None:
     if has_quorum:
         cluster.wait_ready(*nodes)
     for node in nodes:
+        if not has_quorum:
+            cluster.wait_running(node)
         click.echo(f"node {node} restarted")
     if not has_quorum:
         click.echo(

@@ -13,6 +13,7 @@ import os
 import shutil
 import sqlite3
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
@@ -148,11 +149,8 @@ class LocalCluster:
                 _write_config(root, text, undo)
                 if not (root / CERTS).exists():
                     undo.callback(shutil.rmtree, root / CERTS, ignore_errors=True)
-                config = load(path)
-                if config.tls_enabled:
-                    ensure_certificates(config)
                 cluster = cls(root, die_with_parent=die_with_parent)
-                cluster._create_data_dirs(undo)
+                cluster._initialize(undo)
                 undo.pop_all()
         except (OSError, sqlite3.Error, StoreError) as error:
             reason = getattr(error, "strerror", None) or error
@@ -166,11 +164,22 @@ class LocalCluster:
         """
         if not any(node.data_dir.exists() or self.process(node.id) for node in self.config.nodes):
             with ExitStack() as undo:
-                self._create_data_dirs(undo)
+                self._initialize(undo)
                 undo.pop_all()
+
+    def refresh_certificates(self) -> None:
+        """Issue the certificates that are missing or about to expire, and name them on stderr.
+
+        Raises:
+            IdentityError: The CA is missing. A new one would lock out everyone who has a copy of the old files.
+        """
+        if self.config.tls_enabled and (changes := ensure_certificates(self.config, may_create_ca=False).describe()):
+            print(f"certificates in {self.config.cert_dir}:\n{changes}", file=sys.stderr)
 
     def erase(self) -> None:
         """Stop all nodes and replace their data with that of a new cluster. Ports and certificates remain.
+
+        Each deleted directory is named on stderr.
 
         Raises:
             ClusterError: A data directory is outside the cluster's directory, as in a handwritten configuration.
@@ -182,11 +191,15 @@ class LocalCluster:
         self.disown()
         for directory in filter(Path.exists, directories):
             shutil.rmtree(directory)
+            print(f"deleted {directory}", file=sys.stderr)
         with ExitStack() as undo:
-            self._create_data_dirs(undo)
+            self._initialize(undo)
             undo.pop_all()
 
-    def _create_data_dirs(self, undo: ExitStack) -> None:
+    def _initialize(self, undo: ExitStack) -> None:
+        """Create the data directories of a new cluster, and its CA unless it has one."""
+        if self.config.tls_enabled:
+            ensure_certificates(self.config)
         created: dict[NodeId, tuple[Path, str]] = {}
         for node in self.config.nodes:
             if not node.data_dir.exists():  # Never remove a directory that already existed.
@@ -338,6 +351,21 @@ class LocalCluster:
             raise ClusterError("\n".join([text, *map(self._describe_exit, exited)])) from error
         if len(exited) > max_failures:
             raise ClusterError("\n".join(map(self._describe_exit, exited)))
+
+    def wait_running(self, node: NodeId) -> None:
+        """Wait until a node has recovered its log. Unlike readiness, that needs no quorum.
+
+        Raises:
+            ClusterError: The node exited, or the timeout expired.
+        """
+
+        def is_running() -> bool:
+            if self.state(node) == EXITED:
+                raise ClusterError(self._describe_exit(node))
+            status = self.statuses()[node]
+            return isinstance(status, NodeStatus) and not status.is_starting
+
+        self.wait_until(is_running, READY_TIMEOUT_S, f"node {node} has not started")
 
     def take_failures(self) -> list[str]:
         """Return a message with a log excerpt for each child that exited with an error since the last call."""

@@ -17,7 +17,6 @@ from paxos_twisted.admin.membership_plan import ChangeRefusedError, find_latest_
 from paxos_twisted.common.address import Address
 from paxos_twisted.common.limits import NODES_MAX
 from paxos_twisted.common.types import NodeId, Role
-from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted.config.config import Config, ConfigError, load, parse
 from paxos_twisted.config.render import HTTP_PORT_OFFSET, format_node
 from paxos_twisted.storage import directory as data_directory
@@ -65,8 +64,7 @@ def claim_node(directory: Path, port: int | None, create_cluster: Callable[[], o
         else:
             config = _add_node(config, port)
             node = config.members[-1]
-        if config.tls_enabled:
-            ensure_certificates(config)
+        LocalCluster(directory).refresh_certificates()  # The configuration may have a new node.
         if not (data_dir := config.node(node).data_dir).exists():
             data_directory.create(data_dir, config.shared.cluster, node)
         process = identify(os.getpid())

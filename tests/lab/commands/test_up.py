@@ -192,6 +192,28 @@ def test_restart_starts_all_stopped_nodes_together(local_cluster: LocalCluster) 
     assert check_output("paxoscluster", "restart", "all", *dir_args).count("restarted") == 3
 
 
+@pytest.mark.integration
+@pytest.mark.stage("examples")
+def test_up_creates_a_ca_only_together_with_the_data(local_cluster: LocalCluster) -> None:
+    up = "paxoscluster", "up", "--detach", "--dir", local_cluster.directory
+    shutil.rmtree(local_cluster.config.cert_dir)
+    result = run(*up)
+    assert (result.returncode, local_cluster.config.cert_dir.exists()) == (1, False)
+    assert "--new-ca" in result.stderr
+    result = run(*up, "--fresh")
+    assert result.returncode == 0
+    assert all(f"deleted {node.data_dir}\n" in result.stderr for node in local_cluster.config.nodes)
+
+
+@pytest.mark.integration
+@pytest.mark.stage("examples")
+def test_restart_without_a_quorum_notices_a_node_that_exits(local_cluster: LocalCluster) -> None:
+    shutil.rmtree(local_cluster.config.nodes[0].data_dir)
+    result = run("paxoscluster", "restart", 1, "--dir", local_cluster.directory)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "node 1 exited:" in result.stderr
+
+
 # Concurrent supervisors
 
 
