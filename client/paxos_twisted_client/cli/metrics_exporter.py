@@ -5,6 +5,7 @@
 from pathlib import Path
 from typing import Any, Final
 
+import click
 from prometheus_client import CollectorRegistry, generate_latest, write_to_textfile
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -51,6 +52,7 @@ class MetricsExporter:
         self._registry = registry
         self._file = file
         self._loop: LoopingCall | None = None
+        self._write_error = ""
         self._reactor = reactor
         self._resource = _MetricsResource(registry)
         root = Resource()
@@ -58,10 +60,19 @@ class MetricsExporter:
         self._port = None if port is None else _listen(reactor, port, Site(root, reactor=reactor))
         if file is not None:
             self.write()
-            self._loop = LoopingCall(self.write)
+            self._loop = LoopingCall(self._refresh)
             self._loop.clock = reactor
-            # The final write in `close` reports the error.
-            self._loop.start(FILE_PERIOD_S).addErrback(lambda failure: None)
+            self._loop.start(FILE_PERIOD_S).addErrback(lambda failure: None)  # The final write in `close` reports it.
+
+    def _refresh(self) -> None:
+        """Write the file. A failure must not end the loop, or the file would stay outdated after the cause has gone."""
+        previous_error, self._write_error = self._write_error, ""
+        try:
+            self.write()
+        except OSError as error:
+            self._write_error = f"cannot write {self._file}: {error.strerror}; retrying"
+            if self._write_error != previous_error:
+                click.echo(self._write_error, err=True)
 
     async def wait_for_scrape(self) -> None:
         """Wait for the next scrape, or for `SCRAPE_TIMEOUT_S`. Return immediately if no port is open.

@@ -5,7 +5,19 @@ from prometheus_client import CollectorRegistry, Gauge
 from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 
-from paxos_twisted_client.cli.metrics_exporter import FLUSH_DELAY_S, MetricsExporter
+from paxos_twisted_client.cli.metrics_exporter import FILE_PERIOD_S, FLUSH_DELAY_S, MetricsExporter
+
+
+def test_file_is_written_again_after_a_failure(tmp_path, capsys) -> None:
+    reactor, directory = MemoryReactorClock(), tmp_path / "metrics"
+    directory.mkdir()
+    MetricsExporter(reactor, CollectorRegistry(), None, directory / "bench.prom")
+    directory.rename(tmp_path / "unmounted")
+    reactor.pump([FILE_PERIOD_S] * 3)
+    directory.mkdir()
+    reactor.advance(FILE_PERIOD_S)
+    assert (directory / "bench.prom").exists()
+    assert capsys.readouterr().err.count("No such file or directory") == 1
 
 
 def test_scrape_during_shutdown_is_answered_without_another_reactor_turn() -> None:
