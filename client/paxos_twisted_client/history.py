@@ -9,6 +9,7 @@ from typing import IO, Any
 import msgspec
 
 from paxos_twisted.apps.cli import AppCli
+from paxos_twisted.common.history_marks import mark_first, mark_last
 from paxos_twisted.common.sanitize import escape_json
 from paxos_twisted_client.core.pool import DiscoveryStep
 from paxos_twisted_client.core.session import FAILED, OK, Request
@@ -60,7 +61,10 @@ class UnknownEntry(FailEntry, tag_field="type", tag="unknown", gc=False, omit_de
 
 
 class HistoryWriter:
-    """A buffered history writer. Entries are written in call order, so their timestamps never decrease."""
+    """A buffered history writer. Entries are written in call order, so their timestamps never decrease.
+
+    The latest entry always stays in the buffer, so that `close` can mark it as the last one.
+    """
 
     def __init__(self, file: IO[bytes], app_cli: AppCli) -> None:
         self._file = file
@@ -68,6 +72,7 @@ class HistoryWriter:
         self._result_to_json = app_cli.result_to_json
         self._lines: list[bytes] = []
         self._buffered_bytes = 0
+        self._entry_count = 0
         self.failure = ""
         """The first write error, or "" if there was none. Entries after an error are dropped."""
         self.on_failure: Callable[[], object] = lambda: None
@@ -95,7 +100,7 @@ class HistoryWriter:
             entry_type = FailEntry if request.outcome == FAILED else UnknownEntry
             self._write(entry_type(*call, request.reason, sent, attempts, steps))
 
-    def flush(self) -> None:
+    def _flush(self) -> None:
         """Write all buffered entries to the file, without an fsync."""
         lines = b"".join(self._lines)
         self._lines.clear()
@@ -108,8 +113,10 @@ class HistoryWriter:
                 self._fail(error)
 
     def close(self) -> None:
-        """Flush and close the file."""
-        self.flush()
+        """Mark the history as complete, and close the file."""
+        if self._lines:
+            self._lines[-1] = mark_last(self._lines[-1], self._entry_count)
+        self._flush()
         try:
             self._file.close()
         except OSError as error:
@@ -121,8 +128,9 @@ class HistoryWriter:
             self.on_failure()
 
     def _write(self, entry: msgspec.Struct) -> None:
-        text = escape_json(_encode(entry)) + b"\n"
-        self._lines.append(text)
-        self._buffered_bytes += len(text)
         if self._buffered_bytes >= HISTORY_BUFFER_BYTES:
-            self.flush()
+            self._flush()
+        text = escape_json(_encode(entry)) + b"\n"
+        self._lines.append(text if self._entry_count else mark_first(text))
+        self._entry_count += 1
+        self._buffered_bytes += len(text)

@@ -5,7 +5,7 @@ from typing import Generic
 
 from paxos_twisted.apps.model import CheckerModel, Op, Operation, Result
 from paxos_twisted.checker.history import History
-from paxos_twisted.checker.verdict import Configuration, Outcome, Verdict, Violation
+from paxos_twisted.checker.verdict import INCOMPLETE_STAGE, Configuration, Outcome, Verdict, Violation
 from paxos_twisted.common.sanitize import escape_control_chars
 
 LISTED_OPERATIONS_MAX = 8
@@ -20,7 +20,11 @@ def explain(verdict: Verdict[Op, Result], history: History[Op, Result], model: C
         lines += formatter.format_violation(verdict.violation, is_conclusive=verdict.outcome is Outcome.VIOLATION)
     if verdict.outcome is Outcome.NOT_CHECKED:
         lines.append(f"Not checked: {verdict.reason}. To check it, define a CheckerModel.")
-    if verdict.outcome is Outcome.UNKNOWN:
+    if history.incomplete_sources and verdict.outcome is Outcome.VIOLATION:
+        lines.append("The history is incomplete, and a missing write can look like a violation.")
+    if verdict.stage == INCOMPLETE_STAGE:
+        lines.append("The check is inconclusive: the recorded events show no violation, but the history is incomplete.")
+    elif verdict.outcome is Outcome.UNKNOWN:
         lines.append(
             f"The check is inconclusive: it reached the step limit after {verdict.steps} steps, in stage "
             f"{verdict.stage!r}. Try a higher limit."

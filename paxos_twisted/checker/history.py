@@ -8,6 +8,8 @@ Each line is one event, as described in `docs/linearizability.md`. The bundled c
 An operation completes as *ok* (it returned a result), *fail* (it was definitely not applied) or *unknown* (it may take
 effect at any time, or never). An operation that never completes, for example because its client crashed, is treated as
 unknown.
+
+The first and the last event of a recorded file show whether it is whole. See `paxos_twisted.common.history_marks`.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -18,6 +20,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from paxos_twisted.apps.model import CheckerModel, Op, Operation, Outcome, Result
+from paxos_twisted.common.history_marks import mark_first, mark_last
 
 LINE_BYTES_MAX = 1024 * 1024
 """Maximum line length. Valid events are shorter, because commands are limited to `NATIVE_COMMAND_BYTES_MAX`."""
@@ -47,6 +50,8 @@ class History(Generic[Op, Result]):
         """Sequence number of the latest request, by client ID."""
         self.warnings: list[str] = []
         """Warnings about non-fatal problems in the input."""
+        self.incomplete_sources: list[str] = []
+        """Names of the source files that are known to lack events."""
         self._index: dict[tuple[int, int], int] = {}
         self._timed_events: list[tuple[int, int, int]] = []
         """`(time, source, i)` for the invocation of operation i, and `(time, source, ~i)` for its completion."""
@@ -168,6 +173,8 @@ class _EventRecord(msgspec.Struct):
     op: msgspec.Raw | UnsetType = UNSET
     result: msgspec.Raw | UnsetType = UNSET
     reason: str = ""
+    first: bool = False
+    events: Annotated[int, Meta(ge=0)] = 0
 
 
 _decode = msgspec.json.Decoder(_EventRecord).decode
@@ -176,7 +183,8 @@ _decode = msgspec.json.Decoder(_EventRecord).decode
 def read_history(paths: Sequence[Path | str], model: CheckerModel[Op, Result]) -> History[Op, Result]:
     """Merge files whose timestamps come from the same clock into one history.
 
-    A killed client can leave a truncated last line, which is skipped with a warning.
+    A killed client can leave a truncated last line, which is skipped with a warning. A file that lacks events is read
+    as far as it goes, and is listed in `History.incomplete_sources`.
 
     Raises:
         HistoryError: A line is malformed or contradicts an earlier one. The message starts with `file:line`.
@@ -193,7 +201,8 @@ def read_history(paths: Sequence[Path | str], model: CheckerModel[Op, Result]) -
 def write_history(history: History[Op, Result], model: CheckerModel[Op, Result]) -> Iterator[bytes]:
     """Yield the events in time order, as newline-terminated lines that `read_history` accepts."""
     encode = msgspec.json.encode
-    for time, _, event in sorted(history._timed_events, key=_event_time):
+    event_count = len(history._timed_events)
+    for number, (time, _, event) in enumerate(sorted(history._timed_events, key=_event_time), 1):
         operation = history.operations[event if event >= 0 else ~event]
         line: dict[str, object] = {
             "type": "invoke" if event >= 0 else operation.outcome,
@@ -208,11 +217,15 @@ def write_history(history: History[Op, Result], model: CheckerModel[Op, Result])
                 line["result"] = model.result_to_json(operation.result)
             else:
                 line["reason"] = operation.reason
-        yield encode(line) + b"\n"
+        text = encode(line) + b"\n"
+        if number == 1:
+            text = mark_first(text)
+        yield mark_last(text, event_count) if number == event_count else text
 
 
 def _read_file(file: BinaryIO, history: History[Op, Result], model: CheckerModel[Op, Result], source: int) -> None:
     name = history.sources[source]
+    event_count = first_count = last_count = expected_count = 0  # The file may be a concatenation of several.
     for line_number, raw in enumerate(_iter_lines(file), 1):
         try:
             if len(raw) > LINE_BYTES_MAX:
@@ -220,7 +233,8 @@ def _read_file(file: BinaryIO, history: History[Op, Result], model: CheckerModel
             if raw.isspace():
                 continue
             try:
-                _add_record(_decode(raw), history, model, source, line_number)
+                record = _decode(raw)
+                _add_record(record, history, model, source, line_number)
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
                 if not raw.endswith(b"\n") and not isinstance(error, msgspec.ValidationError):
                     history.warnings.append(f"{name}:{line_number}: skipped truncated last line")
@@ -228,6 +242,23 @@ def _read_file(file: BinaryIO, history: History[Op, Result], model: CheckerModel
                 raise HistoryError(str(error)) from error
         except HistoryError as error:
             raise HistoryError(f"{name}:{line_number}: {error}") from error
+        event_count += 1
+        first_count += record.first
+        last_count += record.events > 0
+        expected_count += record.events
+    if problem := _describe_missing_events(event_count, first_count, last_count, expected_count):
+        history.incomplete_sources.append(name)
+        history.warnings.append(f"{name} is incomplete: {problem}")
+    elif not first_count:
+        history.warnings.append(f"{name} does not mark its first and last event, so it may be incomplete")
+
+
+def _describe_missing_events(event_count: int, first_count: int, last_count: int, expected_count: int) -> str:
+    if not event_count:
+        return "it has no events"
+    if first_count != last_count:
+        return f"its {'last' if first_count > last_count else 'first'} event is missing"
+    return f"it has {event_count:,} of {expected_count:,} events" if event_count < expected_count else ""
 
 
 def _iter_lines(file: BinaryIO) -> Iterable[bytes]:

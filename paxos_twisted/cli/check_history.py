@@ -14,7 +14,7 @@ from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import LINE_BYTES_MAX, History, HistoryError, read_history
 from paxos_twisted.checker.linearizability import BUDGET_STEPS, check_linearizable
 from paxos_twisted.checker.result_validation import check_results
-from paxos_twisted.checker.verdict import Outcome, Verdict
+from paxos_twisted.checker.verdict import INCOMPLETE_STAGE, Outcome, Verdict
 
 EXIT_CODES = {Outcome.OK: 0, Outcome.VIOLATION: 3, Outcome.UNKNOWN: 4, Outcome.NOT_CHECKED: 4}
 
@@ -105,6 +105,8 @@ def check_loaded_history(
         verdict = verdict._replace(findings=findings)
         if verdict.outcome is not Outcome.VIOLATION:
             verdict = verdict._replace(outcome=Outcome.VIOLATION, stage="results")
+    if history.incomplete_sources and verdict.outcome is Outcome.OK:  # The missing events could show a violation.
+        verdict = verdict._replace(outcome=Outcome.UNKNOWN, stage=INCOMPLETE_STAGE)
     return verdict
 
 

@@ -90,7 +90,7 @@ class TestReading:
     def test_truncated_last_line_is_skipped_with_warning(self, tmp_path: Path) -> None:
         history = read_texts(tmp_path, event_line("invoke", 1) + event_line("ok", 2, extra=RESULT_FIELD)[:40])
         assert history.operations[0].outcome == "open"
-        assert history.warnings == [f"{tmp_path / '0.jsonl'}:2: skipped truncated last line"]
+        assert history.warnings[0] == f"{tmp_path / '0.jsonl'}:2: skipped truncated last line"
 
     def test_multiple_files_are_merged(self, tmp_path: Path) -> None:
         first = event_line("invoke", 1) + event_line("ok", 5, extra=RESULT_FIELD)

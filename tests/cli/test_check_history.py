@@ -97,10 +97,9 @@ def test_json_identifies_violating_request(tmp_path: Path) -> None:
 
 
 def test_multiple_files_are_merged(tmp_path: Path) -> None:
-    lines = save_history(tmp_path, STALE_READ).read_bytes().splitlines(keepends=True)
-    first, second = tmp_path / "first", tmp_path / "second"
-    first.write_bytes(b"".join(lines[:2]))
-    second.write_bytes(b"".join(lines[2:]))
+    first = save_history(tmp_path, STALE_READ[:1], "first")
+    second = save_history(tmp_path, STALE_READ[1:], "second")
+    second.write_bytes(second.read_bytes().replace(b'"client":0', b'"client":1'))
     assert invoke(second).exit_code == 0
     result = invoke(second, first)
     assert result.exit_code == 3
@@ -125,7 +124,7 @@ def test_truncated_last_line_adds_a_note(tmp_path: Path) -> None:
     path = save_history(tmp_path, LINEARIZABLE)
     path.write_bytes(path.read_bytes()[:-20])
     result = invoke(path)
-    assert result.exit_code == 0
+    assert result.exit_code == 4
     assert "note        " in result.stdout
 
 
@@ -205,3 +204,30 @@ def test_failed_cas_may_omit_whether_the_key_existed(tmp_path: Path, key: str, e
     path = tmp_path / "history.jsonl"
     path.write_text("".join(json.dumps({"process": 0, **event}) + "\n" for event in events))
     assert invoke(path).exit_code == code
+
+
+def test_history_that_lacks_any_part_is_not_ok(tmp_path: Path) -> None:
+    path = save_history(tmp_path, LINEARIZABLE)
+    whole = path.read_bytes()
+    lines = whole.splitlines(keepends=True)
+    parts = [lines[:count] for count in range(len(lines))] + [lines[2:], lines[:2] + lines[4:], [whole[:-5]]]
+    for part in parts:
+        path.write_bytes(b"".join(part))
+        result = invoke(path, "--initial-state", "any")
+        assert result.exit_code in (2, 4), result.output
+        assert "is incomplete" in result.output or "was never invoked" in result.output
+
+
+def test_violation_in_an_incomplete_history_is_reported(tmp_path: Path) -> None:
+    path = save_history(tmp_path, [*STALE_READ, ("balance 2", "0", 4_000_000, 5_000_000)])
+    path.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[:-1]))
+    result = invoke(path)
+    assert result.exit_code == 3
+    assert "its last event is missing" in result.output
+
+
+def test_handwritten_history_is_checked_with_a_note(tmp_path: Path) -> None:
+    (path := tmp_path / "typed.jsonl").write_text('{"type":"invoke","process":0,"op":{"kind":"get","key":"x"}}\n')
+    result = invoke(path)
+    assert result.exit_code == 0
+    assert "so it may be incomplete" in result.output

@@ -25,13 +25,21 @@ def make_request(op: BankOp, outcome: Outcome | None = None, **fields: Any) -> R
     return sample
 
 
+class KeptFile(io.BytesIO):
+    """A file that can still be read after it was closed."""
+
+    def close(self) -> None:
+        pass
+
+
 def capture_entry(write: Any) -> dict[str, Any]:
-    file = io.BytesIO()
+    file = KeptFile()
     writer = HistoryWriter(file, BANK_CLI)
     write(writer)
-    writer.flush()
+    writer.close()
     (line,) = file.getvalue().splitlines()
     entry: dict[str, Any] = json.loads(line)
+    assert (entry.pop("first"), entry.pop("events")) == (True, 1)
     return entry
 
 
@@ -100,7 +108,7 @@ def test_entry_format(sample: Request, expected: dict[str, Any]) -> None:
 
 
 def test_writes_are_buffered_without_loss() -> None:
-    class WriteCountingFile(io.BytesIO):
+    class WriteCountingFile(KeptFile):
         writes = 0
 
         def write(self, data: Any) -> int:
@@ -113,10 +121,12 @@ def test_writes_are_buffered_without_loss() -> None:
     count = 3 * HISTORY_BUFFER_BYTES // 100
     for time in range(count):
         writer.record_invocation(0, sample, time)
-    writer.flush()
+    writer.close()
     lines = file.getvalue().splitlines()
     assert [json.loads(line)["time"] for line in lines] == list(range(count))
     assert file.writes <= 5
+    marks = [(json.loads(line).get("first"), json.loads(line).get("events")) for line in lines]
+    assert marks == [(True, None), *[(None, None)] * (count - 2), (None, count)]
 
 
 def test_discovery_steps_are_recorded() -> None:

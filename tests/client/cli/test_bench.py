@@ -6,6 +6,7 @@ import re
 import subprocess
 from array import array
 from errno import ENOSPC
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -204,12 +205,11 @@ def test_failed_trigger_is_reported() -> None:
     scenario.harness.end()
 
 
-def test_history_is_complete_and_chronological() -> None:
-    file = io.BytesIO()
-    history = HistoryWriter(file, BANK_CLI)
+def test_history_is_complete_and_chronological(tmp_path: Path) -> None:
+    history = HistoryWriter((path := tmp_path / "history.jsonl").open("wb"), BANK_CLI)
     scenario = BenchScenario(BenchPlan(requests=15, clients=2, outstanding=3), history=history).run()
-    history.flush()
-    lines = [json.loads(line) for line in file.getvalue().splitlines()]
+    history.close()
+    lines = [json.loads(line) for line in path.read_bytes().splitlines()]
     assert [line["time"] for line in lines] == sorted(line["time"] for line in lines)
     invoked = [(line["client"], line["seq"]) for line in lines if line["type"] == "invoke"]
     completed = [(line["client"], line["seq"]) for line in lines if line["type"] == "ok"]
