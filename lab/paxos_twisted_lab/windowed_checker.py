@@ -15,6 +15,7 @@ from paxos_twisted.checker.explain import explain
 from paxos_twisted.checker.history import History, write_history
 from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_loaded_history
+from paxos_twisted.common.output_file import replace_file
 
 BUDGET_STEPS: Final = 2_000_000
 """Step budget per window. It allows a few seconds, while a typical window takes milliseconds."""
@@ -68,7 +69,7 @@ class WindowedChecker:
     def save_history(self, path: Path, history: AnyHistory) -> None:
         """Save a window and its prefix, to be rechecked with `paxosctl check-history --initial-state any`."""
         lines = write_history(self._prepend_prefix(history), self._app.make_model())
-        path.write_bytes(b"".join(lines))
+        replace_file(path, b"".join(lines))
 
     def _prepend_prefix(self, history: AnyHistory) -> AnyHistory:
         """Return the window preceded by the operations carried over from earlier windows."""

@@ -7,6 +7,8 @@ from typing import Final
 from rich.console import Console
 from rich.terminal_theme import TerminalTheme
 
+from paxos_twisted.common.output_file import replace_file
+
 FONTS: Final = "ui-monospace, 'SF Mono', Menlo, Consolas, 'DejaVu Sans Mono', monospace"
 
 THEME: Final = TerminalTheme(
@@ -29,14 +31,19 @@ _FONT_FACE: Final = re.compile(r"@font-face \{.*?\n\s*\}\s*", re.DOTALL)
 _FONT_FAMILY: Final = re.compile(r"font-family: (Fira Code, monospace|arial)")
 
 
+def render_svg(console: Console, title: str) -> str:
+    """Render the output of `console`, which must have been created with `record=True`."""
+    text = console.export_svg(title=title, theme=THEME, clear=False, unique_id="paxos")
+    text = _FONT_FAMILY.sub(f"font-family: {FONTS}", _FONT_FACE.sub("", text))
+    lines = [line.rstrip() for line in text.splitlines()]
+    return "\n".join(lines) + "\n"
+
+
 def save_svg(console: Console, path: Path, title: str) -> None:
-    """Save the output of `console`, which must have been created with `record=True`.
+    """Save the result of `render_svg`.
 
     Raises:
         OSError: The file could not be written.
     """
-    text = console.export_svg(title=title, theme=THEME, clear=False, unique_id="paxos")
-    text = _FONT_FAMILY.sub(f"font-family: {FONTS}", _FONT_FACE.sub("", text))
-    lines = [line.rstrip() for line in text.splitlines()]
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text("\n".join(lines) + "\n", encoding="utf-8")
+    replace_file(path, render_svg(console, title).encode())

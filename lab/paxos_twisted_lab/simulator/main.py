@@ -21,6 +21,7 @@ from paxos_twisted.apps.cli_option import application_option
 from paxos_twisted.cli.click_group import ProgramGroup
 from paxos_twisted.cli.watch import TracePrinter, filter_options, parse_filter
 from paxos_twisted.common.lazy_module import LazyModule
+from paxos_twisted.common.output_file import STANDARD_STREAM, OutputFile, OutputFileType, replace_file
 from paxos_twisted.common.stdio import standard_streams
 from paxos_twisted.observability.recording.page import render_player
 from paxos_twisted.observability.traces.trace_types import TraceLine
@@ -190,7 +191,7 @@ def _simulate_roles(roles_file: Path, console: Console, *, is_correct: bool) -> 
         yield f"{trace.get()}\n✗ {counterexample.conclusion}"
         replay_path = roles_file.with_name(f"{roles_file.stem}-counterexample.html")
         try:
-            replay_path.write_text(render_player(counterexamples.pack_counterexample(counterexample)), encoding="utf-8")
+            replace_file(replay_path, render_player(counterexamples.pack_counterexample(counterexample)).encode())
             yield f"To step through this run, open {replay_path} in a browser."
         except OSError as error:
             yield f"Cannot write {replay_path}: {error.strerror}"
@@ -215,18 +216,18 @@ def _print_if_roles_are_not_at_fault(rerun: Callable[[], swarm.RunResult]) -> No
 
 
 @cli.command()
-@click.argument("file", type=click.Path(dir_okay=False, path_type=Path), default="roles.py")
-def skeleton(file: Path) -> None:
+@click.argument("file", type=OutputFileType(), default="roles.py")
+def skeleton(file: OutputFile) -> None:
     """Write a skeleton of the three Multi-Paxos roles.
 
     Implement the four handlers in FILE, and check them with `paxossim --roles FILE`.
     """
-    try:
-        with file.open("xb") as output:
-            output.write(resources.files("paxos_twisted_lab.roles").joinpath("skeleton.py").read_bytes())
-    except OSError as error:
-        raise click.UsageError(f"cannot create {file}: {error.strerror}") from None
-    click.echo(f"Wrote {file}. Implement its handlers, then run: paxossim --roles {shlex.quote(str(file))}")
+    is_stream = file.path == STANDARD_STREAM
+    if not is_stream and file.path.exists():
+        raise click.UsageError(f"cannot create {file}: File exists")
+    file.write(resources.files("paxos_twisted_lab.roles").joinpath("skeleton.py").read_text(encoding="utf-8"))
+    name = "FILE" if is_stream else shlex.quote(str(file))
+    click.echo(f"Wrote {file}. Implement its handlers, then run: paxossim --roles {name}")
 
 
 @cli.command("swarm")
@@ -280,16 +281,14 @@ def swarm_command(  # noqa: PLR0913 - one parameter per option
 @filter_options
 @click.option("--raw", "is_raw", is_flag=True, help="Print every simulation event, including client and disk events.")
 @click.option("--tail", default=60, show_default=True, help="Number of events to print before a failure.")
-@click.option(
-    "--record", "record_path", type=click.Path(dir_okay=False, path_type=Path), help="Write an HTML replay of the run."
-)
+@click.option("--record", "record_file", type=OutputFileType(), help="Write an HTML replay of the run.")
 @_add_config_options
 def replay(  # noqa: PLR0913 - one parameter per option
     seed: int,
     show_trace: bool,
     is_raw: bool,
     tail: int,
-    record_path: Path | None,
+    record_file: OutputFile | None,
     engine: str,
     application: str,
     nodes: str,
@@ -304,12 +303,12 @@ def replay(  # noqa: PLR0913 - one parameter per option
     on_line = _make_line_printer(screen) if show_trace or any(filters.values()) else None
     trace = Trace(tail, click.echo if is_raw else None, on_line)
     run = swarm.run_seed(seed, trace, config=config)
-    if record_path is not None:
+    if record_file is not None:
         # A run cannot be traced and recorded at once.
         recorder = swarm.run_seed(seed, Trace(recording=RecordingOptions(f"seed {seed}")), config=config).recorder
         assert recorder is not None
-        record_path.write_text(recorder.get_recording().render_html(), encoding="utf-8")
-        click.echo(f"Wrote {record_path}. Open it in a browser.")
+        record_file.write(recorder.get_recording().render_html())
+        click.echo(f"Wrote {record_file}. Open it in a browser.")
     if run.error and not is_raw:
         click.echo("\n".join(run.tail))
     click.echo(
@@ -355,9 +354,9 @@ def scenario_command(name: str | None, seeds: int, first_seed: int, show_trace: 
 
 
 @cli.command()
-@click.argument("file", type=click.Path(path_type=Path), default="recording.html")
+@click.argument("file", type=OutputFileType(), default="recording.html")
 @click.option("--scenario", "name", default="failover", show_default=True, help="Scenario to record.")
-def record(file: Path, name: str) -> None:
+def record(file: OutputFile, name: str) -> None:
     """Record a scenario as an HTML replay.
 
     Open FILE in a browser to play the run in either direction, and click a message to see its causes. To record a swarm
@@ -370,7 +369,7 @@ def record(file: Path, name: str) -> None:
         raise click.ClickException(
             f"{name} does not run a cluster, so it cannot be recorded; run: paxossim scenario {name}"
         )
-    file.write_text(run.recorder.get_recording().render_html(), encoding="utf-8")
+    file.write(run.recorder.get_recording().render_html())
     click.echo(f"Wrote {file} ({run.virtual_ms} ms of virtual time). Open it in a browser.")
 
 
@@ -380,11 +379,11 @@ def record(file: Path, name: str) -> None:
 @click.option("--all", "is_all", is_flag=True, help="Disable each rule in turn.")
 @click.option(
     "--record",
-    "record_path",
-    type=click.Path(path_type=Path),
+    "record_file",
+    type=OutputFileType(),
     help="Write an HTML replay of the counterexample. Requires exactly one RULE.",
 )
-def mutants_command(names: tuple[str, ...], engine: str | None, is_all: bool, record_path: Path | None) -> None:
+def mutants_command(names: tuple[str, ...], engine: str | None, is_all: bool, record_file: OutputFile | None) -> None:
     """List the safety rules, or disable some to test them.
 
     The core rules are listed first. For each RULE, simulations run without it until an invariant is violated, and the
@@ -392,7 +391,7 @@ def mutants_command(names: tuple[str, ...], engine: str | None, is_all: bool, re
     """
     if unknown := set(names) - mutants.MUTANTS.keys():
         raise click.UsageError(f"unknown rule {min(unknown)!r}; run `paxossim mutants` to list the rules")
-    if record_path is not None and len(names) != 1:
+    if record_file is not None and len(names) != 1:
         raise click.UsageError("--record requires exactly one rule")
     missed = 0
     for mutant in gallery.sort_mutants():
@@ -405,7 +404,7 @@ def mutants_command(names: tuple[str, ...], engine: str | None, is_all: bool, re
             if names:
                 click.echo(f"Rule: {mutant.rule}\nSearching for a short counterexample...", err=True)
                 if counterexample := counterexamples.find_counterexample(mutant):
-                    _print_counterexample(counterexample, record_path)
+                    _print_counterexample(counterexample, record_file)
                     continue
             detection = mutants.find_failing_run(mutant)
         except mutation.BrokenMutantError as error:
@@ -415,13 +414,13 @@ def mutants_command(names: tuple[str, ...], engine: str | None, is_all: bool, re
         if detection is None:
             missed += 1
             click.echo(f"{mutant.name:38} NOT CAUGHT in {mutant.seeds_max} seeds")
-        elif record_path is not None:
+        elif record_file is not None:
             raise click.ClickException("no cluster run exposes this mutant, so there is nothing to record")
         else:
             click.echo(f"{mutant.name:38} {detection[0]:>4} seeds   {detection[1].error[:100]}")
     if not (names or is_all):
         click.echo("\nTo see why a rule is needed, run for example: paxossim mutants any-vrnd", err=True)
-    elif len(names) == 1 and record_path is None and not missed:
+    elif len(names) == 1 and record_file is None and not missed:
         click.echo(f"\nTo record this run: paxossim mutants {names[0]} --record counterexample.html", err=True)
     sys.exit(EXIT_VIOLATION if missed else 0)
 
@@ -455,10 +454,10 @@ def exercise(runs: int, seed: int | None) -> None:
 
 
 @cli.command("gallery")
-@click.argument("file", type=click.Path(dir_okay=False, path_type=Path), default="gallery.html")
+@click.argument("file", type=OutputFileType(), default="gallery.html")
 @click.option("--engine", type=click.Choice(sorted(ADAPTERS)), help="Include only this engine's rules.")
 @click.option("--jobs", default=2, show_default=True, type=click.IntRange(1, 64), help="Number of worker processes.")
-def gallery_command(file: Path, engine: str | None, jobs: int) -> None:
+def gallery_command(file: OutputFile, engine: str | None, jobs: int) -> None:
     """Write an HTML gallery of counterexamples.
 
     For each safety rule, it replays the shortest run found that fails without the rule. The full gallery takes about
@@ -474,21 +473,21 @@ def gallery_command(file: Path, engine: str | None, jobs: int) -> None:
     except mutation.BrokenMutantError as error:
         click.echo(f"Error: {error}", err=True)
         sys.exit(EXIT_VIOLATION)
-    file.write_text(gallery.render_gallery(entries), encoding="utf-8")
+    file.write(gallery.render_gallery(entries))
     click.echo(f"Wrote {file}. Open it in a browser.")
 
 
-def _print_counterexample(counterexample: counterexamples.Counterexample, record_path: Path | None) -> None:
-    """Print a counterexample, and write its HTML replay if `record_path` is set."""
-    if record_path is None:
+def _print_counterexample(counterexample: counterexamples.Counterexample, record_file: OutputFile | None) -> None:
+    """Print a counterexample, and write its HTML replay if `record_file` is set."""
+    if record_file is None:
         TracePrinter(counterexample.recorder.get_recording().nodes).show(counterexample.lines)
         click.echo(f"\n✗ {counterexample.conclusion}")
         return
     recording = counterexamples.pack_counterexample(counterexample)
     *steps, conclusion = (event.text for event in recording["events"])
     click.echo("\n".join((*steps, f"\n✗ {conclusion}")))
-    record_path.write_text(render_player(recording), encoding="utf-8")
-    click.echo(f"Wrote {record_path}. Open it in a browser.", err=True)
+    record_file.write(render_player(recording))
+    click.echo(f"Wrote {record_file}. Open it in a browser.", err=True)
 
 
 def _make_line_printer(screen: TracePrinter) -> Callable[[TraceLine], None]:
