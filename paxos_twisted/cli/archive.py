@@ -13,9 +13,10 @@ from typing import Any, Final
 import click
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeRejectedError
-from paxos_twisted.cli.backup_commands import choose_backup_source, discover_members, download_backup
+from paxos_twisted.cli.backup_commands import choose_backup_source, describe_failures, discover_members, download_backup
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json
-from paxos_twisted.cli.point_in_time import RecoveryWindow, exit_with_os_error, format_time, verify_archive
+from paxos_twisted.cli.point_in_time import RecoveryWindow, exit_with_os_error, format_instant, verify_archive
+from paxos_twisted.common.output_file import NamedPath
 from paxos_twisted.common.types import NO_NODE, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.storage.archive import (
@@ -26,6 +27,7 @@ from paxos_twisted.storage.archive import (
     UNFINISHED_SUFFIX,
     ArchiveLogWriter,
     SegmentError,
+    delete_log,
     list_archive_names,
     list_logs,
     open_latest_log,
@@ -47,7 +49,7 @@ BACKUP_INTERVAL_S: Final = 86_400
 
 
 @click.command()
-@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", type=NamedPath(is_directory=True))
 @click.option(
     "--retention",
     "retention_days",
@@ -67,8 +69,11 @@ def archive(options: GlobalOptions, directory: Path, retention_days: int | None,
     the gap is reported and a new base backup is taken.
     """
     if verify:
-        for window in verify_archive(directory):
-            _print_window(options, window)
+        try:
+            for window in verify_archive(directory):
+                _print_window(options, window)
+        except OSError as error:
+            exit_with_os_error(error, directory)
         return
     config = options.config()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # Shut down cleanly, as on Ctrl-C.
@@ -108,16 +113,23 @@ class Archiver:
             if partial_backup.exists():  # Clean up after an interrupted backup.
                 self._remove_orphaned_log(self._directory / f"{name}{BACKUP_SUFFIX}")
                 partial_backup.unlink()
+                self._report(f"deleted {partial_backup.name}, an interrupted backup", deleted=[str(partial_backup)])
         if self._log is None and (logs := list_logs(self._directory)):
-            self._report(f"the end of {logs[-1].name} is corrupt; taking a new backup", corrupt=str(logs[-1]))
+            self._report(
+                f"the end of {logs[-1].name} is corrupt or missing; taking a new backup", corrupt=str(logs[-1])
+            )
         try:
             while True:
-                log = self._log
+                if (log := self._log) is not None and not log.is_intact():
+                    # Nobody could restore the commands that were appended to it.
+                    text = f"{log.path.name} or its backup was deleted or changed; taking a new backup"
+                    self._report(text, corrupt=str(log.path))
+                    self._log = log = None
                 if log is None or not self._poll_log(log):
-                    self._take_backup(choose_backup_source(self._refresh_members()))
+                    self._take_backup()
                 elif time.monotonic() - self._last_backup_s >= BACKUP_INTERVAL_S:
                     # Prefer the current source, because other nodes may have a different log.
-                    self._take_backup(self._apis.get(self._source_node) or choose_backup_source(self._apis))
+                    self._take_backup(self._apis.get(self._source_node))
                 time.sleep(POLL_INTERVAL_S)
         finally:
             if self._log is not None:
@@ -128,16 +140,14 @@ class Archiver:
         self._last_poll_s = time.monotonic()
         previous_log_id = log.log_id
         compacted_count = 0
-        error_message = ""
+        errors: dict[NodeId, NodeError] = {}
         for api in self._candidate_sources():
             try:
                 while not self._fetch_segment(log, api):
                     pass
-            except NodeRejectedError as error:
-                compacted_count += error.code == HTTP_GONE
-                error_message = str(error)
             except (NodeError, SegmentError) as error:
-                error_message = f"node {api.node}: {error}"
+                compacted_count += isinstance(error, NodeRejectedError) and error.code == HTTP_GONE
+                errors[api.node] = error if isinstance(error, NodeError) else NodeError(str(error))
             else:
                 self._source_node = api.node
                 self._last_success_s = self._last_poll_s
@@ -149,7 +159,7 @@ class Archiver:
             compacted_count and self._last_poll_s - self._last_success_s >= COMPACTED_GRACE_S
         ):
             return False
-        self._report_error(error_message)
+        self._report_error(describe_failures(dict(sorted(errors.items()))))
         return True
 
     def _fetch_segment(self, log: ArchiveLogWriter, api: AdminClient) -> bool:
@@ -166,11 +176,16 @@ class Archiver:
         """Yield all nodes, starting with the most recent source."""
         yield from sorted(self._apis.values(), key=lambda api: api.node != self._source_node)
 
-    def _take_backup(self, api: AdminClient | None) -> None:
-        """Take a base backup while polling for later commands, which nodes retain for only a few seconds."""
+    def _take_backup(self, api: AdminClient | None = None) -> None:
+        """Take a base backup while polling for later commands, which nodes retain for only a few seconds.
+
+        Without `api`, the best source among the current members is chosen.
+        """
         old_log = self._log
-        if api is None:
-            self._report_error("no node is reachable")
+        try:
+            api = api or choose_backup_source(self._refresh_members())
+        except NodeError as error:
+            self._report_error(str(error))
             return
         self._source_node = api.node
         file = self._directory / f"{self._next_name()}{BACKUP_SUFFIX}"
@@ -204,8 +219,8 @@ class Archiver:
                 f" through slot {header.slot}" if old_log.slot < header.slot else f"; resuming after slot {header.slot}"
             )
             self._report(
-                f"gap in the archive from {format_time(old_log.last_received_ms)} to "
-                f"{format_time(self._log.started_ms)}: commands are "
+                f"gap in the archive from {format_instant(old_log.last_received_ms)} to "
+                f"{format_instant(self._log.started_ms)}: commands are "
                 f"missing after slot {old_log.slot}{gap_end}",
                 missing=[old_log.last_received_ms, self._log.started_ms],
             )
@@ -234,7 +249,7 @@ class Archiver:
     def _remove_orphaned_log(backup: Path) -> None:
         """Delete the log file that belongs to `backup` unless the backup completed."""
         if not backup.exists():
-            backup.with_suffix(LOG_SUFFIX).unlink(missing_ok=True)
+            delete_log(backup.with_suffix(LOG_SUFFIX))
 
     def _next_name(self) -> str:
         """Return a timestamp name that sorts after all existing names, even if the clock moved backward."""
@@ -252,8 +267,11 @@ class Archiver:
         for name in list_archive_names(self._directory):
             log = self._directory / f"{name}{LOG_SUFFIX}"
             if name < oldest_retained and log.exists():  # A backup without a log may not be part of the archive.
-                log.with_suffix(BACKUP_SUFFIX).unlink(missing_ok=True)
-                log.unlink()
+                backup = log.with_suffix(BACKUP_SUFFIX)
+                backup.unlink(missing_ok=True)
+                delete_log(log)
+                text = f"deleted {backup.name} and its log, which --retention {self._retention_days} no longer needs"
+                self._report(text, deleted=[str(backup), str(log)])
 
     def _report_error(self, error_message: str) -> None:
         """Report a change of error state. An empty message means that archiving has resumed."""
@@ -268,7 +286,7 @@ class Archiver:
         if self._options.is_json:
             print_json(fields)
         else:
-            click.echo(f"{format_time(_now_ms())}  {text}")
+            click.echo(f"{format_instant(_now_ms())}  {text}")
 
 
 def _now_ms() -> int:
@@ -280,7 +298,7 @@ def _print_window(options: GlobalOptions, window: RecoveryWindow) -> None:
         print_json(window._asdict())
         return
     click.echo(
-        f"{format_time(window.start_ms)} to {format_time(window.end_ms)}: recoverable from slot "
+        f"{format_instant(window.start_ms)} to {format_instant(window.end_ms)}: recoverable from slot "
         f"{window.first_slot} to {window.last_slot}"
     )
     if not window.is_contiguous:

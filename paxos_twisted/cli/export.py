@@ -5,45 +5,82 @@ Each line is one table row::
     {"table": "accounts", "key": 17, "row": 400}
 
 A row with several fields is an object with their names. An import also accepts an array of their values, as version
-0.5.0 wrote it. Bytes are base64-encoded. Idempotency keys follow in the table `paxos.idempotency_keys`, by user name.
-Client sessions and users are not included.
+0.5.0 wrote it. Bytes are base64-encoded. Idempotency keys follow in the table `paxos.idempotency_keys`, and revoked
+certificates in `paxos.revocations`, both by user name. Client sessions, users and their hashes are not included.
+
+The first and the last line show that the file is whole. They have the form of rows, so that a script can read every
+line alike::
+
+    {"table": "paxos.export", "key": "begin", "row": {"application": "bank", "cluster": "shop", …}}
+    {"table": "paxos.export", "key": "end", "row": {"rows": 20000}}
+
+A file with neither line is handwritten, or comes from version 0.6.0 or older.
 """
 
 import json
-from collections.abc import Iterator
+import re
+import sys
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, Final, get_args
+from typing import Annotated, Any, Final, get_args
 
 import click
 import msgspec
-from msgspec import inspect
+from msgspec import Meta, inspect
 
 from paxos_twisted.apps.field_names import add_field_names, decode_named
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options
+from paxos_twisted.cli.migration import advise_on_old_export, read_and_convert_backup
 from paxos_twisted.cli.point_in_time import (
     ArchiveReplayer,
     RecoveryTarget,
     RecoveryTargetType,
     RestoredState,
     exit_with_os_error,
+    format_instant,
     read_archive,
-    read_backup,
 )
+from paxos_twisted.cli.revocations import Revocation, apply_revocation, list_revocations
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.limits import LIMITS
+from paxos_twisted.common.principal import NODE, OPERATOR
 from paxos_twisted.common.types import Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.registry import ENGINES
+from paxos_twisted.security.identity import check_user_name
 from paxos_twisted.statemachine.applications.adapter import FireTimer
 from paxos_twisted.statemachine.applications.context import TIMERS_TABLE
 from paxos_twisted.statemachine.clients.idempotency import IdempotencyStore
 from paxos_twisted.statemachine.optional import Recoverable
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.tables.row_validation import RowValidator
+from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.storage.backup import BackupHeader
 
 JSONL_SUFFIX: Final = ".jsonl"
+EXPORT_TABLE: Final = "paxos.export"
+"""The table name in the first and the last line."""
+REVOCATIONS_TABLE: Final = "paxos.revocations"
+
+_TimeMs = Annotated[int, Meta(ge=0, lt=10**14)]
+
+
+class _Begin(msgspec.Struct):
+    """The row of the first line. The slot and the times are those of `RestoredState`."""
+
+    application: str = ""
+    cluster: str = ""
+    slot: int = 0
+    time_ms: _TimeMs = 0
+    revocations_ms: _TimeMs = 0
+
+
+class _End(msgspec.Struct):
+    """The row of the last line."""
+
+    rows: int
+    """The number of lines between the first and the last."""
 
 
 class ExportRow(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -72,21 +109,53 @@ class _RawRow(msgspec.Struct, forbid_unknown_fields=True):
 def export(options: GlobalOptions, file: Path, until: RecoveryTarget | None) -> None:
     """Export a backup or archive as JSON Lines.
 
-    Prints one line per table row. `paxosctl restore` accepts the output in place of a backup:
+    Prints one line per table row, between a first and a last line that show the export to be whole. Revocations are
+    included, but users, password hashes and settings are not. `paxosctl restore` accepts the output in place of a
+    backup:
 
     \b
       paxosctl export shop.backup > shop.jsonl
       paxosctl restore shop.jsonl all
     """  # noqa: D301 - Click interprets \b
+    check_target(file, until)
+    for line in export_rows(read_copy(file, until)):
+        sys.stdout.buffer.write(line + b"\n")
+
+
+def check_target(file: Path, until: RecoveryTarget | None) -> None:
+    """Raise `click.UsageError` if a recovery target is given for anything but an archive."""
     if until is not None and not file.is_dir():
         raise click.UsageError("--until requires an archive directory; a backup contains a single state.")
-    for line in export_rows(read_archive(file, until) if file.is_dir() else read_backup(file)):
-        click.echo(line)
+
+
+def read_copy(file: Path, until: RecoveryTarget | None, *, ignore_mismatch: bool = False) -> RestoredState:
+    """Load a backup or an archive. For an archive, say which instant was selected."""
+    if not file.is_dir():
+        return read_and_convert_backup(file)
+    if until is not None and until.slot is None:
+        click.echo(f"recovery target: {format_instant(until.time_ms)}", err=True)
+    try:
+        restored = read_archive(file, until, ignore_mismatch=ignore_mismatch)
+    except OSError as error:
+        exit_with_os_error(error, file)
+    click.echo(f"recovered the state of {format_instant(restored.time_ms)}, after slot {restored.slot}", err=True)
+    return restored
 
 
 def export_rows(restored: RestoredState) -> Iterator[bytes]:
-    """Yield every row of the application's tables, and every idempotency key, as JSON."""
+    """Yield the lines of an export, without their line ends."""
     state = ArchiveReplayer(restored).state
+    header = restored.header
+    begin = _Begin(header.application, header.cluster, restored.slot, restored.time_ms, restored.revocations_ms)
+    yield msgspec.json.encode(ExportRow(EXPORT_TABLE, "begin", begin))
+    count = 0
+    for line in _encode_rows(state):
+        count += 1
+        yield line
+    yield msgspec.json.encode(ExportRow(EXPORT_TABLE, "end", _End(count)))
+
+
+def _encode_rows(state: ReplicatedState) -> Iterator[bytes]:
     state.application.format = LATEST_FORMAT  # An import has this format, and empties the tables that only it has.
     for table in (*state.application.tables(), state.idempotency.records):
         row_info = inspect.type_info(get_args(table.row_type)[1])
@@ -100,50 +169,124 @@ def export_rows(restored: RestoredState) -> Iterator[bytes]:
                 except ValueError:
                     fail(f"table {table.name}, key {key!r}: JSON has no infinity or NaN, so the export is incomplete")
             yield line
+    for name, revocation in list_revocations(state.users):
+        yield msgspec.json.encode(ExportRow(REVOCATIONS_TABLE, name, revocation))
+
+
+class _ExportReader:
+    """Streaming reader that iterates over an export's rows and their line numbers, and exits unless it is whole."""
+
+    def __init__(self, file: Path, lines: Iterable[str]) -> None:
+        self._file = file
+        self._lines = lines
+        self.begin: _Begin | None = None
+        """The first line's row, once it has been read."""
+        self._end: _End | None = None
+
+    def __iter__(self) -> Iterator[tuple[int, _RawRow]]:
+        count = 0
+        for line_number, line in enumerate(self._lines, 1):
+            if line.isspace():
+                continue
+            try:
+                raw = msgspec.json.decode(line, type=_RawRow)
+                if raw.table == EXPORT_TABLE:
+                    self._read_marker(raw)
+                    continue
+            except (ValueError, msgspec.DecodeError, RecursionError) as error:
+                if self.begin is not None and self._end is None and not line.endswith("\n"):
+                    break  # The file ends in the middle of this line.
+                fail(f"{self._file}, line {line_number}: {error}")
+            count += 1
+            yield line_number, raw
+        self._check_whole(count)
+
+    def _read_marker(self, raw: _RawRow) -> None:
+        key = msgspec.json.decode(raw.key)
+        if key == "begin" and self.begin is None:
+            self.begin = msgspec.json.decode(raw.row, type=_Begin)
+        elif key == "end" and self._end is None:
+            self._end = msgspec.json.decode(raw.row, type=_End)
+        else:
+            raise ValueError(f'table {EXPORT_TABLE} has only the keys "begin" and "end", once each')
+
+    def _check_whole(self, count: int) -> None:
+        if self.begin is None and self._end is None:
+            return
+        if self.begin is None or self._end is None:
+            missing = "first" if self.begin is None else "last"
+            fail(
+                f"{self._file} is incomplete: it lacks the {missing} line of an export, and has {count:,} rows. "
+                "Export or copy it again"
+            )
+        if count != self._end.rows:
+            fail(
+                f"{self._file} has {count:,} rows, but was exported with {self._end.rows:,}. Export or copy it again. "
+                f'If you added or removed rows on purpose, set "rows" in its last line to {count}'
+            )
 
 
 def import_rows(file: Path, config: Config) -> RestoredState:
-    """Build a state from a JSON Lines file, or exit if a row is invalid."""
+    """Build a state from a JSON Lines file, or exit if it is incomplete or a row is invalid."""
     shared = config.shared
     application = APPLICATIONS[shared.application].state_machine()
     idempotency = IdempotencyStore(LIMITS)
-    tables = {table.name: table for table in (*application.tables(), idempotency.records)}
-    infos = {name: inspect.type_info(table.row_type) for name, table in tables.items()}
-    for table in tables.values():
-        table.replace_contents(table.make_empty())  # `__init__` may have added rows.
+    revocations = Table(REVOCATIONS_TABLE, str, Revocation, validate=False)
+    tables = {table.name: table for table in (*application.tables(), idempotency.records, revocations)}
     try:
-        with file.open("rb") as lines:
-            for line_number, line in enumerate(lines, 1):
-                try:
-                    raw = msgspec.json.decode(line, type=_RawRow)
-                    table = tables[raw.table]
-                    key, row = decode_named(b"[%b,%b]" % (raw.key, raw.row), table.row_type, infos[raw.table])
-                    msgspec.msgpack.encode((key, row))  # Reject integers that are too large for a snapshot.
-                except KeyError:
-                    problem = f"application {shared.application} has no table {raw.table!r}"
-                    fail(f"{file}, line {line_number}: {problem}")
-                except (msgspec.DecodeError, UnicodeDecodeError, OverflowError, RecursionError) as error:
-                    fail(f"{file}, line {line_number}: {error}")
-                if key in table:
-                    fail(f"{file}, line {line_number}: duplicate key")
-                try:
-                    table[key] = row
-                except (TypeError, ValueError) as error:
-                    fail(f"{file}, line {line_number}: {error}")
+        with file.open(encoding="utf-8-sig") as lines:
+            reader = _ExportReader(file, lines)
+            _load_rows(file, reader, tables, shared.application)
+    except UnicodeDecodeError:
+        fail(f"{file} is not UTF-8 text, or ends in the middle of a character")
     except OSError as error:
         exit_with_os_error(error, file)
-    if not any(map(len, tables.values())):
+    count = sum(map(len, tables.values()))
+    if reader.begin is None and not count:
         fail(f"{file} has no rows, so its export may have failed. An empty cluster needs no restore")
     if isinstance(application, RowValidator):
         for table, key, reason in application.find_invalid_rows():
-            fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}")
+            advice = "" if reader.begin else advise_on_old_export(shared.application)
+            fail(f"{file}, table {table.name}, key {msgspec.json.encode(key).decode()}: {reason}{advice}")
+    if reader.begin is None:
+        click.echo(
+            f"{file} lacks the first and last line that exports have had since version 0.7.0, so whether it is "
+            f"complete could not be checked. Rows found: {count:,}",
+            err=True,
+        )
     if isinstance(application, Recoverable):
         application.on_import()
     application.rebuild_indexes()
     idempotency.finish_import()
     state = ReplicatedState(application, shared.session_ttl_slots, is_ordered=ENGINES[shared.engine].is_totally_ordered)
     state.idempotency = idempotency
+    for name, revocation in revocations.items():
+        apply_revocation(state, name, revocation)
     state.applied = slot = Slot(0)
     chunks = list(iter_snapshot_chunks(state))
     header = BackupHeader(LATEST_FORMAT, "", shared.cluster, shared.engine, shared.application, slot, 0)
-    return RestoredState(header, slot, chunks, compute_snapshot_digest(slot, chunks))
+    begin = reader.begin or _Begin()
+    digest = compute_snapshot_digest(slot, chunks)
+    return RestoredState(header, slot, chunks, digest, begin.time_ms, begin.revocations_ms)
+
+
+def _load_rows(file: Path, reader: _ExportReader, tables: dict[str, Table[Any, Any]], application: str) -> None:
+    """Replace the contents of the tables with the rows of `reader`."""
+    infos = {name: inspect.type_info(table.row_type) for name, table in tables.items()}
+    for table in tables.values():
+        table.replace_contents(table.make_empty())  # `__init__` may have added rows.
+    for line_number, raw in reader:
+        try:
+            if raw.table not in tables:
+                raise ValueError(f"application {application} has no table {raw.table!r}")
+            table = tables[raw.table]
+            key, row = decode_named(b"[%b,%b]" % (raw.key, raw.row), table.row_type, infos[raw.table])
+            msgspec.msgpack.encode((key, row))  # Reject integers that are too large for a snapshot.
+            if key in table:
+                raise ValueError("duplicate key")
+            if raw.table == REVOCATIONS_TABLE and not re.fullmatch(f"{OPERATOR}|{NODE}-[1-9][0-9]{{0,2}}", key):
+                check_user_name(key)
+            table[key] = row
+        except (TypeError, ValueError, msgspec.DecodeError, OverflowError, RecursionError) as error:
+            advice = "" if reader.begin else advise_on_old_export(application)
+            fail(f"{file}, line {line_number}: {error}{advice}")

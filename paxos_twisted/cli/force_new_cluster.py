@@ -6,11 +6,12 @@ import secrets
 import sqlite3
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import partial
 from itertools import product
 from pathlib import Path
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
@@ -24,16 +25,18 @@ from paxos_twisted.admin.admin_client import (
 )
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
+from paxos_twisted.cli.point_in_time import format_instant
+from paxos_twisted.cli.revocations import Revocation, apply_revocation, apply_revocation_file, find_user_changes
 from paxos_twisted.common.incarnation import derive_incarnation, extract_start_ms
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import DecidedRun, Engine, LogCorruptError, StoredState
 from paxos_twisted.consensus.exported_state import make_recovery_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.records import DecisionRecord, LogRecord, payload_size
+from paxos_twisted.consensus.records import DecisionRecord, LogRecord, ViewLogRecord, payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.runs import RangeSet
-from paxos_twisted.protocol.command import MemberInfo
+from paxos_twisted.protocol.command import MemberInfo, UserChange
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.replica.integrity.replay_check import ReplayVerifier
@@ -59,6 +62,8 @@ class SurvivingState(NamedTuple):
     unusable_commands: int
     """The number of stored commands that cannot be applied because earlier ones are missing."""
     findings: list[str]
+    kept_revocations: list[str]
+    """A notice for each revocation that was applied although it is among the unusable commands."""
 
 
 @click.command("force-new-cluster")
@@ -99,7 +104,12 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
             surviving = read_surviving_state(last_config, node_id, path)
             if len(last_config.nodes) == 1 and not (surviving.findings or surviving.metadata.fence_reason):
                 fail(f"node {node_id} is the only member and is intact, so recovery is not needed; start the node")
-            summary = [*_summarize_data_loss(last_config, node_id, surviving), *warnings]
+            notices = apply_revocation_file(surviving.state, last_config, is_whole_cluster=True)
+            summary = [
+                *_summarize_data_loss(last_config, node_id, surviving),
+                *(f"Note: {notice}." for notice in notices),
+                *warnings,
+            ]
             click.echo("\n".join(summary), err=options.is_json)
             if not yes:
                 question = "\nCreate a new cluster from this state and remove all other members?"
@@ -111,6 +121,7 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
     except (OSError, sqlite3.Error) as error:
         fail(f"node {node_id}: {path}: {describe_error(error)}")
     others = ", ".join(str(member) for member in config.members if member != node_id)
+    removed = [member for member in last_config.members if member != node_id]
     config_is_stale = set(last_config.members) != set(config.members)
     config_hint = " The file does not match the last membership; edit it to list the intended nodes." * config_is_stale
     steps = [f"1. Start node {node_id} as usual. It serves clients immediately."]
@@ -125,11 +136,14 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
                 "node": node_id,
                 "slot": surviving.state.applied,
                 "summary": summary,
+                "removed": removed,
                 "old_log": str(old_log_path),
                 "next": steps,
             }
         )
         return
+    if removed:
+        click.echo(f"\nRemoved members: {', '.join(map(str, removed))}.", nl=False)
     click.echo(f"\nNode {node_id} is now a one-member cluster. Next steps:\n")
     click.echo("\n".join(f"  {step}" for step in steps))
     click.echo()
@@ -176,6 +190,11 @@ def _check_quorum_lost(options: GlobalOptions, config: Config, node_id: NodeId, 
     """Exit if a quorum could still form. Nodes that lost their data do not count toward it."""
     statuses = fetch_statuses({node: api for node, api in options.apis(config).items() if node != node_id})
     reachable = [status for status in statuses.values() if isinstance(status, NodeStatus)]
+    if stranded := [status.node for status in reachable if status.files_lost]:
+        fail(
+            f"node {stranded[0]} has lost its files, but its memory may hold later writes; run `paxosctl backup FILE`, "
+            "then stop it"
+        )
     intact = [status.node for status in reachable if status.storage_id == storage_ids.get(NodeId(status.node))]
     if starting := [status.node for status in reachable if status.is_starting]:
         fail(f"node {starting[0]} is still replaying its log; wait for it to finish, or stop it")
@@ -234,6 +253,9 @@ def _replay_as_decided(
         is_ordered=engine_spec.is_totally_ordered,
         state_quota_mib=shared.state_quota_mib,
     )
+    unapplied = {change.nonce: (slot, change) for slot, change in _find_revocations(recovered.records)}
+    for nonce in unapplied:
+        state.users.pending_changes[nonce] = partial(unapplied.pop, nonce)  # The outcome is passed as the default.
     # Mismatches are only reported, because this is the last resort if the previous code is lost.
     try:
         recovered.restore_state(state)
@@ -263,6 +285,13 @@ def _replay_as_decided(
         unusable_commands = max([0, *(header.slot + header.count - 1 - state.applied for header in headers)])
     else:
         unusable_commands = int(engine.status()["log"]["buffered_slots"])
+    kept_revocations = []
+    for slot, change in unapplied.values() if unusable_commands else ():
+        if slot > state.applied or not engine_spec.is_totally_ordered:  # The snapshot covers the earlier slots.
+            revocation = Revocation(change.time_ms, change.issued_ms)
+            kept_revocations.append(
+                apply_revocation(state, change.name, revocation, is_deleted=change.kind == "delete")
+            )
     return SurvivingState(
         state,
         min(decided_slot, state.applied),
@@ -270,7 +299,18 @@ def _replay_as_decided(
         recovered.end_marker.wall_time_ms,
         unusable_commands,
         recovered.findings,
+        list(filter(None, kept_revocations)),
     )
+
+
+def _find_revocations(records: Iterable[LogRecord]) -> Iterator[tuple[int, UserChange]]:
+    """Yield the commands in a log that revoke credentials, each with its slot."""
+    for record in records:
+        run: Any = record.record if isinstance(record, ViewLogRecord) else record
+        if payload_size(run):
+            for index, change in find_user_changes(run.values, run.count):
+                if change.kind in ("revoke", "delete"):
+                    yield run.slot + index, change
 
 
 def _find_first_lost_slot(recovered: RecoveryResult) -> Slot | None:
@@ -304,11 +344,11 @@ def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingSt
     state = surviving.state
     members = ", ".join(map(str, sorted(member.node for member in surviving.metadata.members) or config.members))
     if surviving.last_write_ms:
-        last_write = f"It stored the last command on {_format_time(surviving.last_write_ms)}"
+        last_write = f"It stored the last command at {format_instant(surviving.last_write_ms)}"
     elif since_ms := MemberJoinTimes(config.node(node_id).data_dir).join_times_ms.get(
         dict(surviving.metadata.initial_members).get(node_id, "")
     ):
-        last_write = f"It has stored no command since it became a member on {_format_time(since_ms)}"
+        last_write = f"It has stored no command since it became a member at {format_instant(since_ms)}"
     else:
         last_write = "The state came from a snapshot of unknown age"
     summary = [
@@ -318,10 +358,13 @@ def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingSt
         "Writes acknowledged after that time are lost, as may be some from the preceding second.",
         "If the node was lagging at that time, more writes are lost.",
     ]
+    if config.tls_enabled:
+        summary.append("Revocations are lost in the same way, so repeat the recent ones after the recovery.")
     if undecided := state.applied - surviving.decided_slot:
         summary.append(f"The last {undecided} will be applied, although the cluster may have decided others instead.")
     if surviving.unusable_commands:
         summary.append(f"{surviving.unusable_commands} later commands follow a gap in the log and will be discarded.")
+        summary += [f"Despite the gap, {notice}." for notice in surviving.kept_revocations]
     if state.reconfiguration is not None:
         next_members = ", ".join(map(str, sorted(member.node for member in state.reconfiguration.members)))
         summary.append(
@@ -333,10 +376,6 @@ def _summarize_data_loss(config: Config, node_id: NodeId, surviving: SurvivingSt
     elif surviving.metadata.fence_reason:
         summary.append(f"Its data directory is stale: {surviving.metadata.fence_reason}.")
     return [*summary, *(f"Warning: {finding}." for finding in surviving.findings)]
-
-
-def _format_time(ms: int) -> str:
-    return time.strftime("%Y-%m-%d at %H:%M:%S", time.localtime(ms / 1000))
 
 
 def _create_single_member_cluster(config: Config, node_id: NodeId, path: Path, surviving: SurvivingState) -> Path:

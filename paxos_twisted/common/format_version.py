@@ -20,10 +20,10 @@ from typing import Final
 from paxos_twisted import __version__
 
 OLDEST_FORMAT: Final = 8
-"""Oldest format that this version can read. Older data is refused and left unchanged.
+"""Oldest format that nodes can run. Older data directories and archives are refused and left unchanged."""
 
-Version 0.5.0 can migrate the data of its predecessor, so later versions need no code to convert older logs or backups.
-"""
+CONVERTIBLE_FORMATS: Final = (6, 7)
+"""The older formats whose backups `paxos_twisted.cli.migration` converts. Their rows have the same encoding."""
 
 LATEST_FORMAT: Final = 9
 """Format of newly created clusters. `paxos_twisted.statemachine.rules` lists how it differs from format 8."""
@@ -38,7 +38,7 @@ def describe_incompatibility(format_version: int) -> str:
         )
     if format_version < OLDEST_FORMAT:
         return (
-            f"has format {format_version}, which version {__version__} no longer supports. Migrate it with version "
-            "0.5.0 first, as that version's docs/operations.md describes"
+            f"has format {format_version}, which version {__version__} no longer supports. Migrate with a backup: take "
+            "it with the old version, and restore it with this one. See docs/operations.md#migrate-from-040"
         )
     return ""

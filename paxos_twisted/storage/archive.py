@@ -1,12 +1,17 @@
 """The archive format for point-in-time recovery: base backups, each with the log that follows it.
 
-An archive directory contains pairs of files::
+An archive directory contains these files for each base backup::
 
     2026-12-22T140000Z.backup    the state as of one slot; see paxos_twisted.storage.backup
     2026-12-22T140000Z.log       length, SegmentRecord | length, SegmentRecord | …
+    2026-12-22T140000Z.end       the size of the log after its latest write, as {"bytes":N}
 
 Nodes serve checksummed log segments, which are compressed but otherwise stored as received. Timestamps come from the
 archiver's clock, so they do not depend on the nodes' wall clocks.
+
+A log has no closing record, because it is valid after every write. Only the `.end` file can therefore reveal a copy
+that was cut short. It is written after the log is synced, so a crash can leave it behind the log, but never ahead.
+Archives of version 0.6.0 and older have none.
 """
 
 import os
@@ -32,8 +37,9 @@ FILE_NAME_TIME_FORMAT: Final = "%Y-%m-%dT%H%M%SZ"
 """The `strftime` format of archive file names."""
 BACKUP_SUFFIX: Final = ".backup"
 LOG_SUFFIX: Final = ".log"
+END_SUFFIX: Final = ".end"
 UNFINISHED_SUFFIX: Final = ".unfinished"
-"""Suffix of a backup that is still being written."""
+"""Suffix of a file that is still being written."""
 
 SEGMENT_RECORD_BYTES_MAX: Final = 64 * 1024 * 1024
 """Upper bound on the size of a valid segment record."""
@@ -52,6 +58,12 @@ class SegmentRecord(msgspec.Struct, array_like=True, frozen=True):
     wall_time_ms: int
     """Time at which it was archived, in Unix milliseconds."""
     encoded: bytes
+
+
+class LogEnd(msgspec.Struct, frozen=True):
+    """The content of an `.end` file."""
+
+    size: int = msgspec.field(name="bytes")
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -143,7 +155,7 @@ def is_corrupt(path: Path) -> bool:
         OSError: The file cannot be read.
     """
     size = path.stat().st_size  # Read the size first, since the archiver may still be appending.
-    end_offset = max((archived.end_offset for archived in read_segments(path)), default=0)
+    end_offset = _measure_readable_part(path)
     with path.open("rb") as file:
         file.seek(end_offset)
         length_prefix = file.read(4)
@@ -156,6 +168,24 @@ def is_corrupt(path: Path) -> bool:
     except zlib.error:
         return True
     return decompressor.eof or len(data) >= min(int.from_bytes(length_prefix, "big"), SEGMENT_RECORD_BYTES_MAX)
+
+
+def read_recorded_size(log: Path) -> int | None:
+    """Return the size that a log has reached, or None if its `.end` file is missing or was torn by a power loss.
+
+    Raises:
+        OSError: The file cannot be read.
+    """
+    try:
+        return msgspec.json.decode(log.with_suffix(END_SUFFIX).read_bytes(), type=LogEnd).size
+    except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
+def delete_log(log: Path) -> None:
+    """Delete a log and the record of its size, as far as they exist."""
+    for suffix in END_SUFFIX + UNFINISHED_SUFFIX, END_SUFFIX, LOG_SUFFIX:
+        log.with_suffix(suffix).unlink(missing_ok=True)
 
 
 class ArchiveLogWriter:
@@ -171,6 +201,8 @@ class ArchiveLogWriter:
         """Archive time of the first segment, or 0 if there is none."""
         self.last_received_ms = 0
         """Time at which the latest segment was received."""
+        self.size = 0
+        """Size of the file after the latest write, in bytes."""
         self._last_write_ms = 0
         self._pending_empty: SegmentRecord | None = None  # The latest empty segment, if it has not been written.
 
@@ -199,6 +231,11 @@ class ArchiveLogWriter:
             self._pending_empty = record
         return segment.is_complete
 
+    def is_intact(self) -> bool:
+        """Return whether the base backup still exists, and the log is as this writer left it."""
+        size = self.path.stat().st_size if self.path.exists() else 0
+        return size == self.size and self.path.with_suffix(BACKUP_SUFFIX).exists()
+
     def close(self) -> None:
         """Write the pending empty segment, if there is one."""
         if self._pending_empty is not None:
@@ -207,14 +244,23 @@ class ArchiveLogWriter:
     def _append(self, record: SegmentRecord) -> None:
         self._pending_empty = None  # Clear this first, so that `close` cannot append an older record after a signal.
         data = zlib.compress(_encode(record), 1)
-        with open(self.path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        with open(self.path, "ab", opener=_open_private) as file:
             file.write(len(data).to_bytes(4, "big") + data)
             file.flush()
             sync_file(file.fileno())
+            self.size = file.tell()
         if not self.started_ms:
             self.started_ms = record.wall_time_ms
             sync_directory(self.path.parent)
         self._last_write_ms = record.wall_time_ms
+        temp_path = self.path.with_suffix(END_SUFFIX + UNFINISHED_SUFFIX)
+        with open(temp_path, "wb", opener=_open_private) as file:
+            file.write(msgspec.json.encode(LogEnd(self.size)))
+        temp_path.replace(self.path.with_suffix(END_SUFFIX))
+
+
+def _open_private(name: str, flags: int) -> int:
+    return os.open(name, flags, 0o600)
 
 
 def list_archive_names(directory: Path) -> list[str]:
@@ -239,22 +285,32 @@ def list_logs(directory: Path, *, include_orphans: bool = False) -> list[Path]:
 
 
 def find_problems(directory: Path, since: str = "") -> Iterator[str]:
-    """Yield a message for each missing file or corrupt or empty log, starting at the name `since`.
+    """Yield a message for each missing file and each corrupt, empty or incomplete log, starting at the name `since`.
 
     Raises:
         OSError: A file cannot be read.
     """
-    for name in list_archive_names(directory):
+    names = list_archive_names(directory)
+    for name in names:
         backup = directory / f"{name}{BACKUP_SUFFIX}"
         log = directory / f"{name}{LOG_SUFFIX}"
         if name < since or (directory / f"{backup.name}{UNFINISHED_SUFFIX}").exists():
             continue
+        recorded_size = read_recorded_size(log) or 0  # Read this first, since the archiver may still be appending.
         if backup.exists() != log.exists():
             yield f"{log if backup.exists() else backup} is missing"
+        elif recorded_size and not log.exists() and name == names[-1]:  # Older files may have been pruned by hand.
+            yield f"{backup} and its log are missing"
         if log.exists() and is_corrupt(log):
             yield f"{log} is corrupt"
         elif log.exists() and next(read_segments(log), None) is None:
             yield f"{log} is empty"
+        elif log.exists() and (size := _measure_readable_part(log)) < recorded_size:
+            yield f"{log} is incomplete: it has {size:,} of {recorded_size:,} bytes"
+
+
+def _measure_readable_part(log: Path) -> int:
+    return max((archived.end_offset for archived in read_segments(log)), default=0)
 
 
 def open_latest_log(directory: Path) -> ArchiveLogWriter | None:
@@ -267,8 +323,8 @@ def open_latest_log(directory: Path) -> ArchiveLogWriter | None:
                 writer = ArchiveLogWriter(path, archived.segment.log_id, archived.segment.slot)
                 writer.started_ms = archived.wall_time_ms
             (writer.log_id, writer.slot) = archived.segment.end_position
-            end_offset = archived.end_offset
+            writer.size = end_offset = archived.end_offset
             writer.last_received_ms = archived.wall_time_ms
-        if end_offset == path.stat().st_size:
+        if end_offset == path.stat().st_size >= (read_recorded_size(path) or 0):
             return writer
     return None

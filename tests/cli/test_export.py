@@ -1,6 +1,10 @@
 """Tests for JSON Lines export and import."""
 
+import codecs
+import gzip
 import json
+import re
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +22,7 @@ from paxos_twisted.common.types import Slot
 from paxos_twisted.config.config import load
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, compute_snapshot_digest, iter_snapshot_chunks
 from paxos_twisted.statemachine.tables.table import Table
-from paxos_twisted.storage.backup import BackupHeader
+from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from tests.apps import recorded
 from tests.indirect_table_application import Rates
 
@@ -58,7 +62,7 @@ def test_export_of_the_old_format_has_the_tables_that_an_import_empties(monkeypa
     chunks = list(iter_snapshot_chunks(state))
     header = BackupHeader(OLDEST_FORMAT, "", "local", "multipaxos", "rates", state.applied, 0)
     restored = RestoredState(header, state.applied, chunks, compute_snapshot_digest(state.applied, chunks))
-    assert list(export_rows(restored)) == [b'{"table":"rates","key":"eur","row":2}']
+    assert list(export_rows(restored))[1:-1] == [b'{"table":"rates","key":"eur","row":2}']
 
 
 def test_infinity_is_not_exported_as_null(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
@@ -88,6 +92,11 @@ def test_empty_file_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str
         (f'{{"table": "accounts", "key": 1, "row": {1 << 70}}}', "line 1: can't serialize"),
         pytest.param('{"table": "accounts", "key": 1, "row": ' + "[" * 10**6, "line 1: ", id="deep"),
         ('{"table": "accounts", "key": 1, "row": 1}\n' * 2, "line 2: duplicate key"),
+        (
+            '{"table": "paxos.revocations", "key": "node-x", "row": {"revoked_until_ms": 1}}',
+            "line 1: invalid user name",
+        ),
+        ('{"table": "paxos.export", "key": "middle", "row": {}}', "line 1: table paxos.export has only the keys"),
         ("hello", "line 1: JSON is malformed"),
     ],
 )
@@ -159,3 +168,59 @@ def test_rows_violating_application_invariants_are_rejected(
     config.write_text(CONFIG.format(name))
     assert message in restore(VALID_ROWS[name] | {table: replacement}).stderr
     assert restore(VALID_ROWS[name]).exit_code == 0
+
+
+def paxosctl(directory: Path, *args: object) -> Result:
+    return CliRunner().invoke(main.cli, ["--config", str(directory / "cluster.yml"), *map(str, args)])
+
+
+@pytest.fixture
+def exported(tmp_path: Path) -> list[bytes]:
+    """Return the lines of an export of three accounts."""
+    (tmp_path / "cluster.yml").write_text(CONFIG.format("bank"))
+    state = ReplicatedState(Bank(), 3000)
+    state.application.accounts.update({1: 10, 2: 20, 3: 30})
+    header = BackupHeader(LATEST_FORMAT, "", "local", "multipaxos", "bank", state.applied, 1_800_000_000_000)
+    (tmp_path / "a.backup").write_bytes(gzip.compress(b"".join(stream_backup(header, state.begin_snapshot()))))
+    return paxosctl(tmp_path, "export", tmp_path / "a.backup").stdout_bytes.splitlines(keepends=True)
+
+
+def restore_lines(directory: Path, lines: list[bytes]) -> Result:
+    (directory / "a.jsonl").write_bytes(b"".join(lines))
+    return paxosctl(directory, "restore", directory / "a.jsonl", "all")
+
+
+def test_export_is_refused_wherever_it_is_cut(tmp_path: Path, exported: list[bytes]) -> None:
+    whole = b"".join(exported).rstrip()
+    config = load(tmp_path / "cluster.yml")
+    for size in range(len(whole)):
+        (tmp_path / "a.jsonl").write_bytes(whole[:size])
+        with pytest.raises(SystemExit):
+            import_rows(tmp_path / "a.jsonl", config)
+
+
+@pytest.mark.parametrize(
+    ("omitted", "message"),
+    [(0, "lacks the first line"), (2, "has 2 rows, but was exported with 3"), (-1, "lacks the last line")],
+)
+def test_missing_line_is_named(tmp_path: Path, exported: list[bytes], omitted: int, message: str) -> None:
+    del exported[omitted]
+    result = restore_lines(tmp_path, exported)
+    assert (result.exit_code, (tmp_path / "data").exists()) == (1, False)
+    assert message in result.stderr
+
+
+def test_whole_export_is_restored_and_its_omissions_are_named(tmp_path: Path, exported: list[bytes]) -> None:
+    """An editor on Windows has saved it."""
+    result = restore_lines(tmp_path, [codecs.BOM_UTF8, *(line.replace(b"\n", b"\r\n") for line in exported), b"\r\n"])
+    assert result.exit_code == 0
+    assert "could not be checked" not in result.stderr
+    assert "no users, passwords, tokens, quotas or settings" in result.stderr
+    printed = re.search(r"lacks the writes after (\S+)", result.stderr)
+    assert datetime.fromisoformat(printed[1]) == datetime.fromtimestamp(1_800_000_000, UTC)
+
+
+def test_older_export_is_restored_with_a_notice(tmp_path: Path, exported: list[bytes]) -> None:
+    result = restore_lines(tmp_path, [line for line in exported if b'"accounts"' in line])
+    assert result.exit_code == 0
+    assert "whether it is complete could not be checked. Rows found: 3" in result.stderr

@@ -1,4 +1,4 @@
-"""Data from before 0.5.0 is refused and left unchanged.
+"""Data directories and archives from before 0.5.0 are refused and left unchanged.
 
 The fixtures are real files in format 7: the data directories of a stopped node and of a killed one, and an archive.
 """
@@ -25,11 +25,11 @@ FIXTURES = HERE / "obsolete"
 BACKUP = "archive/2027-01-03T022820Z.backup"
 
 
-def write_config(directory: Path) -> Path:
+def write_config(directory: Path, application: str = "bank", engine: str = "multipaxos") -> Path:
     port, http_port = allocate_ports(2)
     path = directory / "cluster.yml"
     path.write_text(
-        "cluster: local\napplication: bank\nsecurity: plaintext\nnodes:\n"
+        f"cluster: local\napplication: {application}\nengine: {engine}\nsecurity: plaintext\nnodes:\n"
         f"  - {{id: 1, address: 127.0.0.1:{port}, http: 127.0.0.1:{http_port}, data_dir: data/1}}\n"
     )
     return path
@@ -45,7 +45,7 @@ def paxosctl(config: Path, *args: object) -> Result:
 
 def assert_explains_migration(message: str) -> None:
     assert "has format 7" in message
-    assert "Migrate it with version 0.5.0 first" in message
+    assert "docs/operations.md#migrate-from-040" in message
 
 
 @pytest.fixture(params=["stopped", "killed"])
@@ -97,15 +97,12 @@ def test_storage_rejects_old_directory(
 @pytest.mark.parametrize(
     "command",
     [
-        f"restore {BACKUP} 1",
-        f"export {BACKUP}",
-        f"backup {BACKUP} --verify",
         "restore archive 1",
         "export archive",
         "archive archive --verify",
     ],
 )
-def test_old_backup_and_archive_are_rejected(tmp_path: Path, command: str) -> None:
+def test_old_archive_is_rejected(tmp_path: Path, command: str) -> None:
     archive = shutil.copytree(FIXTURES / "archive", tmp_path / "archive")
     action, name, *args = command.split()
     result = paxosctl(write_config(tmp_path), action, tmp_path / name, *args)
@@ -113,3 +110,7 @@ def test_old_backup_and_archive_are_rejected(tmp_path: Path, command: str) -> No
     assert_explains_migration(result.output)
     assert hash_files(archive) == hash_files(FIXTURES / "archive")
     assert not (tmp_path / "data").exists()
+
+
+def test_base_backup_of_old_archive_is_restored(tmp_path: Path) -> None:
+    assert paxosctl(write_config(tmp_path), "restore", FIXTURES / BACKUP, "1").exit_code == 0

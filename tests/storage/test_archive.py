@@ -4,7 +4,8 @@ import gzip
 import re
 import shutil
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from io import BytesIO
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,6 +18,7 @@ from click.testing import CliRunner
 
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli import archive, main
+from paxos_twisted.cli.command_line import GlobalOptions
 from paxos_twisted.cli.point_in_time import (
     ArchiveReplayer,
     RecoveryTarget,
@@ -27,13 +29,13 @@ from paxos_twisted.cli.point_in_time import (
 )
 from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted.common.types import ClientId, NodeId, Slot
-from paxos_twisted.config.config import make_config
+from paxos_twisted.config.config import load, make_config
 from paxos_twisted.consensus.engine import DecidedRun
 from paxos_twisted.consensus.exported_state import LogSegment
 from paxos_twisted.protocol.command import Command, Reconfiguration
 from paxos_twisted.replica.catch_up.log_tail import LogTail
 from paxos_twisted.statemachine.replicated_state import ReplicatedState
-from paxos_twisted.storage.archive import ArchiveLogWriter, encode_segment, list_logs, open_latest_log
+from paxos_twisted.storage.archive import ArchiveLogWriter, encode_segment, list_logs, open_latest_log, read_segments
 from paxos_twisted.storage.backup import BackupHeader, stream_backup
 from tests.golden import HERE
 from tests.replica.fakes import make_deposit
@@ -261,6 +263,8 @@ def test_corruption_is_reported_and_fails_verification(
 def test_torn_final_write_is_not_corruption(archive_dir: Path, tear: Callable[[bytes], bytes]) -> None:
     path = archive_dir / f"{LATEST_NAME}.log"
     path.write_bytes(tear(path.read_bytes()))
+    # The size is recorded only after a write has been synced.
+    path.with_suffix(".end").write_text(f'{{"bytes":{next(read_segments(path)).end_offset}}}')
     assert len(list(verify_archive(archive_dir))) == 3
 
 
@@ -341,7 +345,9 @@ def test_replay_stops_at_upgrade_to_unknown_format(tmp_path: Path) -> None:
         assert f"after slot 3, the archive has format {LATEST_FORMAT + 1}, which is too new" in result.stderr
 
 
-def test_retention_deletes_only_archive_files(archive_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retention_deletes_only_archive_files_and_names_them(
+    archive_dir: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     unrelated = {"web.log", "video.unfinished", "a.backup.unfinished", "1.log", "1.backup", "shop.log", "shop.backup"}
     unrelated.add("2000-01-01T000000Z.backup")  # Written by the backup timer.
     for name in (*unrelated, "2001-01-02T000000Z.log", "2001-01-02T000000Z.backup.unfinished"):
@@ -351,7 +357,13 @@ def test_retention_deletes_only_archive_files(archive_dir: Path, monkeypatch: py
     with pytest.raises(KeyboardInterrupt):
         writer.run()
     writer._prune(START_MS)
-    assert {path.name for path in archive_dir.iterdir()} == {*unrelated, f"{LATEST_NAME}.log", f"{LATEST_NAME}.backup"}
+    kept = {LATEST_NAME + suffix for suffix in (".backup", ".log", ".end")}
+    assert {path.name for path in archive_dir.iterdir()} == unrelated | kept
+    assert re.findall(r"T(\d+Z.backup[.a-z]*)", capsys.readouterr().out) == [
+        "000000Z.backup.unfinished",
+        "000010Z.backup",
+        "000020Z.backup",
+    ]
     assert restore_balance(archive_dir) == 40
 
 
@@ -532,3 +544,91 @@ def test_slot_made_ambiguous_by_forced_recovery_is_reported(
     corrupt_file(log.path.with_suffix(".backup"))
     with pytest.raises(SystemExit):  # The fallback must not substitute the other slot 37.
         restore_balance(archive_dir, RecoveryTarget(Slot(37)))
+
+
+@pytest.mark.parametrize("index", [0, -1], ids=["first log", "latest log"])
+def test_log_that_is_cut_between_records_is_incomplete(tmp_path: Path, index: int) -> None:
+    log = write_gapless_archive(tmp_path, 0)[index].with_suffix(".log")
+    log.write_bytes(log.read_bytes()[: list(read_segments(log))[-2].end_offset])
+    verified = CliRunner().invoke(main.cli, ["archive", "--verify", str(tmp_path)])
+    assert verified.exit_code == 1
+    assert f"{log} is incomplete" in verified.stderr
+    is_needed = index == -1
+    assert ("were not restored" in CliRunner().invoke(main.cli, ["export", str(tmp_path)]).stderr) == is_needed
+    assert (open_latest_log(tmp_path) is None) == is_needed
+
+
+def test_loss_of_the_latest_backup_with_its_log_is_noticed(archive_dir: Path) -> None:
+    for suffix in ".backup", ".log":
+        (archive_dir / f"{LATEST_NAME}{suffix}").unlink()
+    result = CliRunner().invoke(main.cli, ["archive", "--verify", str(archive_dir)])
+    assert (result.exit_code, "and its log are missing" in result.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("fault", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["older version", "torn"])
+def test_archive_without_recorded_size_is_read_with_a_notice(archive_dir: Path, fault: Callable[[Path], None]) -> None:
+    fault(archive_dir / f"{LATEST_NAME}.end")
+    for command in ["export"], ["archive", "--verify"]:
+        result = CliRunner().invoke(main.cli, [*command, str(archive_dir)])
+        assert (result.exit_code, "could not be checked" in result.stderr) == (0, True)
+
+
+@pytest.mark.parametrize("suffix", [".log", ".backup"])
+def test_running_archiver_replaces_deleted_files(
+    archive_dir: Path, suffix: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    writer = archive.Archiver(Mock(apis=lambda config: {}, is_json=False), Mock(), archive_dir, None)
+    (archive_dir / f"{LATEST_NAME}{suffix}").unlink()
+    monkeypatch.setattr("time.sleep", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        writer.run()
+    assert "was deleted or changed; taking a new backup" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_archiver_names_the_reason_for_which_it_waits(
+    tmp_path: Path, has_log: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    if has_log:
+        FakeNode().back_up(tmp_path)
+    (config := tmp_path / "cluster.yml").write_text(make_config(1))  # It has no certificates.
+    monkeypatch.setattr("time.sleep", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        archive.Archiver(GlobalOptions(), load(config), tmp_path, None).run()
+    output = capsys.readouterr().out
+    assert "waiting: nodes 1, 2, 3: " in output
+    assert ".crt" in output
+
+
+@pytest.fixture
+def set_zone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], None]]:
+    def change(zone: str) -> None:
+        monkeypatch.setenv("TZ", zone)
+        time.tzset()
+
+    yield change
+    monkeypatch.undo()
+    time.tzset()
+
+
+def test_printed_time_selects_the_same_state_in_every_zone(archive_dir: Path, set_zone: Callable[[str], None]) -> None:
+    set_zone("EAST-2")
+    printed = CliRunner().invoke(main.cli, ["archive", "--verify", str(archive_dir)]).stdout.partition(" to ")[0]
+    set_zone("WEST+7")
+    result = CliRunner().invoke(main.cli, ["export", str(archive_dir), "--until", printed])
+    assert '{"table":"accounts","key":7,"row":10}' in result.stdout
+    assert result.stderr.splitlines() == [
+        "recovery target: 2027-01-15T01:00:10.000-07:00",
+        "recovered the state of 2027-01-15T01:00:10.000-07:00, after slot 9",
+    ]
+
+
+@pytest.mark.parametrize("local_time", ["2026-10-25 02:30", "2026-03-29 02:30"], ids=["repeated", "skipped"])
+def test_local_time_during_a_clock_change_is_refused(
+    archive_dir: Path, set_zone: Callable[[str], None], local_time: str
+) -> None:
+    set_zone("CET-1CEST,M3.5.0,M10.5.0/3")
+    result = CliRunner().invoke(main.cli, ["export", str(archive_dir), "--until", local_time])
+    assert result.exit_code == 2
+    assert "+01:00" in result.stderr
+    assert "+02:00" in result.stderr

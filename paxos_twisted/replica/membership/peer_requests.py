@@ -67,6 +67,8 @@ class PeerReport(NamedTuple):
     """A description of the settings that would make the peer reject this node, or an empty string."""
     is_diverged: bool = False
     """Whether the peer's state is wrong, so that it refuses to send it."""
+    is_obsolete: bool = False
+    """Whether the peer's format is no longer supported, so that its membership does not concern this node."""
 
 
 class SnapshotDownload(NamedTuple):

@@ -399,6 +399,8 @@ class Reconfigurator:
             if report.epoch.number > after_epoch
             # A diverged node's state is known to be wrong, and this node would replace its own with it.
             and not report.is_diverged
+            # A node that was restored from a converted backup can meet the old cluster, which may have changed members.
+            and not report.is_obsolete
             # Suppose that this node's cluster was recovered by force, and that nodes of the old cluster come back in a
             # higher epoch that still lists this node. Following them would replace its state with theirs, and discard
             # the writes that were acknowledged since the recovery [rule 36].

@@ -100,6 +100,7 @@ class PeerFetcher:
                 is_leader=status.role == Role.LEADER,
                 settings_mismatch=self._describe_mismatch(status),
                 is_diverged=status.state_status is StateStatus.DIVERGED,
+                is_obsolete=status.format < OLDEST_FORMAT,
             )
             for peer in peers
             if isinstance(status := statuses[peer.node], NodeStatus)

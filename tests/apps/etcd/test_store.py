@@ -172,7 +172,8 @@ def test_export_is_imported_only_if_consistent(tmp_path: Path, omitted: str) -> 
     header = BackupHeader(LATEST_FORMAT, "", "local", "multipaxos", "etcd", snapshot.slot, 0, session_ttl_slots=3000)
     lines = export_rows(RestoredState(header, snapshot.slot, list(chunks), snapshot.digest))
     file, config = tmp_path / "all.jsonl", tmp_path / "cluster.yml"
-    file.write_bytes(b"\n".join(line for line in lines if f'"table":"{omitted}"'.encode() not in line))
+    _, *rows, _ = lines  # With the first and the last line, the missing rows would be noticed by their number.
+    file.write_bytes(b"\n".join(line for line in rows if f'"table":"{omitted}"'.encode() not in line))
     config.write_text(CONFIG)
     if omitted:
         with pytest.raises(SystemExit):

@@ -48,7 +48,7 @@ def test_client_hello_validation(overrides: dict[str, Any], reason: str | None) 
 def test_obsolete_peer_is_told_to_migrate(overrides: dict[str, Any]) -> None:
     rejection = local_node(forced_recovery_id="2026").check_peer(peer_hello(version=7, **overrides))
     assert rejection.reason == "version"
-    assert "Migrate it with version 0.5.0 first" in rejection.text
+    assert "Migrate with a backup" in rejection.text
 
 
 def test_generated_hello_is_accepted_by_peer() -> None:
