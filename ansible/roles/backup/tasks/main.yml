@@ -7,6 +7,17 @@
   vars:
     cluster_unused_sources: [cluster_application_source, cluster_cert_dir]
 
+- name: Check the backup directory
+  ansible.builtin.import_role:
+    name: cluster
+    tasks_from: preflight_backups
+
+- name: Check the test load
+  ansible.builtin.include_role:
+    name: cluster
+    tasks_from: check_load
+  when: cluster_test_load_enabled | bool
+
 - name: Install the ownership check
   paxos_files:
     files: ["{{ cluster_machine.facts | owner_check_file }}"]
