@@ -32,6 +32,7 @@ from typing import Final, NamedTuple, Protocol
 
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.detectors.failure import FailureDetector
+from paxos_twisted.consensus.holds import DiskAllowance
 from paxos_twisted.consensus.link_monitor import LinkMonitor
 from paxos_twisted.consensus.settings import Settings
 
@@ -108,12 +109,8 @@ class VoterTracker:
         """The nodes that the protocol allows to take over from the leader."""
         self.reports: dict[NodeId, Health] = {self._node: Health()}
         """The latest report of each node that has sent one."""
-        self.disk_allowance_ms = 0
-        """The time that slow disks can add to an election, which takes several writes in a row. It is 0 on fast disks.
-
-        Every timer of an election or recovery must include it. A leader could otherwise be replaced on behalf of a slow
-        quorum, whose candidates then time out or preempt each other forever.
-        """
+        self.disk_allowance = DiskAllowance()
+        """A multiple of the time that the fastest quorum needs for a write, because an election takes several."""
         self.stall_limit_ms = settings.disk_slow_ms
         """The time after which a pending write counts as stalled."""
         self._replaceable_since_ms: dict[NodeId, int] = {}
@@ -212,13 +209,14 @@ class VoterTracker:
         return responsive_count >= self.quorum_size
 
     def describe_problem(self, node: NodeId) -> str:
-        """Return the reason that `node` cannot lead, for an operator, or "" if it can."""
+        """Return the reason that an operator should not hand over to `node`, or "" if there is none."""
         health = self.get_health(node)
         if node in self._detector.suspected or node not in self.reports:
             return f"node {node} does not answer the heartbeats of node {self._node}"
         if not health.is_eligible:
             return f"node {node} does not vote at the moment, for example because its disk is full"
-        if self.reports_fault(node):
+        # The stall limit would not do. If the leader's disk hangs too, it grows with the very write that it measures.
+        if health.lag_ms > self._settings.disk_slow_ms:
             return f"the disk of node {node} has completed no write for {health.lag_ms} ms"
         if health.is_loading:
             return f"node {node} is loading a snapshot"
@@ -246,11 +244,11 @@ class VoterTracker:
         links = self._links
         responsive_peers = links.peers - self._detector.suspected
         fastest_ms = min(map(self.estimate_commit_ms, (self._node, *responsive_peers)))
-        self.disk_allowance_ms = 0 if fastest_ms == NO_QUORUM_MS else SLOWDOWN_FACTOR * fastest_ms
+        self.disk_allowance.update(links.now_ms, 0 if fastest_ms == NO_QUORUM_MS else SLOWDOWN_FACTOR * fastest_ms)
         # A distant peer starts its write later, and its report takes time to arrive. If all disks became slow at once,
         # the leader's would otherwise seem to be the only one for that long.
         delay_ms = max([links.round_trip_ms((peer,)) + links.queue_ms(peer) for peer in responsive_peers], default=0)
-        self.stall_limit_ms = max(self._settings.disk_slow_ms, self.disk_allowance_ms) + delay_ms
+        self.stall_limit_ms = max(self._settings.disk_slow_ms, self.disk_allowance.ms) + delay_ms
 
     def _update_replaceable(self) -> None:
         """Record since when each node has been unable to lead while another one could."""

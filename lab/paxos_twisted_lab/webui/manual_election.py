@@ -19,7 +19,9 @@ class ManualElection(ElectionPolicy):
 
     def __init__(self, engine: MultiPaxos) -> None:
         """Create a policy that follows the same leader as the current one of `engine`."""
-        super().__init__(engine.node, engine.election.campaign_ms, Random(0), engine.links)
+        super().__init__(
+            engine.node, engine.election.campaign_ms, Random(0), engine.links, engine.voters.disk_allowance
+        )
         self.follow(engine.election.leader, engine.election.leader_rnd, engine.now_ms)
         self.is_phase1_requested = False
 

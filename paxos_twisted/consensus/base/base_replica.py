@@ -7,13 +7,14 @@ engines that keep a single, totally ordered log. Each engine calls these steps i
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from paxos_twisted.common.types import NO_SLOT, NodeId, Slot
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, NodeId, Slot
 from paxos_twisted.consensus.base.catch_up import CatchUpReply, CatchUpRequest, CatchUpScheduler
 from paxos_twisted.consensus.base.outbox import Outbox
 from paxos_twisted.consensus.base.readiness import ReadinessTracker
 from paxos_twisted.consensus.detectors.failure import FailureDetector
 from paxos_twisted.consensus.engine import Batch, DiskState, LinkState, Output, ReturnCause, ReturnedBatch
 from paxos_twisted.consensus.events import Restored, StepDownCause, Suspected
+from paxos_twisted.consensus.holds import Wait
 from paxos_twisted.consensus.link_monitor import LinkMonitor
 from paxos_twisted.consensus.records import AduRecord, TruncationRecord
 from paxos_twisted.consensus.rtt import RttEstimator
@@ -216,28 +217,32 @@ class BaseReplica:
 
     @property
     def failover_ms(self) -> int:
-        """The failure detector's timeout with the round trips and writes of a quorum, as a unit for a takeover."""
-        return self.failure_detector.delay_ms + 2 * self.links.quorum_round_trip_ms() + self.voters.disk_allowance_ms
+        """The current length of one failover. A wait that is stored needs `compute_wait` and a `Hold` instead."""
+        return self.compute_wait(failovers=1).fixed_ms + self.voters.disk_allowance.ms
+
+    def compute_wait(self, *, failovers: int, successor: NodeId = NO_NODE) -> Wait:
+        """Return the time for which a node holds back, so that another one can take over.
+
+        Args:
+            failovers: How often to allow for the failure detector's timeout, and a quorum's round trips and writes.
+            successor: The node that a leader has named, if any. It needs the notice, a pre-vote and phase 1, and may be
+                much farther away than the nearest quorum.
+        """
+        failover_ms = self.failure_detector.delay_ms + 2 * self.links.quorum_round_trip_ms()
+        return Wait(failovers * failover_ms + 3 * self.links.round_trip_ms(self.links.peers & {successor}), failovers)
 
     @property
-    def demotion_ms(self) -> int:
+    def demotion_wait(self) -> Wait:
         """The time for which a node holds back after it was replaced.
 
         A slow disk seems healthy between its writes, and a stalled log once it has nothing to propose. The node would
         otherwise take over again at once.
         """
-        return 4 * self.failover_ms
+        return self.compute_wait(failovers=4)
 
     def check_successor(self, node: NodeId) -> str:
         """Return the reason that `node` cannot take over from this leader, or "" if it can."""
         return self.voters.describe_problem(node)
-
-    def compute_head_start_ms(self, successor: NodeId) -> int:
-        """Return the time for which a node holds back, so that the successor that a leader has named can take over.
-
-        The successor needs the notice, a pre-vote and phase 1, and may be much farther away than the nearest quorum.
-        """
-        return self.failover_ms + 3 * self.links.round_trip_ms(self.links.peers & {successor})
 
     # Proposals
 

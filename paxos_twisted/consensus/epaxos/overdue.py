@@ -18,6 +18,7 @@ from paxos_twisted.consensus.epaxos.gossip import Gossip
 from paxos_twisted.consensus.epaxos.instance import Instance, InstanceId, InstanceSpace
 from paxos_twisted.consensus.epaxos.messages import COMMITTED
 from paxos_twisted.consensus.epaxos.settings import Settings
+from paxos_twisted.consensus.holds import DiskAllowance, Hold, Wait
 from paxos_twisted.consensus.link_monitor import LinkMonitor
 
 RECOVERY_STAGGER_MS = 40
@@ -62,6 +63,7 @@ class OverdueTracker:
         replica_index: This replica's index.
         settings: The engine settings.
         links: The delay on the links to the peers.
+        allowance: The time that slow disks can add to one phase.
     """
 
     def __init__(
@@ -72,6 +74,7 @@ class OverdueTracker:
         replica_index: int,
         settings: Settings,
         links: LinkMonitor,
+        allowance: DiskAllowance,
     ) -> None:
         self.instances = instances
         self.gossip = gossip
@@ -79,9 +82,8 @@ class OverdueTracker:
         self.replica_index = replica_index
         self.settings = settings
         self.catch_up = CommitFetcher(gossip, settings.catch_up_ms, settings.limits.catch_up_bytes, links)
-        self.disk_allowance_ms = 0
-        """The time that slow disks can add to one phase. The replica copies it from its `VoterTracker`."""
-        self._not_before: dict[InstanceId, int] = {}
+        self.disk_allowance = allowance
+        self._holds: dict[InstanceId, Hold] = {}
         self._suspected_ms: dict[NodeId, int] = {}
         self._congested_ms: dict[NodeId, int] = {}  # The last time at which each peer reported congestion.
         self._competitors: dict[InstanceId, NodeId] = {}  # The last peer that started to recover each instance.
@@ -113,8 +115,8 @@ class OverdueTracker:
 
     def postpone(self, instance: InstanceId, until_ms: int) -> None:
         """Delay recovery of an instance until `until_ms`, and further by the duration of a competing attempt."""
-        until_ms += RECOVERY_ROUND_TRIPS * self._links.quorum_round_trip_ms() + self.disk_allowance_ms
-        self._not_before[instance] = max(self._not_before.get(instance, 0), until_ms)
+        attempt = Wait(RECOVERY_ROUND_TRIPS * self._links.quorum_round_trip_ms(), allowances=1)
+        self._holds.setdefault(instance, Hold(self.disk_allowance)).extend(until_ms, attempt)
 
     def yield_to(self, node: NodeId, instance: InstanceId, now_ms: int) -> None:
         """Leave the recovery of an instance to `node` for one timeout, which restarts while it reports congestion."""
@@ -127,7 +129,7 @@ class OverdueTracker:
 
     def discard(self, instance: InstanceId) -> None:
         """Remove the timers of a committed instance."""
-        self._not_before.pop(instance, None)
+        self._holds.pop(instance, None)
         self._fetch_attempts.pop(instance, None)
         self._competitors.pop(instance, None)
 
@@ -170,7 +172,7 @@ class OverdueTracker:
         replica = instance.replica
         command_leader = self.members[replica]
         timeout_ms = self.settings.recovery_timeout_ms
-        if now_ms < self._not_before.get(instance.id, 0):
+        if (hold := self._holds.get(instance.id)) is not None and hold.is_active(now_ms):
             return
         if replica == self.replica_index:
             plan.to_recover.append(instance)  # The proposal was preempted or lost in a restart.
@@ -192,7 +194,7 @@ class OverdueTracker:
         # it waited for the command leader in turn, the two ends of a slow link would wait for each other forever.
         congested_ms = self._congested_ms.get(node, 0) if instance.bal == 0 else 0
         age_ms = now_ms - max(instance.first_seen_ms, congested_ms)
-        slow_path_ms = 2 * (self._links.round_trip_ms(self._links.peers) + self.disk_allowance_ms)
+        slow_path_ms = 2 * (self._links.round_trip_ms(self._links.peers) + self.disk_allowance.ms)
         return self._links.is_overdue((node,), age_ms, timeout_ms + slow_path_ms)
 
     def _plan_fetch(self, node: NodeId, instance: Instance, now_ms: int, timeout_ms: int, plan: RepairPlan) -> None:

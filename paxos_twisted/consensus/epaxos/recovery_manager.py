@@ -94,7 +94,7 @@ class RecoveryManager:
 
     def _is_overdue(self, recovery: Recovery) -> bool:
         awaited_peers = self._links.select_responsive(node for node in recovery.awaited_nodes() if node != self.node)
-        timeout_ms = recovery.timeout_ms + self._overdue.disk_allowance_ms
+        timeout_ms = recovery.timeout_ms + self._overdue.disk_allowance.ms
         return self._links.is_overdue(awaited_peers, self._acceptor.now_ms - recovery.sent_ms, timeout_ms)
 
     def yield_to_ballot(self, instance: InstanceId, ballot: int) -> None:

@@ -24,7 +24,7 @@ SLOW_TOTAL_FACTOR: Final = 3
 """A node is persistently slow once its consecutive slow writes have wasted this many times `disk_slow_ms`."""
 
 SLOW_MEMORY_MS: Final = 30_000
-"""Time after which slow writes are forgotten. In an idle cluster, a repaired disk cannot show that it is fast again."""
+"""Time after which slow writes are forgotten. An idle node does not always measure its disk again."""
 
 
 class PeerStatus:

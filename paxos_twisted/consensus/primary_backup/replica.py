@@ -36,6 +36,7 @@ from paxos_twisted.consensus.events import (
     ViewChanged,
     ViewChangeRequested,
 )
+from paxos_twisted.consensus.holds import Hold
 from paxos_twisted.consensus.primary_backup.log import LogEntry, ReplicaLog
 from paxos_twisted.consensus.primary_backup.messages import (
     IMMEDIATE_TYPES,
@@ -145,7 +146,7 @@ class PrimaryBackup(LogReplica):
 
         self.pre_vote_tracker = PreVoteTracker(self.node, self.quorum_size, settings.phase1_ms, rng, self.links)
         self.rejoin_backoff = RejoinBackoff(self.settings.delay_ms)
-        self._electable_from_ms = 0
+        self._takeover_hold = Hold(self.voters.disk_allowance)
         self._adu_at_request = (0, NO_SLOT)  # The last requested view number, and `adu` at its first request.
         self._last_denied: ViewPreVote | None = None  # The last pre-vote denied because the primary was live.
 
@@ -349,7 +350,7 @@ class PrimaryBackup(LogReplica):
     def resign(self, cause: StepDownCause, successor: NodeId = NO_NODE) -> None:
         """Step down in favor of `successor` or the first backup, and hold back for longer than the backups do."""
         cause = StepDownCause(cause)
-        self._pause_takeovers(self.failover_ms + self.compute_head_start_ms(successor))
+        self._takeover_hold.restart(self.now_ms, self.compute_wait(failovers=2, successor=successor))
         if cause == StepDownCause.STOPPING:
             self.is_leaving = True
             self.view_service.on_stopping()
@@ -633,9 +634,9 @@ class PrimaryBackup(LogReplica):
             self._clear_primary(LeaderChangeCause.HANDOVER)
             if resign.successor == self.node:
                 self.peer_tracker.successor_view_number = resign.view_number
-                self._pause_takeovers(0)  # This node may itself have resigned a moment ago.
+                self._takeover_hold.release()  # This node may itself have resigned a moment ago.
             elif resign.successor in self.peers:
-                self._pause_takeovers(self.compute_head_start_ms(resign.successor))
+                self._takeover_hold.restart(self.now_ms, self.compute_wait(failovers=1, successor=resign.successor))
         self._poll_view_change()
         self._process_new_views()
 
@@ -943,7 +944,7 @@ class PrimaryBackup(LogReplica):
         cause = StepDownCause.DISK_SLOW if is_too_slow else self.check_quorum()
         if cause is not None:
             if is_too_slow or self.voters.should_replace(self.node):
-                self._pause_takeovers(self.demotion_ms)
+                self._takeover_hold.restart(self.now_ms, self.demotion_wait)
             self._step_down(cause)
             return
         for node, follower in primary.followers.items():
@@ -997,10 +998,6 @@ class PrimaryBackup(LogReplica):
         """Whether a pre-vote or a view change request is pending."""
         return self.view_service.pending_change is not None or self.pre_vote_tracker.is_pending
 
-    def _pause_takeovers(self, pause_ms: int) -> None:
-        """Suspend takeover attempts for `pause_ms`."""
-        self._electable_from_ms = self.now_ms + pause_ms
-
     def _start_first_view(self, leader: NodeId) -> None:
         """Let the designated `leader` serve in the first view, or request a new one if a backup is unavailable.
 
@@ -1051,7 +1048,8 @@ class PrimaryBackup(LogReplica):
             or not self.is_eligible
             or self.voters.should_replace(self.node)
             or self.node not in view.members
-            or self.now_ms < max(self._electable_from_ms, self.pre_vote_tracker.next_attempt_ms)
+            or self._takeover_hold.is_active(self.now_ms)
+            or self.now_ms < self.pre_vote_tracker.next_attempt_ms
             or self._is_changing_view
             or self.now_ms < self.primary_tracker.lost_ms + stagger_ms
         ):

@@ -25,6 +25,16 @@ _UNNUMBERED_TYPES = frozenset(
 )
 """Record types that are stored outside the log and so have no sequence number."""
 
+PROBE_ABOVE_MS = 100
+"""The time for recent writes above which an idle node measures its disk again, with a write that has no records.
+
+The timers of all nodes follow that time. Only another write can tell whether a long one was a stall that has ended, or
+the pace of a disk that is still slow.
+"""
+
+PROBE_IDLE_MS = 500
+"""The time without a write after which such a probe is made."""
+
 HeldMessage = tuple[int, tuple[NodeId, ...], Any]
 """The engine write number that a message waits for, its receivers, and the message."""
 
@@ -72,6 +82,7 @@ class WriteBarrier:
         self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()  # (write number, callback)
         self._held: deque[HeldMessage] = deque()
         self._is_backlogged = False
+        self._is_probe_due = False
 
     def add(self, *records: Record) -> None:
         """Queue records that do not come from the engine, and schedule a write."""
@@ -99,8 +110,9 @@ class WriteBarrier:
         """Submit the queued records and the engine's `records` as one write."""
         if (checksum := self.take_checksum(bool(records or self._node_records))) is not None:
             self._node_records.insert(0, checksum)
-        if not (records or self._node_records):
+        if not (records or self._node_records or self._is_probe_due):
             return
+        self._is_probe_due = False
         size = sum(map(payload_size, records))
         if not records:
             engine_write_no = 0
@@ -132,9 +144,15 @@ class WriteBarrier:
         return self.durable_engine_write_no > previous
 
     def on_tick(self, now_ms: int) -> None:
-        """Time the pending write. Waiting for free space says nothing about the speed of the disk."""
-        is_waiting = self.durable_write_no < self.last_write_no and self.disk_state is DiskState.GOOD
-        self.timer.on_tick(now_ms, self.durable_write_no, is_waiting=is_waiting)
+        """Time the pending write, or schedule a probe. Waiting for free space says nothing about the disk's speed."""
+        timer = self.timer
+        has_space = self.disk_state is DiskState.GOOD
+        timer.on_tick(
+            now_ms, self.durable_write_no, is_waiting=has_space and self.durable_write_no < self.last_write_no
+        )
+        if has_space and timer.recent_wait_ms > PROBE_ABOVE_MS and timer.idle_ms >= PROBE_IDLE_MS:
+            self._is_probe_due = True
+            self._flush_soon()
 
     def on_disk(self, state: DiskState) -> None:
         """Record a change of the disk state."""

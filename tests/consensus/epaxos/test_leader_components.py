@@ -24,6 +24,7 @@ from paxos_twisted.consensus.epaxos.quorum_selector import QuorumSelector
 from paxos_twisted.consensus.epaxos.recovery_manager import RecoveryManager
 from paxos_twisted.consensus.epaxos.settings import Settings
 from paxos_twisted.consensus.epaxos.snapshot_state import empty_executed_set
+from paxos_twisted.consensus.holds import DiskAllowance
 from paxos_twisted.protocol.command import NOOP, Command
 from tests.consensus.harness import make_idle_links, make_voters
 
@@ -57,7 +58,7 @@ class Harness:
             MEMBERS,
             acceptor=self.acceptor,
             journal=journal,
-            overdue=OverdueTracker(self.acceptor.instances, gossip, MEMBERS, 0, SETTINGS, links),
+            overdue=OverdueTracker(self.acceptor.instances, gossip, MEMBERS, 0, SETTINGS, links, DiskAllowance()),
             links=links,
             settings=SETTINGS,
             rng=Random(1),

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from paxos_twisted.common.types import NO_NODE, NodeId
+from paxos_twisted.consensus.holds import DiskAllowance
 from paxos_twisted.consensus.multipaxos.election import STAGGER_MS, YIELD_MS, StickyElection
 from paxos_twisted.consensus.multipaxos.messages import PreVoteReply
 from tests.consensus.harness import make_idle_links
@@ -26,7 +27,7 @@ STAGGER_CASES = [
     ids=[case[0] for case in STAGGER_CASES],
 )
 def test_campaigns_are_staggered_after_leader_loss(node: int, connected: list[int], is_behind: bool, rank: int) -> None:
-    election = StickyElection(NodeId(node), 3, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(node), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
     election.follow(NodeId(3), 3003, 1000)
     election.on_leader_lost(1000, [NodeId(peer) for peer in connected], is_behind)
     assert election.leader == NO_NODE
@@ -35,7 +36,7 @@ def test_campaigns_are_staggered_after_leader_loss(node: int, connected: list[in
 
 
 def test_pre_vote_is_won_once_by_distinct_majority() -> None:
-    election = StickyElection(NodeId(2), 5, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(2), 5, 250, random.Random(1), make_idle_links(), DiskAllowance())
     pre_vote = election.start_campaign(0, -1)
 
     def make_reply(sender: int, campaign_id: int, granted: bool = True) -> PreVoteReply:
@@ -50,7 +51,7 @@ def test_pre_vote_is_won_once_by_distinct_majority() -> None:
 
 
 def test_live_leader_requires_link_and_recent_contact() -> None:
-    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
     assert not election.has_live_leader(0, 800)
     election.follow(NodeId(3), 3003, 100)
     assert election.has_live_leader(900, 800)
@@ -61,7 +62,7 @@ def test_live_leader_requires_link_and_recent_contact() -> None:
 
 def test_node_yields_only_once_per_lost_leader() -> None:
     """A candidate that cannot receive replies retries forever, and must not block other campaigns."""
-    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
     election.follow(NodeId(3), 3003, 1000)
     election.on_leader_lost(1000, MEMBERS[:2])
     for now in range(1000, 1000 + YIELD_MS):
@@ -76,7 +77,7 @@ def test_node_yields_only_once_per_lost_leader() -> None:
 
 def test_yield_before_leader_loss_still_applies() -> None:
     """Regression test: a node granted a pre-vote and then deposed the winner with its own campaign."""
-    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
     election.follow(NodeId(3), 3, 990)
     election.link_lost = True
     election.yield_to_candidate(1000)
@@ -88,7 +89,7 @@ def test_yield_before_leader_loss_still_applies() -> None:
 
 
 def test_node_yields_again_after_each_new_leader() -> None:
-    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
     election.on_leader_lost(1000, MEMBERS[:2])
     election.yield_to_candidate(1000)
     for start, leader in ((5000, 2), (9000, 3)):
@@ -101,7 +102,7 @@ def test_node_yields_again_after_each_new_leader() -> None:
 
 
 def test_yield_ends_when_new_leader_is_lost() -> None:
-    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(1), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
     election.on_leader_lost(1000, MEMBERS[:2])
     election.yield_to_candidate(1000)
     election.follow(NodeId(2), 5, 1010)
@@ -110,14 +111,14 @@ def test_yield_ends_when_new_leader_is_lost() -> None:
 
 
 def test_leader_of_lower_round_is_ignored() -> None:
-    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
     assert election.follow(NodeId(3), 3003, 0)
     assert not election.follow(NodeId(1), 2001, 10)
     assert election.leader == 3
 
 
 def test_backoff_grows_and_is_bounded() -> None:
-    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links())
+    election = StickyElection(NodeId(2), 3, 250, random.Random(1), make_idle_links(), DiskAllowance())
     delays: list[int] = []
     now = 0
     for _ in range(12):

@@ -8,10 +8,13 @@ timeouts. The cases are exhaustive for three nodes, and a fixed sample for five.
 Nodes are not interchangeable, because their IDs decide who leads first and who succeeds. The cases therefore name nodes
 by ID, and try every fault on every node. That covers every role too, including the leader of primary-backup's view log.
 
+The command also runs the cases of `stalls`, in which several disks hang and only some of them recover.
+
 To debug, select cases by any parts of their names, which may contain wildcards::
 
     python -m tests.lab.simulator.lasting_faults multipaxos 3-nodes 'hung-*' no-cuts
     python -m tests.lab.simulator.lasting_faults --trace epaxos/3-nodes/full-1/no-cuts/no-slow-link/restart-2/idle
+    python -m tests.lab.simulator.lasting_faults stall primary-backup 'handover-*'
 """
 
 import argparse
@@ -22,7 +25,6 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from fnmatch import fnmatchcase
 from functools import cached_property
 from itertools import combinations, permutations, product
 from typing import Final
@@ -33,13 +35,14 @@ from paxos_twisted.common.types import NodeId
 from paxos_twisted.config.config import ENGINE_SETTINGS
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.checks.linearizability import check_order
-from paxos_twisted_lab.simulator.setup.applications import WorkloadProfile
 from paxos_twisted_lab.simulator.setup.spec import ClusterSpec
 from paxos_twisted_lab.simulator.tracing.trace import Trace
 from paxos_twisted_lab.simulator.world.clients import SimClient
 from paxos_twisted_lab.simulator.world.cluster import SimCluster, describe
 from paxos_twisted_lab.simulator.world.inspection import get_view_log
 from paxos_twisted_lab.simulator.world.network import CONNECTION_TIMEOUT_MS
+from tests.lab.simulator.fault_cases import NamedCase, add_client, wait_for_replies
+from tests.lab.simulator.stalls import list_stalls
 
 Link = tuple[NodeId, NodeId]
 
@@ -82,7 +85,7 @@ LATENCY_FACTORS: Final = {DiskFault.HUNG: 10**8, DiskFault.SLOW: 350}
 
 
 @dataclass(frozen=True, kw_only=True)
-class Case:
+class Case(NamedCase):
     """A cluster and its lasting faults."""
 
     engine: str
@@ -110,14 +113,8 @@ class Case:
         )
         return "/".join(parts)
 
-    def matches(self, pattern: str) -> bool:
-        """Return whether each slash-separated part of `pattern`, which may have wildcards, is a part of the name."""
-        parts = self.name.split("/")
-        return all(any(fnmatchcase(part, term) for part in parts) for term in pattern.split("/"))
-
-    def is_in_sample(self, interval: int, salt: str = "") -> bool:
-        """Return True for about one in `interval` cases. The choice depends only on the name and `salt`."""
-        return random.Random(salt + self.name).randrange(interval) == 0
+    def run(self, seed: int = 1, trace: Trace | None = None) -> int:
+        return run_case(self, seed, trace)
 
     @property
     def has_healthy_majority(self) -> bool:
@@ -217,7 +214,7 @@ def run_case(case: Case, seed: int = 1, trace: Trace | None = None) -> int:
     cluster.run_until(cluster.is_serving, 8000, "the cluster bootstraps")
     clients: dict[str, SimClient] = {}
     if case.is_loaded:
-        clients["the earlier writer"] = _add_client(cluster, cluster.ids[0], reads=False, think_ms=400)
+        clients["the earlier writer"] = add_client(cluster, cluster.ids[0], reads=False, think_ms=400)
     cluster.run(300)
     if case.slow_link is not None:
         round_trip_ms = SLOW_ROUND_TRIP_MS if case.restarted is None else SLOW_ROUND_TRIP_WITH_RESTART_MS
@@ -230,25 +227,15 @@ def run_case(case: Case, seed: int = 1, trace: Trace | None = None) -> int:
 
     # A client can start at any node, and has to find its way from an impaired one to the majority.
     for node in cluster.ids:
-        clients[f"the writer from node {node}"] = _add_client(cluster, node, reads=False)
-        clients[f"the reader from node {node}"] = _add_client(cluster, node, reads=True)
-    if missing := _wait_for_replies(cluster, clients, start_ms + DEADLINE_MS):
+        clients[f"the writer from node {node}"] = add_client(cluster, node, reads=False)
+        clients[f"the reader from node {node}"] = add_client(cluster, node, reads=True)
+    if missing := wait_for_replies(cluster, clients, REPLIES, start_ms + DEADLINE_MS):
         counts = ", ".join(f"{name} has {REPLIES - count}" for name, count in missing.items())
         raise InvariantError(
             "liveness", f"of {REPLIES} replies, {counts}. Before the faults: {roles}. Now: {describe(cluster)}"
         )
     check_order(cluster.history, cluster.model, cluster.slowest_rate)
     return cluster.scheduler.now_ms - start_ms
-
-
-def _add_client(cluster: SimCluster, first_node: NodeId, *, reads: bool, think_ms: int = 20) -> SimClient:
-    """Add a client with the production timeouts. All clients use one account, so their commands conflict in EPaxos."""
-    profile = WorkloadProfile(
-        requests=10**6, think_ms=think_ms, timeout_ms=1000, accounts=1, transfer_share=0, restart_share=0, reads=reads
-    )
-    (client,) = cluster.add_clients(1, profile)
-    client.prefer_node(first_node)
-    return client
 
 
 def slow_down_link(cluster: SimCluster, link: Link, round_trip_ms: int) -> None:
@@ -279,21 +266,6 @@ def _inject_faults(cluster: SimCluster, case: Case) -> None:
         cluster.scheduler.after(DOWNTIME_MS, lambda: cluster.restart(restarted))
 
 
-def _wait_for_replies(cluster: SimCluster, clients: dict[str, SimClient], deadline_ms: int) -> dict[str, int]:
-    """Run until every client has had `REPLIES` more replies, or until the deadline.
-
-    Returns:
-        The number of replies that each client still lacks, omitting the clients that were served.
-    """
-    targets = {name: client.reply_count + REPLIES for name, client in clients.items()}
-    while targets and cluster.scheduler.now_ms < deadline_ms:
-        cluster.run(min(20, deadline_ms - cluster.scheduler.now_ms))
-        for name in [name for name, target in targets.items() if clients[name].reply_count >= target]:
-            clients[name].stop()
-            del targets[name]
-    return {name: target - clients[name].reply_count for name, target in targets.items()}
-
-
 def _describe_roles(cluster: SimCluster) -> str:
     if not cluster.adapter.has_leader:
         return "no leader"
@@ -321,7 +293,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--trace", action="store_true", help="print the protocol messages and state changes")
     parser.add_argument("--raw-trace", action="store_true", help="print every event, including the clients' messages")
     options = parser.parse_args(arguments)
-    cases = [case for case in list_cases() if all(map(case.matches, options.patterns))]
+    cases = [case for case in (*list_cases(), *list_stalls()) if all(map(case.matches, options.patterns))]
     cases = [case for case in cases if case.is_in_sample(options.sample)]
     if not cases:
         parser.error("no case matches; --list prints all names")
@@ -333,7 +305,7 @@ def main(arguments: Sequence[str]) -> int:
         trace = _make_trace(is_raw=options.raw_trace) if options.trace or options.raw_trace else None
         start_s = time.process_time()
         try:
-            served_ms = run_case(case, options.seed, trace)
+            served_ms = case.run(options.seed, trace)
         except InvariantError as error:
             failures += 1
             print(f"FAILED {case.name}: {error}", flush=True)

@@ -7,6 +7,7 @@ import pytest
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from tests.lab.simulator import lasting_faults
 from tests.lab.simulator.lasting_faults import Case, DiskFault, list_cases, run_case
+from tests.lab.simulator.stalls import KNOWN_STALLS, Fate, Length, Stall, list_stalls
 
 pytestmark = [pytest.mark.simulation, pytest.mark.stage("checks")]
 
@@ -46,6 +47,33 @@ def test_healthy_majority_serves_in_selected_cases(case: Case) -> None:
 @pytest.mark.parametrize("case", CASES, ids=attrgetter("name"))
 def test_healthy_majority_serves_in_all_cases(case: Case) -> None:
     run_case(case)
+
+
+STALLS = list_stalls()
+
+GATE_STALLS = [
+    case
+    for case in STALLS
+    if (case.length is not Length.LONG and case.is_in_sample(2 * GATE_INTERVAL))
+    or (case.length is Length.AGED and not case.is_loaded and (case.fates, case.successor) in KNOWN_STALLS)
+]
+
+
+@pytest.mark.parametrize("case", GATE_STALLS, ids=attrgetter("name"))
+def test_writes_resume_after_selected_stalls(case: Stall) -> None:
+    case.run()
+
+
+@pytest.mark.stage("simulation")
+@pytest.mark.parametrize("case", STALLS, ids=attrgetter("name"))
+def test_writes_resume_after_all_stalls(case: Stall) -> None:
+    case.run()
+
+
+def test_stall_from_which_only_a_minority_recovers_fails() -> None:
+    fates = Fate.RECOVERS, Fate.HANGS, Fate.DIES
+    with pytest.raises(InvariantError, match="liveness: no progress for the writer from node 1"):
+        Stall(mode="multipaxos", fates=fates, successor=None, length=Length.SHORT, is_loaded=False).run()
 
 
 def test_case_without_a_healthy_majority_fails(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from paxos_twisted.common.limits import LIMITS
 from paxos_twisted.common.types import Slot
+from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.records import (
     AduRecord,
     PromiseRecord,
@@ -12,7 +13,7 @@ from paxos_twisted.consensus.records import (
     TruncationRecord,
     VoteRecord,
 )
-from paxos_twisted.replica.durability.write_barrier import WriteBarrier
+from paxos_twisted.replica.durability.write_barrier import PROBE_ABOVE_MS, WriteBarrier
 from tests.replica.fakes import TWO, RecordingIO
 
 ENGINE_RECORD = PromiseRecord(7)
@@ -40,6 +41,43 @@ def test_node_records_precede_engine_records_in_one_write() -> None:
     assert calls == ["flush"]
     writes.submit([TruncationRecord(Slot(3))], 1)
     assert disk.written == [(1, [NODE_RECORD, TruncationRecord(Slot(3))])]
+
+
+def run_idle(writes: WriteBarrier, start_ms: int, duration_ms: int, write_ms: int) -> None:
+    """Tick without any records to write, on a disk that takes `write_ms` for each write."""
+    for now_ms in range(start_ms, start_ms + duration_ms, 20):
+        writes.on_tick(now_ms)
+        writes.submit([], 0)
+        if writes.timer.waited_ms >= write_ms:
+            writes.on_persisted(writes.last_write_no)
+
+
+def test_idle_node_forgets_a_stall_within_seconds_and_then_stops_probing() -> None:
+    writes, disk, _ = make_barrier(last_record=7)
+    writes.submit([ENGINE_RECORD], 1)
+    run_idle(writes, 0, 600_100, write_ms=600_000)
+    assert writes.timer.recent_wait_ms == 600_000
+    run_idle(writes, 600_100, 3000, write_ms=0)
+    assert writes.timer.recent_wait_ms <= PROBE_ABOVE_MS
+    run_idle(writes, 603_100, 10_000, write_ms=0)
+    assert [records for _, records in disk.written[1:]] == [[]] * 5
+    assert (writes.durable_record_no, writes.durable_engine_write_no) == (8, 1)
+
+
+def test_idle_node_remembers_a_disk_that_stays_slow() -> None:
+    writes, _, _ = make_barrier()
+    writes.submit([ENGINE_RECORD], 1)
+    run_idle(writes, 0, 60_000, write_ms=5000)
+    assert writes.timer.recent_wait_ms == 5000
+
+
+def test_full_disk_is_not_probed() -> None:
+    writes, disk, _ = make_barrier()
+    writes.submit([ENGINE_RECORD], 1)
+    run_idle(writes, 0, 2100, write_ms=2000)
+    writes.on_disk(DiskState.FULL)
+    run_idle(writes, 2100, 5000, write_ms=0)
+    assert len(disk.written) == 1
 
 
 def test_engine_write_numbers_skip_node_writes() -> None:

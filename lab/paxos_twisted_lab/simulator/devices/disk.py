@@ -34,10 +34,11 @@ CLUSTER = "sim"
 DEFAULT_FREE_BYTES = 1 << 50
 """The default free space, which is effectively unlimited."""
 
-FULL_RETRY_MS = 50
-"""The retry interval for a commit on a full disk."""
+RETRY_MS = 50
+"""The retry interval for a commit on a full or hung disk."""
 
 READ_LATENCY_MS = 1
+"""The default time for reading a snapshot chunk."""
 
 
 class DiskImage(msgspec.Struct):
@@ -111,6 +112,10 @@ class SimDisk:
         """Simulated identity of the database file. Restoring a file-level copy changes it."""
         self.latency_factor = 1
         """The multiplier for commit latency."""
+        self.read_latency_ms = READ_LATENCY_MS
+        """The time for reading a snapshot chunk. Reads complete in order, even if it changes."""
+        self.is_hung = False
+        """Whether commits wait until this is cleared. A `latency_factor` holds up a commit even after it is reset."""
         self.is_full = False
         self.has_been_full = False
         """Whether a commit has had to wait for free space since the process started."""
@@ -133,6 +138,7 @@ class SimDisk:
         self._queue: list[Write] = []
         self._in_flight: PendingCommit | None = None
         self._reported_full = False
+        self._reads_end_ms = 0
         self._foreign_count = 0
         self._file_count = 0
         self._planner: TransactionPlanner | None = None
@@ -251,7 +257,9 @@ class SimDisk:
             if self._observer is observer:
                 observer.dispatch(lambda: callback(None if is_corrupt else data))
 
-        self._scheduler.after(READ_LATENCY_MS, deliver)
+        now_ms = self._scheduler.now_ms
+        self._reads_end_ms = max(self._reads_end_ms, now_ms + self.read_latency_ms)
+        self._scheduler.after(self._reads_end_ms - now_ms, deliver)
 
     # Commits
 
@@ -271,6 +279,9 @@ class SimDisk:
             return  # The process crashed, and the outcome of this commit was chosen then.
         observer = self._observer
         assert observer is not None
+        if self.is_hung:
+            self._scheduler.after(RETRY_MS, lambda: self._finish_commit(commit))
+            return
         if self.fails_next:
             self.fails_next = False
             self.has_failed = True
@@ -280,7 +291,7 @@ class SimDisk:
             if not self._reported_full:
                 self._reported_full = self.has_been_full = True
                 observer.dispatch(lambda: observer.on_disk_state(DiskState.FULL))
-            self._scheduler.after(FULL_RETRY_MS, lambda: self._finish_commit(commit))
+            self._scheduler.after(RETRY_MS, lambda: self._finish_commit(commit))
             return
         self._apply(commit)
         self._in_flight = None

@@ -19,7 +19,7 @@ from paxos_twisted.consensus.records import (
 )
 from paxos_twisted.statemachine.replicated_state import compute_snapshot_digest
 from paxos_twisted.storage.errors import StorageCorruptError, StoreMissingError
-from paxos_twisted_lab.simulator.devices.disk import FULL_RETRY_MS, SimDisk
+from paxos_twisted_lab.simulator.devices.disk import RETRY_MS, SimDisk
 from paxos_twisted_lab.simulator.devices.scheduler import Scheduler
 
 NODE = NodeId(1)
@@ -119,10 +119,10 @@ def test_full_disk_is_reported_once_and_retried() -> None:
     process.disk.open(process)
     process.disk.is_full = True
     process.submit(*make_votes(0, 1))
-    process.run(5 * FULL_RETRY_MS)
+    process.run(5 * RETRY_MS)
     assert process.events == ["full"]
     process.disk.is_full = False
-    process.run(2 * FULL_RETRY_MS)
+    process.run(2 * RETRY_MS)
     assert process.events == ["full", "good", 1]
 
 

@@ -10,7 +10,7 @@ from paxos_twisted.config.config import ENGINE_SETTINGS
 from paxos_twisted.consensus.engine import DiskState
 from paxos_twisted.consensus.epaxos.messages import Heartbeat, PreAcceptReply, Prepare, PrepareReply
 from paxos_twisted.consensus.multipaxos.messages import Accept, CatchUpReply
-from paxos_twisted.consensus.primary_backup.messages import Update
+from paxos_twisted.consensus.primary_backup.messages import Ack, Update
 from paxos_twisted.protocol.client import NoLeader
 from paxos_twisted.replica.driver import Driver
 from paxos_twisted_lab.simulator.scenarios.steps import DEPOSIT_100, READ_BALANCE, drop, execute, submit
@@ -161,6 +161,35 @@ def test_slow_majority_elects_a_successor(engine: str, latency_factors: tuple[in
     wait_for_replies(cluster, 3, 60_000)
 
 
+@each_leader_engine
+@pytest.mark.parametrize("idle_ms", [0, 20_000])
+def test_idle_disks_that_stay_very_slow_elect_a_successor(engine: str, idle_ms: int) -> None:
+    """Each write takes three to nine seconds, so no memory of it may simply expire within seconds."""
+    cluster = start(engine)
+    for node in cluster.ids:
+        cluster.disk(node).latency_factor = 3000
+    submit(cluster, DEPOSIT_100, cluster.wait_for_leader())
+    cluster.run(idle_ms)
+    cluster.kill(cluster.wait_for_leader())
+    cluster.wait_for_leader(120_000)
+
+
+@pytest.mark.parametrize("engine", ENGINE_SETTINGS)
+def test_finished_stall_is_forgotten_in_an_idle_cluster(engine: str) -> None:
+    cluster = start(engine)
+    for node in cluster.ids:
+        cluster.disk(node).is_hung = True
+    submit(cluster, DEPOSIT_100)
+    cluster.run(8000)
+    for node in cluster.ids:
+        cluster.disk(node).is_hung = False
+    cluster.run(4000)
+    assert all(cluster.engine(node).voters.disk_allowance.ms < 500 for node in cluster.ids)
+    commits = [cluster.disk(node).commits for node in cluster.ids]
+    cluster.run(4000)
+    assert [cluster.disk(node).commits for node in cluster.ids] == commits
+
+
 @pytest.mark.parametrize("latency_factor", [150, 400])
 def test_persistently_slow_primary_is_replaced_and_dropped(latency_factor: int) -> None:
     cluster = start("primary-backup")
@@ -216,6 +245,37 @@ def test_leader_that_nobody_can_replace_keeps_serving_reads(engine: str, fault: 
     reader = submit(cluster, READ_BALANCE, leader, reads=True)
     cluster.run_until(lambda: bool(reader.replies), 1000, "the read succeeds")
     assert list_rounds(cluster) == rounds
+
+
+def test_backups_leave_a_running_primary_alone_in_no_partitions_mode() -> None:
+    """No quorum would fence its view, so it and its successor would both commit."""
+    cluster = start("primary-backup", mode="no-partitions")
+    primary = cluster.wait_for_leader()
+    rounds = list_rounds(cluster)
+    cluster.engine(primary).check_quorum = lambda: None
+    cluster.disk(primary).is_hung = True
+    submit(cluster, DEPOSIT_100, primary)
+    cluster.run(4000)
+    assert all(cluster.engine(backup).voters.should_replace(primary) for backup in cluster.followers())
+    assert list_rounds(cluster) == rounds
+
+
+def test_primary_does_not_resign_for_a_node_outside_its_view() -> None:
+    """That node may lack committed slots and never takes over, so nobody would even serve reads."""
+    cluster = start("primary-backup", 2, mode="no-partitions")
+    primary = cluster.wait_for_leader()
+    (outsider,) = cluster.followers()
+    cluster.disk(outsider).is_hung = True
+    submit(cluster, DEPOSIT_100, primary)
+    wait_for_replies(cluster, 1, 5000)
+    assert get_view(cluster) == {primary}
+    cluster.disk(primary).is_full = True
+    submit(cluster, DEPOSIT_100, primary)
+    drop(cluster, lambda src, dst, message: isinstance(message, Ack))  # The outsider does not rejoin.
+    cluster.disk(outsider).is_hung = False
+    cluster.run(4000)
+    assert cluster.engine(primary).voters.can_lead(outsider)
+    assert cluster.leader() == primary
 
 
 def test_leader_that_waits_for_its_only_follower_to_catch_up_stays() -> None:
@@ -369,6 +429,17 @@ def test_node_that_cannot_vote_is_no_successor(engine: str) -> None:
     cluster.add_clients(1, WRITES)
     cluster.run(2000)
     assert "has completed no write" in cluster.engine(cluster.wait_for_leader()).check_successor(node)
+
+
+@each_leader_engine
+def test_hung_node_is_no_successor_even_if_the_leader_hangs_too(engine: str) -> None:
+    cluster = start(engine)
+    leader = cluster.wait_for_leader()
+    node = cluster.followers()[0]
+    cluster.disk(leader).is_hung = cluster.disk(node).is_hung = True
+    submit(cluster, DEPOSIT_100, leader)
+    cluster.run(3000)
+    assert "has completed no write" in cluster.engine(leader).check_successor(node)
 
 
 def test_node_outside_the_view_is_no_successor() -> None:
