@@ -2,13 +2,14 @@
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from paxos_twisted.apps.bank.state_machine import WITHDRAW, BankOp
 from paxos_twisted.common.types import ClientId
 from paxos_twisted.protocol.client import Changes, NoLeader, OutcomeUnknown, Watch
-from paxos_twisted_client.core.retry_gate import GRACE_RETRIES_MAX
+from paxos_twisted_client.core.retry_gate import GRACE_PERIOD_NS, GRACE_RETRIES_MAX, RetryGate
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.core.subscription import Subscriber
 from tests.client.harness import OP, ClientHarness, FakeNode
@@ -271,6 +272,21 @@ def test_another_request_takes_over_as_the_pilot(
     cluster.behaviors[0] = serve
     cluster.run(0.3)
     assert list_outcomes(requests) == ["ok"] * 3
+
+
+def test_new_pilot_is_not_released_while_it_retries_by_itself() -> None:
+    """Its session would otherwise queue it for sending while it is in flight or waiting for its backoff."""
+    now_ns = 0
+    gate = RetryGate(lambda: now_ns, pilot_lifetime_min_ns=0)
+    sender = Mock()
+    first, second, third = requests = [Mock(answers=frozenset({"no leader"}), deadline_ns=10**12) for _ in range(3)]
+    assert gate.admit_retry(first, sender, "no leader")
+    now_ns = GRACE_PERIOD_NS
+    assert [gate.admit_retry(request, sender, "no leader") for request in requests] == [True, False, False]
+    gate.on_completed(first, has_result=False)
+    sender.retry_later.assert_called_once_with(second)
+    gate.admit_retry(second, sender, "redirect to node 2")
+    sender.requeue.assert_called_once_with(third)
 
 
 def test_pilot_is_sent_although_the_oldest_requests_keep_timing_out(make_cluster: MakeCluster) -> None:
