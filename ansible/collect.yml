@@ -16,7 +16,7 @@
   vars:
     collect_since: -2h
     collect_archive: "{{ cluster_layout.run_dir | default('') }}/collect.tar.gz"
-    collect_to: "{{ playbook_dir | dirname }}/reports/collect-{{ now(fmt='%Y%m%d-%H%M%S') }}"
+    collect_to: "{{ playbook_dir | dirname }}/reports/collect-{{ now(utc=true, fmt='%Y%m%dT%H%M%SZ') }}"
   tasks:
     - name: Set the output directory
       ansible.builtin.set_fact:

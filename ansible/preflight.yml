@@ -6,6 +6,7 @@
 # The importing playbook may set:
 #
 #   prepare_monitoring         Whether the monitoring will be deployed too.
+#   preflight_may_create       Whether the playbook may create a cluster and a CA. Without it, both must exist.
 #   preflight_may_be_partial   Whether hosts that are down may be left out.
 #   preflight_checks_load      Whether the playbook runs the test load, if that is enabled.
 
@@ -36,6 +37,15 @@
         name: cluster
         tasks_from: preflight_cluster
 
+    # Otherwise, an upgrade with the wrong inventory, or after destroy.yml, would succeed with a new and empty cluster.
+    - name: Check that there is a cluster to maintain
+      ansible.builtin.fail:
+        msg: >-
+          None of the selected nodes has data, so there is no cluster to maintain. No changes were made. Check the inventory.
+          To create a cluster, run deploy.yml, or restore.yml with a backup.
+      when: not preflight_may_create | default(false) and cluster_found.values() | selectattr('data.has_log') | list | length == 0
+      run_once: true
+
 # With this pattern, the tasks that run once use the variables of the first node. paxos_available alone has no fixed order.
 - name: Check what will be installed
   hosts: paxosnodes:clients:monitoring:&paxos_available
@@ -48,6 +58,8 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: preflight_install
+      vars:
+        cluster_is_maintenance: "{{ not preflight_may_create | default(false) }}"
 
     - name: Check the test load
       ansible.builtin.include_role:

@@ -14,12 +14,14 @@ Options:
     nodes          A list of the nodes, each with its `id` and the host `names` for its certificate.
     users          The users who need a certificate.
     renew          Whether to reissue all certificates.
+    may_create_ca  Whether to create the CA if the directory has none. The default is false.
     password_file  A file, anywhere on the controller, in which to generate a password unless it exists.
 
 The result has these keys:
 
     path       The private copy.
     encrypted  The names of the files that are encrypted in `directory`.
+    replaced   The names of the certificates in `directory` that have been replaced, or in check mode would be.
 """
 
 import os
@@ -40,7 +42,7 @@ from ansible.plugins.action import ActionBase
 sys.path.insert(0, str(Path(__file__).resolve().parents[4]))
 
 from paxos_twisted.common.principal import NODE, USER
-from paxos_twisted.security.ca import issue_certificates, write_atomically
+from paxos_twisted.security.ca import MissingAuthorityError, issue_certificates, write_atomically
 from paxos_twisted.security.identity import REVOCATION_FILE, IdentityError, load_credentials
 
 OPTIONS = {
@@ -49,6 +51,7 @@ OPTIONS = {
     "nodes": {"type": "list", "elements": "dict", "default": []},
     "users": {"type": "list", "elements": "str", "default": []},
     "renew": {"type": "bool", "default": False},
+    "may_create_ca": {"type": "bool", "default": False},
     "password_file": {"type": "path"},
 }
 
@@ -147,6 +150,8 @@ def describe_problem(error: Exception, store: SecretStore, copy: Path) -> str:
             f"{store.directory}/ has files that Ansible Vault cannot decrypt ({', '.join(store.locked)}); "
             "pass the right password with --ask-vault-pass or --vault-password-file"
         )
+    elif isinstance(error, MissingAuthorityError):
+        problem += ". Restore that directory. Only deploy.yml creates a CA, when it runs on all nodes"
     return f"The controller's secrets are unusable: {problem}. No host was changed."
 
 
@@ -182,8 +187,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
         try:
             for name, data in store.contents.items():
                 write_atomically(copy / name, data, 0o600)
-            if options["cluster"]:
-                self._issue(copy, options)
+            issued = self._issue(copy, options) if options["cluster"] else []
             needed_keys = {check_identity(copy, kind, name).with_suffix(".key") for kind, name in identities}
             is_changed = self._save(store, copy, options["password_file"])
         except (IdentityError, OSError) as error:
@@ -191,11 +195,23 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
         finally:
             for key in set(copy.glob("*.key")) - needed_keys:
                 key.unlink()
-        return {"changed": is_changed, "path": str(copy), "encrypted": sorted([*store.encryptions, *store.locked])}
+        return {
+            "changed": is_changed,
+            "path": str(copy),
+            "encrypted": sorted([*store.encryptions, *store.locked]),
+            "replaced": [f"{name}.crt" for name in issued if f"{name}.crt" in store.contents],
+        }
 
-    def _issue(self, copy: Path, options: dict[str, Any]) -> None:
+    def _issue(self, copy: Path, options: dict[str, Any]) -> list[str]:
         nodes = {int(node["id"]): node["names"] for node in options["nodes"]}
-        issue_certificates(copy, options["cluster"], nodes, options["users"], force=options["renew"])
+        return issue_certificates(
+            copy,
+            options["cluster"],
+            nodes,
+            options["users"],
+            force=options["renew"],
+            may_create_ca=options["may_create_ca"],
+        )
 
     def _save(self, store: SecretStore, copy: Path, password_file: str | None) -> bool:
         """Save the new secrets, except in check mode, and return whether there are any."""
