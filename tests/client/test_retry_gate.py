@@ -8,7 +8,7 @@ import pytest
 
 from paxos_twisted.apps.bank.state_machine import WITHDRAW, BankOp
 from paxos_twisted.common.types import ClientId
-from paxos_twisted.protocol.client import Changes, NoLeader, OutcomeUnknown, Watch
+from paxos_twisted.protocol.client import Changes, NoLeader, OutcomeUnknown, Redirect, Watch
 from paxos_twisted_client.core.retry_gate import GRACE_PERIOD_NS, GRACE_RETRIES_MAX, RetryGate
 from paxos_twisted_client.core.session import Request
 from paxos_twisted_client.core.subscription import Subscriber
@@ -285,7 +285,7 @@ def test_new_pilot_is_not_released_while_it_retries_by_itself() -> None:
     assert [gate.admit_retry(request, sender, "no leader") for request in requests] == [True, False, False]
     gate.on_completed(first, has_result=False)
     sender.retry_later.assert_called_once_with(second)
-    gate.admit_retry(second, sender, "redirect to node 2")
+    gate.on_announcement(Redirect(ClientId(1), 0, 2, "127.0.0.1:7102"))
     sender.requeue.assert_called_once_with(third)
 
 
