@@ -19,7 +19,7 @@ from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted.statemachine.replicated_state import SnapshotAbandonedError
 from paxos_twisted.storage.backup import BackupReader
 from paxos_twisted_lab.simulator.checks.invariants import InvariantError
-from paxos_twisted_lab.simulator.devices.disk import DEFAULT_FREE_BYTES, DiskImage
+from paxos_twisted_lab.simulator.devices.disk import DEFAULT_FREE_BYTES, READ_LATENCY_MS, DiskImage
 from paxos_twisted_lab.simulator.setup.applications import NEXT_FORMAT, WorkloadProfile
 from paxos_twisted_lab.simulator.world.cluster import SimCluster
 
@@ -96,6 +96,12 @@ CRASH_MIX = FaultMix(
 )
 """The faults that neither lose durable state nor make a running node unresponsive."""
 
+SLOW_READS_SHARE = 0.5
+"""The share of the runs in which snapshot chunks are read slowly."""
+
+SLOW_READ_MS = 20, 200
+"""The range of the time for reading a chunk in those runs."""
+
 
 class Nemesis:
     """Injector of a random sequence of faults into a running cluster.
@@ -124,7 +130,21 @@ class Nemesis:
         self._corrupted_node: NodeId | None = None
         self._copies: dict[NodeId, list[DiskImage]] = {}
         if self._actions:
+            self._slow_down_reads()
             self._scheduler.after(self._choose_interval(), self._inject_next)
+
+    def _slow_down_reads(self) -> None:
+        """In some runs, make snapshots load slowly while faults are injected. Few faults would otherwise hit a load."""
+        rng = self.cluster.make_rng("slow reads")
+        if rng.random() < SLOW_READS_SHARE:
+            self._set_read_latency(rng.randint(*SLOW_READ_MS))
+            self._scheduler.after(
+                max(self.until_ms - self._scheduler.now_ms, 0), lambda: self._set_read_latency(READ_LATENCY_MS)
+            )
+
+    def _set_read_latency(self, latency_ms: int) -> None:
+        for node in self.cluster.ids:
+            self.cluster.disk(node).read_latency_ms = latency_ms
 
     def _choose_interval(self) -> int:
         return 10 + int(self._rng.random() * 2 * self.fault_interval_ms)
@@ -153,8 +173,12 @@ class Nemesis:
         return [first, *self._rng.sample([node for node in ids if node != first], len(ids) - 1)]
 
     def _choose_node(self) -> NodeId:
-        """Choose a random node, with a bias toward the leader."""
+        """Choose a random node, with a bias toward one that is loading a snapshot, and then toward the leader."""
         cluster = self.cluster
+        engines = {node: host.engine for node, host in cluster.nodes.items()}
+        loading = [node for node, engine in engines.items() if engine is not None and engine.voters.is_loading(node)]
+        if loading and self._rng.random() < 0.5:
+            return self._rng.choice(loading)
         leader = cluster.leader()
         if leader is not None and self._rng.random() < 0.4:
             return leader
@@ -260,7 +284,11 @@ class Nemesis:
 
     def _inject_pause(self) -> None:
         node = self._choose_node()
-        self.cluster.pause(node)
+        # Use a separate generator, so that this choice does not affect the rest of the run.
+        if self.cluster.make_rng(f"suspend {self._scheduler.now_ms}").random() < 1 / 3:
+            self.cluster.suspend(node)
+        else:
+            self.cluster.pause(node)
         self._schedule_heal(lambda: self.cluster.resume(node))
 
     def _inject_stall(self) -> None:
