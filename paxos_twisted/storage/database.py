@@ -170,6 +170,18 @@ def read_checkpointed_header(path: Path) -> StoreHeader:
         return read_store_header(connection, path.name)
 
 
+def read_checkpointed_end_marker(path: Path) -> bytes:
+    """Return the encoded log end marker as of the last checkpoint, or b"" if it is missing.
+
+    This process may have the database open. SQLite then keeps the descriptor, so that the locks are not released.
+
+    Raises:
+        sqlite3.Error: The disk failed, or the file is missing or unreadable without its WAL.
+    """
+    with closing(_open_uri(path, "immutable=1")) as connection:
+        return _read_end_marker(connection) or b""
+
+
 def connect_read_only(path: Path) -> sqlite3.Connection:
     """Open a database that is not in use, and check its structure. No file is created, modified or deleted.
 

@@ -51,6 +51,9 @@ LAST_COMMIT_FILE = "last_commit"
 LOCK_FILE = "lock"
 BALLAST_FILE = "ballast"
 
+UNREACHABLE_COMMIT = LastCommit(2**64 - 1, 2**64 - 1)
+"""The content of `LAST_COMMIT_FILE` after a running node has lost its files. No release then starts there."""
+
 
 def list_contents(path: Path) -> list[str]:
     """List a data directory, except for the lock file, lost+found and an unfinished database. It need not exist."""
@@ -308,6 +311,9 @@ def verify_last_commit(path: Path, codec: ChecksumCodec, end_marker: LogEndMarke
         last_commit = codec.decode_last_commit((path / LAST_COMMIT_FILE).read_bytes())
     except (FileNotFoundError, ChecksumError):
         return LastCommit()
+    if last_commit == UNREACHABLE_COMMIT:
+        problem = f"{LAST_COMMIT_FILE} records that the database was deleted or replaced while the node was running"
+        raise StorageCorruptError([problem])
     # A marker without a commit number may be newer: the database was replaced for a new epoch.
     if end_marker.seq < last_commit.seq or 0 < end_marker.commit_no < last_commit.commit_no:
         problem = (
@@ -320,7 +326,11 @@ def verify_last_commit(path: Path, codec: ChecksumCodec, end_marker: LogEndMarke
 
 
 class DirectoryLock:
-    """An exclusive lock on a data directory, held until `release` or process exit."""
+    """An exclusive lock on a data directory, held until `release` or process exit.
+
+    The lock file excludes other processes, including those of earlier releases. A second, shared lock on the directory
+    itself makes systemd-tmpfiles skip its contents, which it would otherwise delete by age even while they are open.
+    """
 
     def __init__(self, path: Path) -> None:
         """Acquire the lock without blocking.
@@ -329,18 +339,44 @@ class DirectoryLock:
             StoreLockedError: Another process holds the lock.
             OSError: The lock file cannot be created.
         """
-        self._fd = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._path = path
+        with ExitStack() as cleanup:
+            self._directory_fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            cleanup.callback(os.close, self._directory_fd)
+            self._fd = self._lock_file()
+            cleanup.pop_all()
+        self._lock_directory()
+
+    def renew(self) -> None:
+        """Take the directory's lock if it was unavailable so far, and recreate a deleted lock file if possible."""
+        self._lock_directory()
+        with suppress(OSError, StoreLockedError):
+            if not is_open_at(self._fd, self._path / LOCK_FILE):
+                previous_fd = self._fd
+                self._fd = self._lock_file()
+                os.close(previous_fd)
+
+    def _lock_file(self) -> int:
+        fd = os.open(self._path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            holder_pid = _read_pid(self._fd)
-            os.close(self._fd)
-            raise StoreLockedError(f"{path} is in use by process {holder_pid}") from None
+            holder_pid = _read_pid(fd)
+            os.close(fd)
+            raise StoreLockedError(f"{self._path} is in use by process {holder_pid}") from None
         with suppress(OSError):  # The PID is only informational, and the disk may be full.
-            os.ftruncate(self._fd, os.pwrite(self._fd, b"%d\n" % os.getpid(), 0))
+            os.ftruncate(fd, os.pwrite(fd, b"%d\n" % os.getpid(), 0))
+        return fd
+
+    def _lock_directory(self) -> None:
+        # systemd-tmpfiles holds this lock itself while it looks through the directory, and some file systems cannot
+        # lock directories. Neither is a reason to refuse a start.
+        with suppress(OSError):
+            fcntl.flock(self._directory_fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
 
     def release(self) -> None:
         os.close(self._fd)
+        os.close(self._directory_fd)
 
     def __enter__(self) -> None:
         pass
@@ -363,6 +399,14 @@ def get_lock_holder(path: Path) -> str | None:
         return None
     finally:
         os.close(fd)
+
+
+def is_open_at(fd: int, path: Path) -> bool:
+    """Return whether `path` still names the file that is open as `fd`."""
+    try:
+        return os.path.samestat(path.stat(), os.fstat(fd))
+    except FileNotFoundError:
+        return False
 
 
 def get_free_bytes(path: Path) -> int:

@@ -47,6 +47,10 @@ class StorageCorruptError(StoreError):
         self.findings = tuple(findings)
 
 
+class FilesLostError(StoreError):
+    """A file of an open database was deleted, replaced or overwritten, so a restart would not find what was written."""
+
+
 class StoreMissingError(StoreError):
     """The data directory has no database: it was never initialized, or the disk was lost."""
 

@@ -40,7 +40,8 @@ from paxos_twisted.storage.directory import (
     release_ballast,
     sync_directory,
 )
-from paxos_twisted.storage.errors import StoreMissingError, StoreOverflowError
+from paxos_twisted.storage.errors import FilesLostError, StoreMissingError, StoreOverflowError
+from paxos_twisted.storage.file_watch import FileWatch
 from paxos_twisted.storage.last_commit import LastCommitWriter
 from paxos_twisted.storage.metrics import StoreMetrics
 from paxos_twisted.storage.recovery import RecoveryResult
@@ -55,6 +56,9 @@ DELETE_PAUSE_S = 0.25
 
 SPACE_CHECK_INTERVAL_S = 1.0
 """Minimum interval between free space checks, unless `COMMIT_BYTES_MAX` has been written since the last."""
+
+FILE_CHECK_INTERVAL_S = 0.5
+"""Interval between checks that the database's files are still in place, whether the store is idle or busy."""
 
 
 class _ChunkRead(NamedTuple):
@@ -82,6 +86,7 @@ class StoreCallbacks(NamedTuple):
         on_full: Called with True when the disk fills and with False when it recovers. Meanwhile, writes stay queued in
             order and are retried.
         on_failed: Called after a disk failure or an internal error. Nothing more is written, and the node must stop.
+            After a `FilesLostError`, it need only stop taking part, and should still close the store in the end.
     """
 
     call_from_thread: Callable[..., object]
@@ -175,6 +180,7 @@ class SqliteStore:
         self._bytes_at_last_check = 0
         self._deletes_paused_until = float("-inf")
         self._last_commit_s = 0.0
+        self._next_file_check = float("-inf")
         self._wal_pages = 0  # Estimated.
         # Stagger the nodes' checkpoints, so that a majority is not stalled at the same time.
         self._checkpoint_threshold_pages = database.WAL_PAGES * (1 + node % 3) / 3
@@ -182,6 +188,7 @@ class SqliteStore:
         self._connection: sqlite3.Connection
         self._last_commit: LastCommitWriter
         self._planner: TransactionPlanner
+        self._files: FileWatch
 
     # Methods for the caller's thread
 
@@ -313,15 +320,46 @@ class SqliteStore:
             self._recovered.set_result(recovered)
             del self._recovered, recovered  # They would keep the snapshot and the log in memory until the store closes.
             try:
-                self._run_write_loop()
+                with self._attributing_errors_to_lost_files():
+                    self._run_write_loop()
+                self._connection.close()  # Closing the last connection checkpoints the WAL.
+                self._release_directory()
             except BaseException as error:
                 # The state of the disk is now unknown. Never retry: after a failed fsync, a second one can succeed
                 # although the data is lost. The connection is deliberately left open until the process exits, because
                 # closing it would write again. [rule 50]
                 self.metrics.errors += 1
                 self.is_failed = True
-                self._call_from_thread(self._on_failed, error)
+                if isinstance(error, FilesLostError):
+                    self._abandon_directory(error)
+                else:
+                    self._call_from_thread(self._on_failed, error)
         self._finished.set_result(None)
+
+    @contextmanager
+    def _attributing_errors_to_lost_files(self) -> Iterator[None]:
+        """Report an error that follows from lost files as that loss. Otherwise, it would end the process."""
+        try:
+            yield
+        except (sqlite3.Error, OSError):
+            with suppress(OSError):
+                self._files.verify()
+            raise
+
+    def _abandon_directory(self, loss: FilesLostError) -> None:
+        """Report the loss, and keep the directory marked until `close`, because a copy may still be overwriting it."""
+        self._last_commit.bar_restart()
+        self._call_from_thread(self._on_failed, loss)
+        while not self._is_closing:
+            with suppress(Empty):
+                self._is_closing = self._queue.get(timeout=FILE_CHECK_INTERVAL_S) is None
+            self._last_commit.bar_restart()
+        self._release_directory()
+
+    def _release_directory(self) -> None:
+        self._files.close()
+        self._last_commit.close()
+        self._lock.release()
 
     def _recover(self) -> RecoveryResult:
         path = self.path
@@ -342,6 +380,7 @@ class SqliteStore:
             self._last_commit = LastCommitWriter(path, verified.codec)
             cleanup.callback(self._last_commit.close)
             self._prepare_for_writes(verified)
+            self._files = FileWatch(path)
             self.durable_seq = verified.recovered.last_seq
             cleanup.pop_all()
         return verified.recovered
@@ -388,10 +427,11 @@ class SqliteStore:
 
     def _run_write_loop(self) -> None:
         is_open = self._retry_while_full(lambda: None)  # Report a disk that is already full at startup.
+        idle_s = min(max(self._space_check_s, self._retry_s), FILE_CHECK_INTERVAL_S)
         while is_open:
             while not (self._pending_writes or self._is_closing or self._can_delete_now()):
                 try:
-                    self._handle_queue_item(self._queue.get(timeout=max(self._space_check_s, self._retry_s)))
+                    self._handle_queue_item(self._queue.get(timeout=idle_s))
                 except Empty:  # Low space may have stopped all writes, so poll to notice that it has been freed.
                     self._has_space(replenish_ballast=True)
             for _ in range(self._queue.qsize()):
@@ -399,9 +439,16 @@ class SqliteStore:
             if self._is_closing and not self._pending_writes:
                 break
             is_open = self._commit()  # False if the store was closed while the disk was full.
-        self._connection.close()  # Closing the last connection checkpoints the WAL.
-        self._last_commit.close()
-        self._lock.release()
+        self._files.verify()
+
+    def _check_files_if_due(self, now: float) -> None:
+        if now < self._next_file_check:
+            return
+        self._next_file_check = now + FILE_CHECK_INTERVAL_S
+        self._files.verify()
+        self._files.note_progress(self.metrics.commits)
+        self._last_commit.renew()
+        self._lock.renew()
 
     def _can_delete_now(self) -> bool:
         return self._planner.has_pending_deletes and self._queue.empty() and monotonic() >= self._deletes_paused_until
@@ -413,6 +460,7 @@ class SqliteStore:
             self._pending_writes.append(item)
         else:
             assert type(item) is _ChunkRead
+            self._check_files_if_due(monotonic())  # A long transfer keeps the store from being idle.
             self._call_from_thread(item.callback, self._load_chunk(item.slot, item.chunk_index))
 
     def _load_chunk(self, slot: Slot, index: int) -> bytes | None:
@@ -448,7 +496,9 @@ class SqliteStore:
         if transaction.write_no:
             self._call_from_thread(self._on_durable, transaction.write_no)
         self._record_commit(transaction)  # Done last, to keep it off the latency path.
-        return self._wal_pages < self._checkpoint_threshold_pages or self._retry_while_full(self._checkpoint)
+        if self._wal_pages < self._checkpoint_threshold_pages:
+            return True
+        return self._retry_while_full(lambda: self._checkpoint(transaction.end_marker))
 
     def _write(self, transaction: Transaction) -> None:
         started = monotonic()
@@ -497,8 +547,9 @@ class SqliteStore:
             execute(database.SET_META, ("end_marker", end_marker))  # The log has no rows.
         execute("COMMIT")
 
-    def _checkpoint(self) -> None:
-        pages = database.checkpoint(self._connection)
+    def _checkpoint(self, end_marker: bytes) -> None:
+        with self._files.checkpointing(end_marker):
+            pages = database.checkpoint(self._connection)
         # Only a checkpoint reveals the actual WAL size, so use it to calibrate the estimate.
         ratio = self._wal_pages / pages if pages else 1.0
         self._checkpoint_threshold_pages = database.WAL_PAGES * min(max(ratio, 0.4), 2.0)
@@ -519,6 +570,7 @@ class SqliteStore:
                     if not is_disk_full_error(error):
                         raise
                     self.metrics.errors += 1
+                    self._files.on_disk_full(self.metrics.commits)
                     self._last_space_check = float("-inf")
                     if self._connection.in_transaction:
                         self._connection.rollback()
@@ -537,6 +589,7 @@ class SqliteStore:
     def _has_space(self, *, replenish_ballast: bool) -> bool:
         """Return whether there is space to attempt a write, optionally replenishing the ballast."""
         now = monotonic()
+        self._check_files_if_due(now)  # Every attempt to write passes here, also on a full disk.
         metrics = self.metrics
         is_recent = now - self._last_space_check < self._space_check_s
         if not self.is_full and is_recent and metrics.bytes_written - self._bytes_at_last_check < COMMIT_BYTES_MAX:

@@ -5,7 +5,9 @@ synced before the next one starts, so only the last one can be torn. If another 
 durable records are lost. [Protocol-Aware Recovery, section 3.3.3; https://www.sqlite.org/fileformat.html, section 4]
 """
 
+import os
 import struct
+from bisect import bisect_left
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
@@ -16,6 +18,12 @@ _HEADER = struct.Struct(">I12x8s2I")  # Magic number, salts and checksum.
 _FRAME_HEADER = struct.Struct(">2I8s2I")  # Page number, database size in a commit frame, salts and checksum.
 _BYTE_ORDERS = {0x377F0682: "<", 0x377F0683: ">"}  # The byte order of the checksum's input, by magic number.
 _SECTOR_BYTES = 512
+_SALTS = struct.Struct(">2I")  # Each restart of the WAL increments the first salt, and draws the second at random.
+_HEADER_SALTS_OFFSET = 16
+_FRAME_SALTS_OFFSET = 8
+
+_RESTARTS_MAX = 1 << 16
+"""More restarts than a WAL can have between two checks. The count wraps around, so an earlier one looks far ahead."""
 
 _Checksum = tuple[int, ...]
 
@@ -25,6 +33,14 @@ class WalExtent(NamedTuple):
 
     frames: int = 0
     database_pages: int = 0
+
+
+class WalPosition(NamedTuple):
+    """A point that an open WAL has reached."""
+
+    salts: bytes
+    offset: int
+    """Where the last frame that is known to have these salts stores them, or else where the header does."""
 
 
 class _Frame(NamedTuple):
@@ -53,6 +69,30 @@ def verify_wal(path: Path, page_bytes: int) -> WalExtent:
     if damage:
         raise StorageCorruptError([f"{damage} of {path.name} is corrupt, and later writes follow"])
     return extent
+
+
+def advance_position(fd: int, previous: WalPosition | None, page_bytes: int) -> WalPosition:
+    """Return the position of a WAL whose last transaction was committed, given the result of the previous call."""
+    salts = _read_salts(fd, _HEADER_SALTS_OFFSET)
+    if previous is not None and previous.salts != salts:
+        # The search below would delay the commits of a busy node, whose next checkpoint soon outdates the result.
+        return WalPosition(salts, _HEADER_SALTS_OFFSET)
+    offsets = range(_HEADER.size + _FRAME_SALTS_OFFSET, os.fstat(fd).st_size, _FRAME_HEADER.size + page_bytes)
+    frames = bisect_left(offsets, True, key=lambda offset: _read_salts(fd, offset) != salts)
+    return WalPosition(salts, offsets[frames - 1] if frames else _HEADER_SALTS_OFFSET)
+
+
+def has_reached(fd: int, position: WalPosition) -> bool:
+    """Return whether a WAL is at or beyond `position`, as it is unless another program has written to it."""
+    salts = _read_salts(fd, _HEADER_SALTS_OFFSET)
+    if salts == position.salts:
+        return _read_salts(fd, position.offset) == salts
+    restarts: int = (_SALTS.unpack(salts)[0] - _SALTS.unpack(position.salts)[0]) % (1 << 32)
+    return any(salts) and 0 < restarts < _RESTARTS_MAX
+
+
+def _read_salts(fd: int, offset: int) -> bytes:
+    return os.pread(fd, _SALTS.size, offset).ljust(_SALTS.size, b"\0")
 
 
 def _scan(file: BinaryIO, page_bytes: int) -> tuple[str, WalExtent]:
