@@ -228,6 +228,7 @@ def machine_problems(
     groups: Mapping[str, list[str]],
     has_python_archive: bool = False,
     allow_network_storage: bool = False,
+    allow_temporary_storage: bool = False,
 ) -> list[str]:
     """Check that the hosts have the capabilities and the free ports that their groups need.
 
@@ -237,6 +238,7 @@ def machine_problems(
         groups: Host names by group.
         has_python_archive: Whether a newer Python can be installed.
         allow_network_storage: Whether a node's log may be on a network file system.
+        allow_temporary_storage: Whether a new node's log may be in a directory that the host cleans.
     """
     problems = []
     shared_dirs: dict[str, str] = {}
@@ -256,7 +258,7 @@ def machine_problems(
             if not (facts["config"] or facts["client_config"]):  # Later, the cluster's own benchmark may be listening.
                 texts += port_problems(facts, [hosts[host].get("bench_port")])
         if host in groups.get("paxosnodes", []):
-            texts += _node_problems(facts, allow_network_storage)
+            texts += _node_problems(facts, allow_network_storage, allow_temporary_storage)
             texts += bind_problems(facts)
             if facts["address"]["is_loopback"] and len(hosts) > 1 and facts["address"]["text"] != "localhost":
                 texts.append(
@@ -266,6 +268,15 @@ def machine_problems(
             texts += port_problems(facts, [hosts[host].get(kind) for kind in ("port", "http_port", "etcd_port")])
         problems += [f"{host}: {text}" for text in texts]
     return problems
+
+
+def storage_warnings(machines: Mapping[str, Facts], nodes: Collection[str]) -> list[str]:
+    """Name the nodes that already keep their data in a directory that the host cleans."""
+    return [
+        f"{host}: its data in {_get_data_dir(facts)} may be lost, because {facts['data']['cleaner']}"
+        for host, facts in machines.items()
+        if host in nodes and facts["data"]["cleaner"] and _is_deployed(facts)
+    ]
 
 
 def plan_deployment(hostvars: Any, groups: Mapping[str, list[str]], may_be_partial: bool) -> dict[str, Any]:
@@ -515,11 +526,13 @@ def start_problems(
         replaced: The host being replaced, or "".
         inventories: The inventories in use, for the commands that the messages suggest.
     """
+    if problems := _stranded_problems(nodes, replaced, inventories):
+        return problems
     allowed = set(init_hosts)
     empty = [host for host, facts in nodes.items() if not facts["data"]["has_log"]]
     with_data = [host for host in nodes if host not in empty]
     members = {node for host in with_data for node in _addresses(_parse_yaml(nodes[host]["config"]))}
-    problems = _leftover_problems(nodes, empty)
+    problems = _leftover_problems(nodes, [host for host in empty if host != replaced])  # Its directory is renamed.
     for host in allowed.intersection(with_data):
         problems.append(f"{host}: already has a log; remove it from paxosnode_init_hosts")
     missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
@@ -542,6 +555,8 @@ def start_problems(
 
 def restore_problems(nodes: Mapping[str, Facts], digest: str) -> list[str]:
     """Check that the nodes have no data, apart from an interrupted restore of the backup with this digest."""
+    if problems := _stranded_problems(nodes):
+        return problems
     others = [host for host, facts in nodes.items() if facts["data"]["restoring"] != digest]
     if not (with_data := [host for host in others if nodes[host]["data"]["has_log"]]):
         return _leftover_problems(nodes, others)
@@ -780,8 +795,41 @@ def _python_problems(facts: Facts, has_archive: bool) -> list[str]:
     return problems
 
 
-def _node_problems(facts: Facts, allow_network_storage: bool) -> list[str]:
-    problems, data, directory = [], facts["data"], f"{facts['layout']['state_dir']}/data"
+def _get_data_dir(facts: Facts) -> str:
+    return f"{facts['layout']['state_dir']}/data"
+
+
+def _get_configured_data_dir(facts: Facts) -> str:
+    """Return the data directory in the host's node configuration, or "" if it has none."""
+    return str((_parse_yaml(facts["config"]).get("nodes") or [{}])[0].get("data_dir", ""))
+
+
+def _is_deployed(facts: Facts) -> bool:
+    """Return whether a node already uses the host's data directory, even if that is empty during a replacement."""
+    return facts["data"]["has_log"] or _get_configured_data_dir(facts) == _get_data_dir(facts)
+
+
+def _stranded_problems(nodes: Mapping[str, Facts], replaced: str = "", inventories: Iterable[str] = ()) -> list[str]:
+    """Refuse to go on while a node runs without its files. A playbook could restart it, and so erase its memory."""
+    stranded = [
+        host
+        for host, facts in nodes.items()
+        # A node that keeps failing to start from such a directory is only "activating", and has nothing in its memory.
+        if facts["unit"]["active"] == "active" and (facts["data"]["is_marked_lost"] or not facts["data"]["has_log"])
+    ]
+    if set(stranded) <= {replaced}:  # replace.yml checks that the other nodes have a quorum before it stops this one.
+        return []
+    advice = "Then follow PaxosDataFilesLost in docs/runbooks.md"
+    if len(stranded) == 1 and len(nodes) > 2:
+        advice = f"Then run: {playbook_command('replace.yml', inventories)} -e replace_node={stranded[0]}"
+    return [
+        f"{_hosts_have(stranded)} lost data files, and the memory of a running node may be the last copy. Stop no "
+        f"node before you have run `paxosctl backup FILE`. {advice}"
+    ]
+
+
+def _node_problems(facts: Facts, allow_network_storage: bool, allow_temporary_storage: bool) -> list[str]:
+    problems, data, directory = [], facts["data"], _get_data_dir(facts)
     if data["free_mb"] < FREE_MB_MIN:
         problems.append(
             f"has {data['free_mb']} MB left at {data['mount']}, but a node needs {FREE_MB_MIN} or more; "
@@ -792,12 +840,19 @@ def _node_problems(facts: Facts, allow_network_storage: bool) -> list[str]:
     if NETWORK_FILE_SYSTEMS.fullmatch(data["file_system"]) and not (allow_network_storage or data["has_log"]):
         problems.append(
             f"{directory} is on a network file system ({data['file_system']}), so the replicas would depend on one "
-            "file server; set cluster_data_root to a directory on a local disk, such as /var/tmp, or accept the risk "
-            "with cluster_allow_network_storage"
+            "file server; set cluster_data_root to a permanent directory on a local disk, or accept the risk with "
+            "cluster_allow_network_storage"
         )
-    configured = (_parse_yaml(facts["config"]).get("nodes") or [{}])[0].get("data_dir", directory)
-    if configured != directory and not data["has_log"]:
-        problems.append(f"its data is in {configured}, not in {directory}; restore the previous cluster_data_root")
+    if data["cleaner"] and not (allow_temporary_storage or _is_deployed(facts)):
+        problems.append(
+            f"its data in {directory} could be lost, because {data['cleaner']}; set cluster_data_root to a permanent "
+            "directory on a local disk, or accept the risk with cluster_allow_temporary_storage"
+        )
+    if (configured := _get_configured_data_dir(facts)) and not _is_deployed(facts):
+        problems.append(
+            f"its data is in {configured}, not in {directory}; restore the previous cluster_data_root, or see "
+            "docs/deployment.md#move-the-data"
+        )
     return problems
 
 
@@ -913,6 +968,7 @@ class FilterModule:
             "inventory_problems": inventory_problems,
             "inventory_warnings": inventory_warnings,
             "machine_problems": machine_problems,
+            "storage_warnings": storage_warnings,
             "plan_deployment": plan_deployment,
             "readiness_problems": readiness_problems,
             "has_quorum_without": has_quorum_without,

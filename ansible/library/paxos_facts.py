@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import fnmatch
 import glob
 import hashlib
 import json
@@ -17,11 +18,12 @@ import os
 import platform
 import pwd
 import re
+import shlex
 import shutil
 import socket
 import subprocess
 import sys
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 from ansible.module_utils.basic import AnsibleModule
 
@@ -46,6 +48,7 @@ options:
   user_root: {description: The directory for all clusters of a user without root., type: path, required: true}
   trusted_accounts: {description: More users and groups that may control the directories., type: list, elements: str}
   programs: {description: The paths of more programs to check., type: list, elements: str}
+  backup_dir: {description: A directory for backups to inspect., type: path, default: ""}
 """
 
 SERVICES = (
@@ -76,6 +79,11 @@ RECORD_FILE = "deployment.json"
 
 UNSUFFIXED_DIRS = ["/etc/paxosnode", DEFAULT_CLIENT_DIR, "/etc/prometheus/paxos"]
 """Other places where such a cluster may have its configuration. Its hosts must not be mistaken for empty ones."""
+
+LOST_FILES_MARK = b"\xff" * 16
+"""The start of `last_commit` once a node has lost its files. See `UNREACHABLE_COMMIT` in storage/directory.py."""
+
+MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs", "devtmpfs")
 
 ACCOUNT_LENGTH_MAX = 32
 UNIT_PROPERTIES = "LoadState,ActiveState,MainPID,UnitFileState,Result,StatusText"
@@ -142,6 +150,23 @@ class Data(TypedDict):
     mount: str
     file_system: str
     is_writable: bool
+    is_marked_lost: bool  # Whether the node has noticed that its database was deleted or replaced.
+    cleaner: str  # See `find_cleaner`.
+
+
+class Backups(TypedDict):
+    """The directory for backups, if the module was asked about one."""
+
+    has_backups: bool
+    cleaner: str
+
+
+class CleanupRule(NamedTuple):
+    """A line of tmpfiles.d(5)."""
+
+    kind: str
+    pattern: str
+    age: str  # Empty if the rule deletes nothing by age.
 
 
 class Source(TypedDict):
@@ -209,6 +234,7 @@ class Facts(TypedDict):
     other_mode_authorities: list[str]  # Of a deployment without root if this one has root, and vice versa.
     certificates: list[tuple[str, str]]  # The name and text of each installed certificate and revocation list.
     data: Data
+    backups: Backups
     listeners: list[Listener]
     address: Address
     linked: list[str]  # The cluster's commands in /usr/local/bin.
@@ -453,11 +479,88 @@ def find_existing_ancestor(path: str) -> str:
     return os.path.realpath(path)
 
 
-def inspect_data(directory: str) -> Data:
+def parse_cleanup_rules(config: str, specifiers: dict[str, str]) -> list[CleanupRule]:
+    """Parse the output of `systemd-tmpfiles --cat-config`, given the values of specifiers such as "%h"."""
+    rules = []
+    for line in config.splitlines():
+        with contextlib.suppress(ValueError):  # The line is blank, a comment or malformed.
+            kind, path, *fields = shlex.split(line, comments=True)
+            pattern = re.sub("%.", lambda match: specifiers.get(match[0], match[0]), path)
+            age = fields[3] if len(fields) > 3 and fields[3] != "-" else ""
+            rules.append(CleanupRule(kind[:1], os.path.normpath(pattern), age))
+    return rules
+
+
+def read_cleanup_rules() -> list[CleanupRule]:
+    """Return the rules of the system's systemd-tmpfiles and, without root, those of the user's."""
+    common = {"%T": "/tmp", "%V": "/var/tmp"}
+    system = {**common, "%h": "/root", "%t": "/run", "%S": "/var/lib", "%C": "/var/cache", "%L": "/var/log"}
+    rules = parse_cleanup_rules(run("systemd-tmpfiles", "--cat-config"), system)
+    if os.geteuid():
+        user = pwd.getpwuid(os.geteuid())
+        home = user.pw_dir
+        own = {**common, "%h": home, "%u": user.pw_name, "%S": f"{home}/.local/state", "%C": f"{home}/.cache"}
+        rules += parse_cleanup_rules(run("systemd-tmpfiles", "--user", "--cat-config"), own)
+    return rules
+
+
+def find_cleaner(directory: str, rules: list[CleanupRule], mounts: str) -> str:
+    """Return why the host may delete or lose the files in a directory, as a clause, or "" if it keeps them.
+
+    A running node's lock keeps systemd-tmpfiles away, but nothing protects a stopped node or a backup.
+    """
+    resolved = os.path.realpath(directory)
+    mount, kind = find_mount(resolved, mounts)
+    if kind in MEMORY_FILE_SYSTEMS:
+        return f"{mount} is a {kind}, which a reboot empties"
+    # A symbolic link can lead into a cleaned directory, and can itself be in one.
+    return _find_cleanup(resolved, rules) or _find_cleanup(os.path.normpath(directory), rules)
+
+
+def _find_cleanup(directory: str, rules: list[CleanupRule]) -> str:
+    names = directory.split("/")
+    is_exempt = False  # Cleaning by age skips a directory that has a rule of its own.
+    for depth in range(len(names), 1, -1):
+        path = "/".join(names[:depth])
+        # In fnmatch, unlike in the rules, a wildcard also matches a slash.
+        own = [rule for rule in rules if rule.pattern.count("/") == depth - 1 and fnmatch.fnmatch(path, rule.pattern)]
+        if path == "/tmp" or any(rule.kind in ("D", "R") for rule in own):
+            return f"{path} is emptied at boot"
+        is_exempt = is_exempt or any(rule.kind == "x" for rule in own)
+        age = next((rule.age for rule in own if rule.age and rule.kind in "dDevqQCX"), "")
+        if age and not is_exempt:
+            return f"systemd-tmpfiles deletes old files in {path} (age {age})"
+        if path == "/var/tmp" and not is_exempt:  # Other cleaners exist, and the host's next release may add a rule.
+            return f"most systems delete old files in {path}"
+        is_exempt = is_exempt or any(rule.kind in "devqQC" for rule in own)
+    return ""
+
+
+def is_marked_lost(directory: str) -> bool:
+    """Return whether a node has recorded in this data directory that its database was deleted or replaced."""
+    try:
+        with open(f"{directory}/last_commit", "rb") as file:
+            return file.read(len(LOST_FILES_MARK)) == LOST_FILES_MARK
+    except OSError:
+        return False
+
+
+def inspect_backups(directory: str, rules: list[CleanupRule]) -> Backups:
+    """Describe a directory for backups. It may be ""."""
+    if not directory:
+        return {"has_backups": False, "cleaner": ""}
+    return {
+        "has_backups": bool(glob.glob(f"{glob.escape(directory)}/*.backup")),
+        "cleaner": find_cleaner(directory, rules, read("/proc/self/mounts")),
+    }
+
+
+def inspect_data(directory: str, rules: list[CleanupRule]) -> Data:
     """Describe a data directory and its file system."""
     entries = sorted(os.listdir(directory)) if os.path.isdir(directory) else []
     ancestor = find_existing_ancestor(directory)
-    mount, kind = find_mount(ancestor, read("/proc/self/mounts"))
+    mounts = read("/proc/self/mounts")
+    mount, kind = find_mount(ancestor, mounts)
     return {
         "entries": entries[:10],
         "has_log": "node.db" in entries,
@@ -466,6 +569,8 @@ def inspect_data(directory: str) -> Data:
         "mount": mount,
         "file_system": kind,
         "is_writable": os.access(ancestor, os.W_OK),
+        "is_marked_lost": is_marked_lost(directory),
+        "cleaner": find_cleaner(directory, rules, mounts),
     }
 
 
@@ -557,7 +662,7 @@ def inspect_address(text: str) -> Address:
     }
 
 
-def inspect_host(
+def inspect_host(  # noqa: PLR0913 - one parameter per option
     name: str,
     address: str,
     install_dir: str,
@@ -567,6 +672,7 @@ def inspect_host(
     *,
     trusted_accounts: list[str],
     programs: list[str],
+    backup_dir: str = "",
 ) -> Facts:
     """Return the host's facts. The arguments are the module's options."""
     is_root = os.geteuid() == 0
@@ -598,6 +704,7 @@ def inspect_host(
     # The host's identity is that of its node, or else of its client, or else of its Prometheus configuration.
     own_dir = next(filter(os.path.exists, directories), layout["node_dir"])
     units = inspect_units(layout)
+    cleanup_rules = read_cleanup_rules()
     can_install_packages = is_root and bool(shutil.which("apt-get"))
     return {
         "layout": layout,
@@ -636,7 +743,8 @@ def inspect_host(
         "authorities": read_authorities(own_dir),
         "other_mode_authorities": other_mode_authorities,
         "certificates": read_certificates(directories),
-        "data": inspect_data(f"{layout['state_dir']}/data"),
+        "data": inspect_data(f"{layout['state_dir']}/data", cleanup_rules),
+        "backups": inspect_backups(backup_dir, cleanup_rules),
         "listeners": list_listeners({unit["pid"] for unit in units.values() if unit["pid"]}),
         "address": inspect_address(address),
         "linked": [
@@ -659,6 +767,7 @@ def main() -> None:
         "user_root": {"required": True},
         "trusted_accounts": {"type": "list", "elements": "str", "default": []},
         "programs": {"type": "list", "elements": "str", "default": []},
+        "backup_dir": {"type": "path", "default": ""},
     }
     module = AnsibleModule(options, supports_check_mode=True)
     os.environ["PATH"] += ":/usr/sbin:/sbin"

@@ -273,6 +273,8 @@ DATA = {
     "file_system": "ext4",
     "is_writable": True,
     "restoring": "",
+    "is_marked_lost": False,
+    "cleaner": "",
 }
 PROGRAMS = {"is_executable": True, "complete": [], "free_mb": 1000, "file_system": "ext4"}
 ADDRESS = {"text": "10.0.0.1", "is_loopback": False, "bind_error": "", "alternatives": []}
@@ -292,7 +294,7 @@ FACTS: dict[str, Any] = {
     "has_systemd": True,
     "survives_logout": True,
     "programs": PROGRAMS,
-    "unit": {"pid": 10},
+    "unit": {"pid": 10, "active": "inactive"},
     "config": "",
     "client_config": "",
     "base_port": None,
@@ -645,6 +647,7 @@ def with_data(*hosts_with_data: str, members: tuple[int, ...] = (1, 2, 3)) -> di
                 "has_log": name in hosts_with_data,
                 "entries": ["node.db"] if name in hosts_with_data else ["lost+found"],
             },
+            "unit": {"active": "inactive"},
             "config": config if name in hosts_with_data else "",
         }
         for name in IDS

@@ -32,6 +32,8 @@ pytestmark = pytest.mark.stage("lab-shared")
 LAB = Lab.from_subnet(SUBNET, nodes=4)
 NODES = ("node1", "node2", "node3")
 PROGRAMS = f"{SHARED_MOUNT}/programs/usr/bin"
+LOCAL_ROOT = "/srv/local"
+"""A public directory on each host's own disk."""
 STANDALONE_BINARIES = {
     "prometheus_binary": f"{PROGRAMS}/prometheus",
     "node_exporter_binary": f"{PROGRAMS}/prometheus-node-exporter",
@@ -47,6 +49,7 @@ for user in ann bob; do
     mkdir -p $home/.ssh && cp ~lab/.ssh/authorized_keys $home/.ssh && chown -R $user: $home && chmod 755 $home
 done
 loginctl enable-linger ann
+mkdir -p -m 1777 {LOCAL_ROOT}
 """
 
 UNPACK_PROGRAMS = f"""
@@ -158,7 +161,7 @@ def shared_hosts(run: Run) -> None:
 @pytest.fixture(scope="module")
 def ann(run: Run, shared_hosts: None, tmp_path_factory: pytest.TempPathFactory) -> Group:
     group = Group.create(
-        run, "ann", tmp_path_factory.mktemp("ann"), cluster_data_root="/var/tmp", **STANDALONE_BINARIES
+        run, "ann", tmp_path_factory.mktemp("ann"), cluster_data_root=LOCAL_ROOT, **STANDALONE_BINARIES
     )
     assert "(systemctl --user)" in group.play("deploy")
     return group
@@ -211,7 +214,8 @@ def test_services_outlive_the_login_sessions(run: Run, ann: Group, bob: Group) -
 @pytest.mark.parametrize(("owner", "reader"), [("ann", "bob"), ("bob", "ann")])
 def test_users_cannot_read_each_others_keys_or_data(run: Run, owner: str, reader: str) -> None:
     find = (
-        f"find {SHARED_MOUNT} /home /tmp /var/tmp /run -user {owner} -type f -path '*paxos*' -not -path '*/systemd/*'"
+        f"find {SHARED_MOUNT} {LOCAL_ROOT} /home /tmp /var/tmp /run -user {owner} -type f -path '*paxos*' "
+        "-not -path '*/systemd/*'"
     )
     paths = run_as_root(run, "node1", find).splitlines()
     assert {"node.db", "node-1.key", "operator.key", "prometheus.key"} <= {Path(path).name for path in paths}
@@ -226,7 +230,7 @@ def test_users_cannot_read_each_others_keys_or_data(run: Run, owner: str, reader
 
 @pytest.mark.usefixtures("ann")
 def test_service_refuses_a_directory_that_another_user_has_recreated(run: Run) -> None:
-    directory = "/var/tmp/paxos-monitoring-ann-lab-node1"
+    directory = f"{LOCAL_ROOT}/paxos-monitoring-ann-lab-node1"
     systemctl = "runuser -u ann -- env XDG_RUNTIME_DIR=/run/user/2001 systemctl --user"
     restart = f"{systemctl} restart paxos-node-exporter@lab:node1"
     run_as_root(run, "node1", f"mv {directory} {directory}.old; runuser -u bob mkdir {directory}")
@@ -338,7 +342,8 @@ def test_daemons_are_maintained_and_removed(run: Run, bob: Group, versions: Vers
 def assert_nothing_is_left(run: Run, user: str) -> None:
     """Check that the user has no process or file of a cluster, except backups and systemd's time stamps."""
     files = (
-        f"find ~{user} /var/tmp -user {user} -not -type d -path '*paxos*' -not -path '*-backups/*' -not -name 'stamp-*'"
+        f"find ~{user} {LOCAL_ROOT} /var/tmp -user {user} -not -type d -path '*paxos*' -not -path '*-backups/*' "
+        "-not -name 'stamp-*'"
     )
     for host in NODES:
         assert run_as_root(run, host, f"{files}; pgrep -a -u {user} -f 'paxo[s]|prometheu[s]' || true") == ""

@@ -8,8 +8,9 @@ cluster_profile: default
 # log: every read occupies a slot, as the course requires. read-index: reads bypass the log, which is faster.
 cluster_read_mode: log
 
-# On hosts whose home directories are on NFS, keep the data on a local disk.
-# cluster_data_root: /var/tmp
+# On hosts whose home directories are on NFS, keep the data on a local disk. Ask the administrator for a directory that the
+# host never cleans.
+# cluster_data_root: /srv/paxos
 
 # The default is repo (Grafana's package repository) with root and apt, and standalone (a release archive) otherwise.
 # file: install grafana_package_file. existing: add the dashboards to your own Grafana. none: only write the provisioning files.

@@ -26,6 +26,7 @@ cluster_data_root: ""
 cluster_trusted_accounts: []
 cluster_check_ports: true
 cluster_allow_network_storage: false
+cluster_allow_temporary_storage: false
 cluster_python_archive: ""
 cluster_python_checksum: "{{ 'sha256:' ~ cluster_python_archive | dirname ~ '/SHA256SUMS' if cluster_python_archive is match('https://') else '' }}"
 cluster_test_load_enabled: false

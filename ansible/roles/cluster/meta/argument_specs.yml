@@ -124,7 +124,7 @@ argument_specs:
         type: path
         description: >-
           Directory on the hosts in which the cluster creates its data directories. The default is /var/lib with root, and the
-          cluster's private directory otherwise. Choose it before the first deployment.
+          cluster's private directory otherwise. The host must not clean it. To change it later, see docs/deployment.md.
       cluster_trusted_accounts:
         type: list
         elements: str
@@ -141,6 +141,9 @@ argument_specs:
       cluster_allow_network_storage:
         type: bool
         description: Whether a node's log may be on a network file system, where replicas fail together and fsync may be unreliable.
+      cluster_allow_temporary_storage:
+        type: bool
+        description: Whether a node's log and the backups may be in a directory that the host cleans or loses, such as /var/tmp or a tmpfs.
       cluster_python_archive:
         type: str
         description: >-
@@ -152,5 +155,5 @@ argument_specs:
       cluster_test_load_enabled:
         type: bool
         description: >-
-          Whether to run a benchmark during maintenance playbooks and fail if any request fails. The benchmark writes random
-          data (for the bank, to accounts 0 to 1000), so do not enable it on a cluster with real data.
+          Whether to run a benchmark during maintenance playbooks and fail if any request fails. It leaves real data alone, except
+          with the lab profile's bank. For a custom application, it needs an empty cluster or -e confirm_load=CLUSTER_NAME.

@@ -22,8 +22,15 @@
     cluster_results: "{{ dict(cluster_checked | zip(cluster_checked | map('extract', hostvars, 'cluster_machine'))) }}"
     cluster_problems: >-
       {{ cluster_plan.problems
-         + cluster_results | machine_problems(cluster_inventory_hosts, groups, cluster_python_archive | length > 0, cluster_allow_network_storage | bool) }}
+         + cluster_results | machine_problems(cluster_inventory_hosts, groups, cluster_python_archive | length > 0,
+                                              cluster_allow_network_storage | bool, cluster_allow_temporary_storage | bool) }}
   when: cluster_problems | length > 0
+  run_once: true
+
+- name: Warn about data in a directory that the host cleans
+  ansible.builtin.debug:
+    msg: "{{ cluster_storage_warning }}"
+  when: cluster_storage_warning | length > 0
   run_once: true
 
 - name: Name the hosts that are left out

@@ -12,7 +12,7 @@
       - {{ host }}: {{ hostvars[host].cluster_machine.facts.obsolete_dir }} has no deployment.json
       {% endfor %}
       If the cluster is someone else's, choose another cluster_name.
-      Otherwise, migrate it with version 0.5.0 first, as that version's docs/operations.md describes.
+      Otherwise, migrate it with a backup; see docs/operations.md#migrate-from-040.
   vars:
     cluster_obsolete_hosts: >-
       {{ ansible_play_hosts | map('extract', hostvars) | selectattr('cluster_machine.facts', 'defined')

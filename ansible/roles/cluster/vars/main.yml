@@ -79,3 +79,7 @@ cluster_new_ids: >-
 # preflight_hosts.yml replaces this with a fact that names the hosts to leave out.
 cluster_plan: {is_partial: false, skipped: {}}
 cluster_skipped_ids: "{{ cluster_inventory_nodes | selectattr('host', 'in', cluster_plan.skipped) | map(attribute='id') }}"
+cluster_storage_risks: "{{ cluster_machines | storage_warnings(groups['paxosnodes']) }}"
+cluster_storage_warning: >-
+  {{ 'WARNING: %s. To move the data, see docs/deployment.md#move-the-data.' | format(cluster_storage_risks | join('; '))
+     if cluster_storage_risks and not cluster_allow_temporary_storage | bool else '' }}
