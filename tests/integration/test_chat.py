@@ -153,7 +153,7 @@ def test_skipped_slot_is_reported_and_then_filled(tmp_path: Path) -> None:
         cluster.start()
         cluster.wait_ready()
         assert cluster.leader() == 3
-        arguments = ["talk", "--count", "2", "--timeout", "100s"]
+        arguments = ["talk", "--room", "hall", "--count", "2", "--timeout", "100s"]
         with ClientProcess("chatclient", arguments, cluster.config_path, tmp_path / "talk") as sender:
             cluster.wait_until(lambda: getattr(cluster.statuses()[NodeId(3)], "findings", []), 60, "no gap is reported")
             assert "node 3: skipped slot 1" in run("paxosctl", "-c", cluster.config_path, "status").stdout
