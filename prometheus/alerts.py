@@ -67,6 +67,7 @@ _SATURATION: Final = "\n  or\n  ".join(
 _ETCD_CALLS: Final = f'job="{JOB}", {ETCD_SHORT_CALLS}'
 _ETCD_FAILURES: Final = 'grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal"'
 _DOWN: Final = [status for status in Status if status <= Status.UNREACHABLE]
+_UNREADY: Final = [status for status in NOT_READY if status is not Status.FILES_LOST]  # That has its own alert.
 _REFUSALS: Final = (Status.DISKS_FULL, Status.QUOTA_EXHAUSTED, Status.DISK_FULL, Status.DISK_STALLED, Status.NONE_READY)
 
 
@@ -101,7 +102,7 @@ ALERTS: Final = (
         summary=f"{CLUSTER} has lost its quorum",
         description=(
             "Too many nodes are down, isolated or unable to take part. The cluster is unavailable, unless no node "
-            "is scraped and the fault is Prometheus's own. Acknowledged writes are not lost."
+            "is scraped and the fault is Prometheus's own. If PaxosDataFilesLost is firing too, restart no node."
         ),
     ),
     AlertRule(
@@ -137,10 +138,21 @@ ALERTS: Final = (
     AlertRule(
         name="PaxosNodeNotReady",
         severity="warning",
-        expr=_long_unready(NOT_READY),
+        expr=_long_unready(_UNREADY),
         for_duration="0s",
-        summary=f"{NODE} is not ready: {_name_value(NOT_READY, NODE_TEXTS)}",
+        summary=f"{NODE} is not ready: {_name_value(_UNREADY, NODE_TEXTS)}",
         description="The node is running, but serves no clients. The cluster may tolerate fewer additional failures.",
+    ),
+    AlertRule(
+        name="PaxosDataFilesLost",
+        severity="critical",
+        expr=f"{STATUS} == {Status.FILES_LOST}",
+        for_duration="0s",
+        summary=f"{NODE} has lost its data files; take a backup before you stop it",
+        description=(
+            "A file of the node's database was deleted or replaced, so the node has left the cluster. If that has "
+            "happened to other nodes too, their memory may be the last copy of the data."
+        ),
     ),
     AlertRule(
         name="PaxosLeaderFlapping",

@@ -30,6 +30,7 @@ class Status(IntEnum):
     FENCED = 24
     REJECTED = 25
     JOINING = 26
+    FILES_LOST = 27
 
     # The node runs, but the network separates it from the majority.
     ISOLATED = 30
@@ -75,6 +76,7 @@ NODE_TEXTS: Final = {
     Status.FENCED: "fenced",
     Status.REJECTED: "handshake rejected",
     Status.JOINING: "joining",
+    Status.FILES_LOST: "data files lost",
     Status.ISOLATED: "isolated",
     Status.DISK_FULL: "disk full",
     Status.DISK_STALLED: "disk hung",

@@ -3,6 +3,9 @@
     recovering ──> serving <──> reconfiguring
          └────────────┴──────────────┴──> draining ──> stopped
 
+A node whose database is deleted or replaced becomes `stranded`. It leaves the cluster, but keeps running until it is
+stopped, because its memory may hold the last copy of the state.
+
 A fatal error leads from any state to `failed`, which is final.
 """
 
@@ -24,6 +27,7 @@ class NodeState(Enum):
     RECOVERING = "recovering"
     SERVING = "serving"
     RECONFIGURING = "reconfiguring"
+    STRANDED = "stranded"
     DRAINING = "draining"
     STOPPED = "stopped"
     FAILED = "failed"
@@ -33,6 +37,7 @@ _SUCCESSORS: Final = {
     NodeState.RECOVERING: (NodeState.SERVING, NodeState.DRAINING),
     NodeState.SERVING: (NodeState.RECONFIGURING, NodeState.DRAINING),
     NodeState.RECONFIGURING: (NodeState.SERVING, NodeState.DRAINING),
+    NodeState.STRANDED: (NodeState.DRAINING,),
     NodeState.DRAINING: (NodeState.STOPPED,),
 }
 
@@ -44,13 +49,16 @@ class Lifecycle:
         self.state = NodeState.RECOVERING
         self.failure = ""
         """The fatal error that stopped the node, or an empty string."""
+        self.files_lost = ""
+        """What has happened to the node's database, or an empty string."""
+        self.on_stranded: Callable[[], object] = lambda: None
         self._node = node
         self._failure_observers: list[Callable[[str], object]] = []
 
     @property
     def is_terminating(self) -> bool:
-        """Whether the node has begun to shut down or has failed, so that it must start nothing new."""
-        return self.state in (NodeState.DRAINING, NodeState.STOPPED, NodeState.FAILED)
+        """Whether the node is stranded, has begun to shut down or has failed, so that it must start nothing new."""
+        return self.state in (NodeState.STRANDED, NodeState.DRAINING, NodeState.STOPPED, NodeState.FAILED)
 
     def advance(self, state: NodeState) -> None:
         """Enter `state`, unless shutdown or a failure has made it unreachable."""
@@ -58,6 +66,13 @@ class Lifecycle:
             self.state = state
         else:
             assert self.is_terminating, f"a {self.state.value} node cannot become {state.value}"
+
+    def strand(self, files_lost: str) -> None:
+        """Take the node out of the cluster because its database was deleted or replaced."""
+        self.files_lost = files_lost
+        if not self.is_terminating:
+            self.state = NodeState.STRANDED
+            self.on_stranded()
 
     def add_failure_observer(self, observer: Callable[[str], object]) -> None:
         """Have `observer` called with the reason for a failure, after the observers added earlier."""

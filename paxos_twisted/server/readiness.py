@@ -21,12 +21,22 @@ def not_ready_reason(lifecycle: Lifecycle, components: NodeComponents | None) ->
     return None if not_ready is None else not_ready.reason
 
 
+def describe_lost_files(problem: str) -> str:
+    """Return the explanation for operators of a node whose database has this problem."""
+    return (
+        f"{problem}, so this node has left the cluster. Its memory may be the last copy of the data: run `paxosctl "
+        "backup FILE` before you stop it, and see PaxosDataFilesLost in docs/runbooks.md"
+    )
+
+
 def diagnose(lifecycle: Lifecycle, components: NodeComponents | None) -> NotReady | None:
     """Return why the node cannot serve requests, or None if it is ready.
 
     Everything that reports readiness uses this function. It adds the state of the process and of its connections to
     `Driver.not_ready_reason`.
     """
+    if lifecycle.files_lost:
+        return NotReady(NotReadyCause.FILES_LOST, describe_lost_files(lifecycle.files_lost))
     if lifecycle.is_terminating:
         return NotReady(NotReadyCause.STOPPING, lifecycle.failure or "the node is shutting down")
     if components is None:

@@ -237,19 +237,22 @@ class NodeService(MultiService):
         self.peers = peers
         self.listener = listener
         self.monitor = monitor
+        self.startup: Deferred[None] = Deferred()
+        """Fires when the node has opened its log and its ports, or has given up. It may still lack a quorum."""
         self._clock = clock
         self._listeners = (listener, *front_ends)
         self._auxiliaries = auxiliaries
         for child in (*auxiliaries, storage, *self._listeners, peers, monitor, replica):
             child.setServiceParent(self)
         lifecycle.add_failure_observer(lambda reason: self._abort())
+        lifecycle.on_stranded = lambda: replica.withdraw(self._abort)
 
     def startService(self) -> None:
         """Start HTTP and log recovery. Startup continues in the background."""
         if self.lifecycle.is_terminating:
             raise NodeStoppedError("a node starts only once; create another with make_node")
         Service.startService(self)
-        Deferred.fromCoroutine(self._start()).addErrback(self._on_start_failed)
+        Deferred.fromCoroutine(self._start()).addErrback(self._on_start_failed).chainDeferred(self.startup)
 
     def when_ready(self) -> "Deferred[None]":
         """Return a cancelable Deferred that fires when the node can serve, or fails with `NodeStoppedError`."""
@@ -292,7 +295,7 @@ class NodeService(MultiService):
             self.lifecycle.fail("cannot restore the node from its log", failure)
 
     def _abort(self) -> None:
-        """Stop participating after a fatal error, without sending any further output."""
+        """Stop participating, without sending any further output. The HTTP port stays open."""
         self.replica.stopService()
         self.listener.connections.abort_all()
         for listener in self._listeners:

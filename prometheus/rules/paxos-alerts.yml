@@ -22,7 +22,7 @@ groups:
           severity: critical
         annotations:
           summary: "Cluster {{ $labels.cluster }} has lost its quorum"
-          description: "Too many nodes are down, isolated or unable to take part. The cluster is unavailable, unless no node is scraped and the fault is Prometheus's own. Acknowledged writes are not lost."
+          description: "Too many nodes are down, isolated or unable to take part. The cluster is unavailable, unless no node is scraped and the fault is Prometheus's own. If PaxosDataFilesLost is firing too, restart no node."
           runbook_url: "docs/runbooks.md#paxosquorumlost"
       - alert: PaxosWritesRefused
         expr: |-
@@ -89,6 +89,16 @@ groups:
           summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} is not ready: {{ if eq $value 20.0 }}stopping{{ end }}{{ if eq $value 21.0 }}recovering{{ end }}{{ if eq $value 23.0 }}reconfiguring{{ end }}{{ if eq $value 22.0 }}cluster conflict{{ end }}{{ if eq $value 24.0 }}fenced{{ end }}{{ if eq $value 25.0 }}handshake rejected{{ end }}{{ if eq $value 26.0 }}joining{{ end }}{{ if eq $value 40.0 }}disk full{{ end }}{{ if eq $value 41.0 }}disk hung{{ end }}{{ if eq $value 60.0 }}no quorum{{ end }}{{ if eq $value 62.0 }}catching up{{ end }}{{ if eq $value 63.0 }}no leader{{ end }}{{ if eq $value 61.0 }}commit stalled{{ end }}{{ if eq $value 64.0 }}no cluster time{{ end }}"
           description: "The node is running, but serves no clients. The cluster may tolerate fewer additional failures."
           runbook_url: "docs/runbooks.md#paxosnodenotready"
+      - alert: PaxosDataFilesLost
+        expr: |-
+          node:paxos_status:code == 27
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Node {{ $labels.node }} of cluster {{ $labels.cluster }} has lost its data files; take a backup before you stop it"
+          description: "A file of the node's database was deleted or replaced, so the node has left the cluster. If that has happened to other nodes too, their memory may be the last copy of the data."
+          runbook_url: "docs/runbooks.md#paxosdatafileslost"
       - alert: PaxosLeaderFlapping
         expr: |-
           cluster:paxos_leader_changes:increase10m_max > cluster:paxos_members:count + 1

@@ -44,6 +44,8 @@ groups:
           or
           26 * group by (cluster, node) (paxos_not_ready{cause="joining"} == 1)
           or
+          27 * group by (cluster, node) (paxos_not_ready{cause="files_lost"} == 1)
+          or
           100 * group by (cluster, node) (up{job="paxosnode"} or label_replace(max by (cluster, peer) (paxos_peer_up), "node", "$1", "peer", "(.+)"))
       # 1 if the link is down although both of its nodes are running, otherwise 0.
       - record: link:paxos_cut:bool

@@ -350,6 +350,18 @@ FIRING_CASES: Sequence[tuple[str, Callable[[SyntheticCluster], None], int, list[
         [firing("PaxosNodeNotReady", "Node 2 of cluster lab is not ready: disk hung", **NODE_2)],
     ),
     (
+        "deleted database",
+        lambda cluster: cluster.set_not_ready(2, "files_lost", 60),
+        63,
+        [
+            firing(
+                "PaxosDataFilesLost",
+                "Node 2 of cluster lab has lost its data files; take a backup before you stop it",
+                **NODE_2,
+            )
+        ],
+    ),
+    (
         "two full disks",
         out_of_space(2, 3),
         75,

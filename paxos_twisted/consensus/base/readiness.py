@@ -27,6 +27,8 @@ class NotReadyCause(Label):
     """A kind of reason for which a node is not ready. Unlike the reasons' texts, these can be the values of a label."""
 
     STOPPING = "stopping"
+    FILES_LOST = "files_lost"
+    """A file of the node's database was deleted or replaced while the node was running."""
     RECOVERING = "recovering"
     """The node is replaying its log or loading a snapshot."""
     RECONFIGURING = "reconfiguring"

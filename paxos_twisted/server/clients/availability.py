@@ -34,6 +34,8 @@ class Availability:
     """The reasons for rejecting new requests. Each is added and removed by one component."""
     cluster_conflict: str = ""
     """Description of a conflicting cluster that takes precedence, or an empty string."""
+    files_lost: str = ""
+    """What has happened to the node's database, or an empty string. The node then drains for good."""
     is_removed: Callable[[], bool] = lambda: False
     """Predicate for whether the node has left the cluster, and so no longer learns of revocations."""
     not_ready_reason: Callable[[], str | None] = lambda: None
@@ -57,6 +59,8 @@ class Availability:
     @property
     def draining_reason(self) -> str:
         """The explanation that clients receive while the node is draining."""
+        if self.files_lost:
+            return f"node {self.node} has lost its data files; try another node"
         if self.cluster_conflict:
             return f"node {self.node} is not serving: {self.cluster_conflict}"
         if self.drain_causes == {DrainCause.OPENING_AUCTION}:

@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IReactorTime
 from paxos_twisted import __version__
 from paxos_twisted.common.nonblocking_output import count_dropped_lines
 from paxos_twisted.common.portability import find_memory_limit
-from paxos_twisted.common.types import NO_ROUND, NodeId
+from paxos_twisted.common.types import NO_NODE, NO_ROUND, NodeId
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.base.readiness import NotReadyCause
 from paxos_twisted.consensus.engine import DiskState
@@ -97,6 +97,8 @@ class MonitorService(Service):
         if self._components is not None:
             self._health.bind_driver(self._components.driver)
             _refresh_components(self.metrics, self._components)
+            if self._lifecycle.files_lost:
+                _hide_frozen_view(self.metrics, self._components)
 
 
 def _make_metrics(config: Config, node: NodeId, registry: Any, operations: tuple[str, ...]) -> Metrics:
@@ -162,6 +164,16 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
             metrics.messages_sent[name, message_type.__name__] = count
         for message_type, count in links.received[peer].items():
             metrics.messages_received[name, message_type.__name__] = count
+
+
+def _hide_frozen_view(metrics: Metrics, components: NodeComponents) -> None:
+    """Report no leader, links or pending work for a node that has left the cluster. Its engine no longer runs."""
+    metrics.is_leader = 0
+    metrics.known_leader_id = NO_NODE
+    metrics.proposals_pending = 0
+    metrics.write_wait = 0
+    for peer in components.links.links:
+        metrics.peer_up[str(peer)] = 0
 
 
 def _refresh_disk(metrics: Metrics, store: SqliteStore) -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol
 import msgspec
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
@@ -50,6 +51,9 @@ from paxos_twisted.transport.interfaces import IReactor
 
 DRAIN_TIMEOUT_S: Final = 2.0
 """Maximum time to wait at shutdown for pending writes to become durable."""
+
+WITHDRAWAL_S: Final = 0.5
+"""Time for which a node that has lost its files still listens to its peers, so that it learns their last decisions."""
 
 GC_DELAY_S: Final = 2.0
 """Delay before the previous epoch's log is garbage-collected, so that the pause does not prolong the transition."""
@@ -113,6 +117,7 @@ class ReplicaService(Service):
             storage.store.path,
         )
         self._seen_metadata: NodeMetadata | None = None
+        self._withdrawal: IDelayedCall | None = None
         # Every tick ends a turn, even between epochs, so that the request pause can time out.
         self._tick_loop = LoopingCall(self._turn.run_and_flush, self._on_tick)
         self._tick_loop.clock = reactor
@@ -145,12 +150,8 @@ class ReplicaService(Service):
             return
         log.info("stopping node {node}", node=self.node)
         driver = self.components.driver
-        clients = self.components.clients
         clock = self._reactor
-        clients.availability.drain_causes.add(DrainCause.STOPPING)
-        if clients.pending.reply_delay is not None:
-            clients.pending.reply_delay.flush()
-        self.inputs.call(driver.stop)
+        self._resign(self.components)
         deadline = self._reactor.seconds() + DRAIN_TIMEOUT_S
         await deferLater(clock, 0)  # Let the next flush transfer leadership.
         last_write_no = driver.status.last_write_no
@@ -162,9 +163,30 @@ class ReplicaService(Service):
             await deferLater(clock, 0.005)
         await deferLater(clock, 0)  # Send the output that was waiting for durability.
 
+    def withdraw(self, disconnect: Callable[[], None]) -> None:
+        """Reject new requests and transfer leadership after the loss of the files, and then call `disconnect`.
+
+        The node casts no vote meanwhile, because its store completes no more writes. The delay matters if all nodes
+        have lost their files: with EPaxos, each acknowledges commands that the others have yet to learn, and no state
+        would include them all.
+        """
+        if self.components is not None:
+            self.components.clients.availability.files_lost = self._lifecycle.files_lost
+            self._resign(self.components)
+        self._withdrawal = self._reactor.callLater(WITHDRAWAL_S, disconnect)
+
+    def _resign(self, components: NodeComponents) -> None:
+        clients = components.clients
+        clients.availability.drain_causes.add(DrainCause.STOPPING)
+        if clients.pending.reply_delay is not None:
+            clients.pending.reply_delay.flush()
+        self.inputs.call(components.driver.stop)
+
     def stopService(self) -> None:
         """Stop the driver immediately, discarding any unsent output."""
         super().stopService()
+        if self._withdrawal is not None and self._withdrawal.active():
+            self._withdrawal.cancel()
         self._host.stop()
         self._fetcher.stop()
         if self._tick_loop.running:
@@ -239,6 +261,8 @@ class ReplicaService(Service):
 
     def on_reconfigured(self, reconfiguration: Reconfiguration) -> None:
         assert self.reconfigurator is not None
+        if self._lifecycle.files_lost:  # The next epoch cannot be recorded, and entering it may discard the state.
+            return
         self.reconfigurator.on_reconfiguration(reconfiguration)
         self._run_reconfigurator()
 

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -11,9 +11,9 @@ from twisted.internet.interfaces import IReactorTime
 import paxos_twisted
 from paxos_twisted.admin.admin_client import MemberStatus, SettingsStatus
 from paxos_twisted.common.format_version import LATEST_FORMAT
-from paxos_twisted.common.types import NO_SLOT
+from paxos_twisted.common.types import NO_NODE, NO_SLOT, Role
 from paxos_twisted.config.config import Config
-from paxos_twisted.consensus.engine import DiskState
+from paxos_twisted.consensus.engine import DiskState, PartialOrderEngine
 from paxos_twisted.observability.events import EventReporter
 from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.driver import Driver
@@ -91,7 +91,7 @@ class NodeStatusProvider:
                 "suspected": False,
                 "adu": NO_SLOT,
                 **peers.get(str(peer), {}),
-                "up": peer in driver.status.established_peers,
+                "up": peer in driver.status.established_peers and not self._lifecycle.files_lost,
                 "rtt_ms": link.sample().rtt_ms,
                 "dropped": sum(link.dropped.values()),
                 "error": link.connect_error,
@@ -101,6 +101,10 @@ class NodeStatusProvider:
         }
         driver_status["commands"]["from_snapshot"] = driver.state.slots_from_snapshot
         reason = self.not_ready_reason()
+        # Until its inputs have stopped, such a node may still apply commands that a backup would miss.
+        files_lost = self._lifecycle.files_lost if self._replica.inputs.is_stopped else ""
+        if files_lost:  # The engine's view is frozen. Older tools also know that a fenced node takes no part.
+            driver_status |= {"role": Role.FENCED, "leader": NO_NODE, "leader_address": None}
         gaps = _describe_gaps(driver_status.get("log", {}).get("skipped_slots", ()))
         return {
             "cluster": config.shared.cluster,
@@ -140,6 +144,8 @@ class NodeStatusProvider:
             "last_known_members": _to_member_statuses(reconfigurator.last_known_members),
             "since_ms": self._storage.record_join_times(driver.status.metadata),
             "learner": reconfigurator.learner_status,
+            "files_lost": files_lost,
+            "executed_set": None if reason is None else _get_executed_set(driver),
             "findings": [*self._storage.findings, *driver.status.join_problems, *links.rejections(), *gaps],
         }
 
@@ -157,6 +163,13 @@ def get_state_hash(components: NodeComponents) -> Deferred[StateHash]:
     """Return the digest for `/status`, or the previous one if none may be computed now."""
     is_permitted = components.driver.access.permits(Outlet.DIGEST)
     return components.hasher.get(may_compute=is_permitted and not components.clients.admission.is_paused)
+
+
+def _get_executed_set(driver: Driver) -> bytes | None:
+    """Return the set of applied commands, or None if it is unknown or the applied slot determines it."""
+    if driver.is_ordered or driver.apply_queue.command_count:
+        return None
+    return cast(PartialOrderEngine, driver.engine).executed_set()
 
 
 def _describe_gaps(slots: Sequence[int]) -> list[str]:

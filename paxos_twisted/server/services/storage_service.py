@@ -22,8 +22,9 @@ from paxos_twisted.consensus.node_metadata import NodeMetadata
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.replica.fail_stop import FailStopDriver
 from paxos_twisted.server.lifecycle import Lifecycle, NodeState
+from paxos_twisted.server.readiness import describe_lost_files
 from paxos_twisted.storage.directory import DirectoryLock, enter_epoch, is_disk_full_error, read_format_and_metadata
-from paxos_twisted.storage.errors import describe_error
+from paxos_twisted.storage.errors import FilesLostError, describe_error
 from paxos_twisted.storage.member_cache import (
     MemberJoinTimes,
     load_initial_members,
@@ -187,7 +188,7 @@ class StorageService(Service):
         return recovered
 
     async def _close(self) -> None:
-        if not self._is_open or self.store.is_failed:
+        if not self._is_open or (self.store.is_failed and not self._lifecycle.files_lost):
             return
         self._is_open = False
         closed = self._closed = Deferred()
@@ -218,6 +219,10 @@ class StorageService(Service):
         # A program that embeds the node outlives it. Leak the store, so that neither garbage collection nor the
         # interpreter's shutdown closes the database, which would write to it again.
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self.store))
+        if isinstance(error, FilesLostError):
+            log.critical("{reason}", reason=describe_lost_files(str(error)))
+            self._lifecycle.strand(str(error))
+            return
         # An operator who reads "disk failure" replaces the disk, which does not cure a failed allocation.
         summary = "cannot write to storage" if isinstance(error, MemoryError) else "disk failure"
         self._lifecycle.fail(f"{summary}: {describe_error(error)}")
