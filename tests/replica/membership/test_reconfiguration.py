@@ -212,6 +212,7 @@ def test_snapshot_of_unknown_application_version_is_not_installed() -> None:
         ),
         pytest.param(make_report(7, 20, members=MEMBERS[:1]), id="unknown node does not list this one"),
         pytest.param(make_report(1, 20, epoch=0), id="same epoch"),
+        pytest.param(make_report(1, 20, members=MEMBERS[:1], is_obsolete=True), id="cluster in an obsolete format"),
     ],
 )
 def test_irrelevant_report_is_ignored(report: PeerReport) -> None:
