@@ -5,7 +5,7 @@ driver. Code that needs more asks `StateAccess`, which knows the state's status.
 """
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 
 import msgspec
 
@@ -22,6 +22,7 @@ class ApplicationMetadata(Protocol):
 
     name: str
     format: int
+    version: ClassVar[int]
 
     def cost(self, op: Any) -> int: ...
 

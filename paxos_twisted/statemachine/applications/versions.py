@@ -9,7 +9,7 @@ import inspect
 from collections.abc import Iterable, Mapping
 from functools import cache
 from itertools import pairwise
-from typing import Any, Final, get_args
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 from paxos_twisted.common.format_version import OLDEST_FORMAT
 from paxos_twisted.protocol.command import ApplicationVersion
@@ -22,6 +22,9 @@ from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
 from paxos_twisted.statemachine.state_machine import StateMachine, get_union_members
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.tables.table_schema import check_extension
+
+if TYPE_CHECKING:
+    from paxos_twisted.statemachine.metadata import ApplicationMetadata
 
 _GUIDE: Final = "See docs/application-upgrades.md"
 _FRESH_HINT: Final = "To discard a local cluster's data while you experiment, run `paxoscluster up --fresh`"
@@ -74,18 +77,19 @@ class InstalledVersions:
         schema = self._get_schema(version.number) if get_rules(format_version).records_schema else ""
         return ApplicationVersion(version.number, version.fingerprint, schema)
 
-    def list_permission_forms(self, active: StateMachine) -> list[str] | None:
+    def list_permission_forms(self, active: "ApplicationMetadata") -> list[str] | None:
         """Return the permissions that `active` or a later version can require, or None if they are unknown.
 
         Users need those of a later version before the cluster switches to it, or they would be locked out meanwhile.
         """
-        later = [self._empty.get(number) or cls() for number, cls in self._classes.items() if number > active.version]
         forms: list[str] = []
-        for application in (active, *later):
-            if isinstance(application, ApplicationAdapter):
-                forms += application.contract.permission_forms
-            elif _declares_permissions(type(application)):
-                forms += application.permission_forms
+        for number, cls in self._classes.items():
+            if number < active.version:
+                continue
+            if issubclass(cls, ApplicationAdapter):
+                forms += (self._empty.get(number) or cls()).contract.permission_forms
+            elif _declares_permissions(cls):
+                forms += cls.permission_forms
             else:
                 return None
         return forms
