@@ -92,7 +92,7 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: verify
-      when: cluster_auction is not defined and not ansible_check_mode
+      when: scale_members is not defined and not ansible_check_mode
 
     - name: Summarize the deployment
       ansible.builtin.include_role:
