@@ -6,7 +6,7 @@ from paxos_twisted.protocol.client import Redirect
 from paxos_twisted_client.cli.connection_notices import ConnectionNotices
 from tests.client.harness import OP, ClientHarness, FakeNode
 
-WAITING = "still trying to reach the leader; -v shows why"
+WAITING = "still trying to reach the leader"
 
 
 def observe(harness: ClientHarness, *, verbose: bool = False) -> list[str]:
@@ -32,7 +32,20 @@ def serve_after_outage(harness: ClientHarness, server: FakeNode, outage_ms: int)
 def test_slow_start_gets_one_line(harness: ClientHarness, outage_ms: int, expected: list[str]) -> None:
     lines = observe(harness)
     serve_after_outage(harness, harness.nodes[2], outage_ms)
-    assert lines == expected
+    assert [line.partition(": ")[0] for line in lines] == expected
+    assert all("refused" in line for line in lines)
+
+
+def test_long_outage_gets_each_reason_once(harness: ClientHarness) -> None:
+    """The first failure is often only a closed connection, and a subscriber would wait without learning why."""
+    lines = observe(harness)
+    first = harness.nodes[0]
+    serve_after_outage(harness, first, 0)
+    assert first.transport is not None
+    first.transport.loseConnection()
+    harness.advance(0)
+    serve_after_outage(harness, first, 9000)
+    assert sorted(line.partition(": ")[0] for line in lines[1:-1]) == [str(node.address) for node in harness.nodes]
 
 
 def test_each_outage_gets_two_lines(harness: ClientHarness) -> None:
