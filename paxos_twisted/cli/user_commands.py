@@ -11,7 +11,7 @@ from typing import Any
 import click
 from rich import box
 from rich.console import Console
-from rich.table import Column, Table
+from rich.table import Table
 
 from paxos_twisted.admin.admin_client import NodeError, describe_errors, query_all
 from paxos_twisted.cli.command_line import (
@@ -249,12 +249,9 @@ def audit(options: GlobalOptions) -> None:
     if options.is_json:
         print_json(entries)
     else:
-        columns = (Column(name, overflow="fold") for name in ("node", "user", "from", "request", "outcome"))
-        table = Table(Column("time", no_wrap=True), *columns, box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
-        for entry in entries:
-            timestamp = format_time(entry["time_ms"])
-            table.add_row(timestamp, *(str(entry[name]) for name in ("node", "user", "address", "request", "outcome")))
-        Console(markup=False, highlight=False).print(table)
+        for entry in entries:  # A table would leave a request only a few columns of the terminal.
+            origin = f"node {entry['node']}  {entry['user']} from {entry['address']}"
+            click.echo(f"{format_time(entry['time_ms'])}  {origin}  {entry['request']}: {entry['outcome']}")
     if errors := describe_errors(responses):
         fail(errors, EXIT_UNKNOWN)
 
