@@ -191,7 +191,7 @@ def test_operation_requires_its_permissions(name: str, op: Any, required: list[s
 def apis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, AdminClient]]:
     """Start a node, and provide a client for each cluster permission.
 
-    One more client has all application permissions. A client for each would exceed the node's handshake rate limit.
+    One more client has all of the bank's permissions. A client for each would exceed the node's handshake rate limit.
     """
     config = f"{RELAXED_CONFIG}http_anonymous_read: false\n"
     with LocalCluster.create(tmp_path_factory.mktemp("permissions"), nodes=1, extra_config=config) as cluster:
@@ -205,7 +205,8 @@ def apis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, AdminCl
 
             cluster.wait_until(is_applied, 60, "the user was not changed")
 
-        grants = {name: (name,) for name in CLUSTER_PERMISSIONS} | {"application": APPLICATION_PERMISSIONS}
+        of_the_bank = tuple(each for each in APPLICATION_PERMISSIONS if each.startswith("account"))
+        grants = {name: (name,) for name in CLUSTER_PERMISSIONS} | {"application": of_the_bank}
         clients = {}
         for number, permission in enumerate(grants):
             name, token = f"user{number}", f"user{number}:secret"

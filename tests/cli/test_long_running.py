@@ -1,5 +1,8 @@
 """A command that keeps running says why it cannot work, whenever the reason changes."""
 
+from contextlib import suppress
+from http.server import ThreadingHTTPServer
+
 import pytest
 from click.testing import CliRunner
 
@@ -34,6 +37,7 @@ def run(tmp_path, monkeypatch):
 
 
 OUTAGE = [NodeError("connection refused"), NodeError("connection refused"), NodeError("the certificate has expired")]
+NOTICES = ["node 1: connection refused", "node 1: the certificate has expired", "node 1: reachable again"]
 
 
 def test_watch_reports_an_outage_and_resumes(run, monkeypatch):
@@ -45,9 +49,20 @@ def test_watch_reports_an_outage_and_resumes(run, monkeypatch):
     )
     result = run("poll_trace", [before, *OUTAGE, after], "watch")
     notices = [line for line in result.stderr.splitlines() if line.startswith("node 1")]
-    assert notices == ["node 1: connection refused", "node 1: the certificate has expired", "node 1: reachable again"]
+    assert notices == NOTICES
     assert "decided slot 0" in result.stdout
     assert result.stdout.split()[0][-6] in "+-", "the time has its offset"
+
+
+def test_web_ui_prints_why_a_node_is_silent(run, monkeypatch):
+    def poll_until_interrupted(server):
+        while True:
+            with suppress(NodeError):
+                server.route("GET", f"/{server.key}/1/segments?after=0")
+
+    monkeypatch.setattr(AdminClient, "clock_ns", lambda api: 0)
+    monkeypatch.setattr(ThreadingHTTPServer, "serve_forever", poll_until_interrupted)
+    assert run("get", [*OUTAGE, b"{}"], "ui").stderr.splitlines() == NOTICES
 
 
 def test_target_discovery_reports_each_new_reason(run, tmp_path):

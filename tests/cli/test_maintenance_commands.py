@@ -117,6 +117,14 @@ def test_json_output_reports_whether_membership_changed(cluster: FakeCluster) ->
         assert json.loads(cluster.invoke("member remove 2 3 --output json").stdout)["changed"] is changed
 
 
+def test_removed_and_replaced_members_are_named(cluster: FakeCluster) -> None:
+    cluster.add_members(member(1), member(2), member(3))
+    cluster.add_learner(3, storage_id="new disk")
+    assert "replaced the data directory of node 3" in cluster.invoke("member apply").stderr
+    cluster.add_members(member(1), member(2), member(3))
+    assert "removed node 3 at 127.0.0.1:7103\n" in cluster.invoke("member remove 2 3").stderr
+
+
 def test_starting_node_cannot_be_added(cluster: FakeCluster) -> None:
     cluster.add_members(member(1))
     cluster.add_learner(2)
@@ -392,3 +400,17 @@ def test_restore_checks_all_directories_before_creating_any(cluster: FakeCluster
     assert not (tmp_path / "data/1").exists()
     leftover.unlink()
     assert f"paxosnode --config {cluster.config} --node-id 2\n" in cluster.invoke(f"restore {file} all").stdout
+
+
+def test_piped_backup_is_not_retried_once_a_part_of_it_was_written(
+    cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    whole = make_backup_source().with_timeout(1).post_streaming().getvalue()
+    responses = [BytesIO(whole[:-10]), BytesIO(whole)]
+    cluster.add_members(member(1), member(2), member(3))
+    monkeypatch.setattr(backup_commands, "_request_backup", lambda *_: responses.pop(0))
+    for exit_code, verdict in (1, "the backup is truncated"), (0, "is valid"):
+        result = cluster.invoke("backup -")
+        (file := tmp_path / "piped.backup").write_bytes(result.stdout_bytes)
+        assert result.exit_code == exit_code
+        assert verdict in cluster.invoke(f"backup --verify {file}").output

@@ -263,7 +263,11 @@ def test_certificate_of_non_member_can_be_revoked(cluster: LocalCluster) -> None
     for args in (*user_command, "list"), ("bankclient", "-c", cluster.config_path, "withdraw", 17, 1):
         assert "the certificate of node 4 has been revoked" in run(*args, env=attacker).stderr
     issue_certificates(cluster.config.cert_dir, "local", {4: []}, force=True)
-    assert run(*user_command, "list", env=attacker).returncode == 0, "a reissued certificate is valid"
+    cluster.wait_until(  # Until the nodes have reloaded ca.revoked, they reject only the earlier certificate.
+        lambda: "the certificate of node 4 has been revoked" in run(*user_command, "list", env=attacker).stderr,
+        60,
+        "a reissued certificate is accepted",
+    )
     request = {
         "epoch": 0,
         "format": LATEST_FORMAT,

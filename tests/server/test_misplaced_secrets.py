@@ -188,7 +188,8 @@ def test_admin_parameters(node: EtcdNode) -> None:
     cases += [
         ("prepare", {"epoch": 0, "members": [member | {SECRET: SECRET}]}),
         ("users", {"kind": "set", "name": f"ann:{SECRET}"}),
-        ("users", {"kind": "set", "name": "ben", "permissions": [TOKEN]}),
+        ("users", {"kind": "set", "name": "ben", "permissions": [SECRET]}),
+        ("users", {"kind": "set", "name": "ben", "permissions": [f"read {TOKEN}"]}),
     ]
     with expect_no_leaks(node) as outputs:
         for action, body in cases:

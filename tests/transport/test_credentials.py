@@ -114,7 +114,7 @@ def test_unusable_ca_is_explained_and_changes_nothing(tmp_path: Path) -> None:
     Authority("own", extension=x509.NameConstraints([x509.DNSName("example.com")], None)).install(tmp_path)
     check("permitted subtree violation")
     (tmp_path / "ca.crt").unlink()
-    check("ca.crt not found")
+    check("ca.crt does not exist")
 
 
 @pytest.mark.stage("checks")
