@@ -64,13 +64,15 @@ class FaultMix(msgspec.Struct, frozen=True, kw_only=True):
     """A node is upgraded or downgraded. The upgrade is finalized once all members run the new release."""
     backups: float = 0.0
     """A backup is streamed slowly under load, then restored and verified."""
+    snapshot_load: float = 1.5
+    """A node is down while the others compact. It then loads their snapshot slowly, and another fault strikes."""
 
     def randomize(self, rng: random.Random, extra_rng: random.Random) -> "FaultMix":
         """Return a mix with each fault randomly disabled or rescaled, so that runs differ in kind (swarm testing).
 
         Some weights come from `extra_rng`, so that they do not affect the other values derived from the seed.
         """
-        extra_faults = "old_disk", "foreign_disk", "swapped_disks", "members", "versions", "backups"
+        extra_faults = "old_disk", "foreign_disk", "swapped_disks", "members", "versions", "backups", "snapshot_load"
         sources = {name: extra_rng if name in extra_faults else rng for name in self.__struct_fields__}
         return msgspec.structs.replace(
             self,
@@ -81,7 +83,7 @@ class FaultMix(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-_TRAILING_FAULTS = "corruption", "versions", "backups"
+_TRAILING_FAULTS = "corruption", "versions", "backups", "snapshot_load"
 FAULTS = (*(name for name in FaultMix.__struct_fields__ if name not in _TRAILING_FAULTS), *_TRAILING_FAULTS)
 """The fault names, each implemented by `Nemesis._inject_<name>`. Reordering them changes every seed's run."""
 
@@ -96,11 +98,11 @@ CRASH_MIX = FaultMix(
 )
 """The faults that neither lose durable state nor make a running node unresponsive."""
 
-SLOW_READS_SHARE = 0.5
-"""The share of the runs in which snapshot chunks are read slowly."""
+SLOW_READ_MS = 40, 300
+"""The range of the time for reading a chunk during the fault `snapshot_load`."""
 
-SLOW_READ_MS = 20, 200
-"""The range of the time for reading a chunk in those runs."""
+LOAD_AWAITED_MS = 1000
+"""The time from a restart for which that fault waits for a load. The node may catch up from a log instead."""
 
 
 class Nemesis:
@@ -130,21 +132,7 @@ class Nemesis:
         self._corrupted_node: NodeId | None = None
         self._copies: dict[NodeId, list[DiskImage]] = {}
         if self._actions:
-            self._slow_down_reads()
             self._scheduler.after(self._choose_interval(), self._inject_next)
-
-    def _slow_down_reads(self) -> None:
-        """In some runs, make snapshots load slowly while faults are injected. Few faults would otherwise hit a load."""
-        rng = self.cluster.make_rng("slow reads")
-        if rng.random() < SLOW_READS_SHARE:
-            self._set_read_latency(rng.randint(*SLOW_READ_MS))
-            self._scheduler.after(
-                max(self.until_ms - self._scheduler.now_ms, 0), lambda: self._set_read_latency(READ_LATENCY_MS)
-            )
-
-    def _set_read_latency(self, latency_ms: int) -> None:
-        for node in self.cluster.ids:
-            self.cluster.disk(node).read_latency_ms = latency_ms
 
     def _choose_interval(self) -> int:
         return 10 + int(self._rng.random() * 2 * self.fault_interval_ms)
@@ -157,6 +145,10 @@ class Nemesis:
     def _inject_next(self) -> None:
         if self._scheduler.now_ms >= self.until_ms:
             return
+        self._inject_any()
+        self._scheduler.after(self._choose_interval(), self._inject_next)
+
+    def _inject_any(self) -> None:
         choice = self._rng.random() * self._total_weight
         for weight, action in self._actions:
             choice -= weight
@@ -164,7 +156,6 @@ class Nemesis:
                 self.faults += 1
                 action()
                 break
-        self._scheduler.after(self._choose_interval(), self._inject_next)
 
     def rank_nodes(self) -> list[NodeId]:
         """Return all nodes in random order, with a bias toward starting with the leader."""
@@ -175,14 +166,17 @@ class Nemesis:
     def _choose_node(self) -> NodeId:
         """Choose a random node, with a bias toward one that is loading a snapshot, and then toward the leader."""
         cluster = self.cluster
-        engines = {node: host.engine for node, host in cluster.nodes.items()}
-        loading = [node for node, engine in engines.items() if engine is not None and engine.voters.is_loading(node)]
-        if loading and self._rng.random() < 0.5:
+        loading = list(filter(self._is_loading, cluster.ids))
+        if loading and self._rng.random() < 0.7:
             return self._rng.choice(loading)
         leader = cluster.leader()
         if leader is not None and self._rng.random() < 0.4:
             return leader
         return cluster.ids[int(self._rng.random() * len(cluster.ids))]
+
+    def _is_loading(self, node: NodeId) -> bool:
+        engine = self.cluster.nodes[node].engine
+        return engine is not None and engine.voters.is_loading(node)
 
     def _schedule_heal(self, action: Callable[[], object]) -> None:
         self._scheduler.after(self._choose_duration(), action)
@@ -423,6 +417,32 @@ class Nemesis:
             disk.latency_factor = 1
 
         self._schedule_heal(heal)
+
+    def _inject_snapshot_load(self) -> None:
+        """Provoke a load. Others are over in milliseconds, and most of them come only after the last fault."""
+        cluster = self.cluster
+        node = self._choose_node()
+        cluster.kill(node)
+
+        def compact() -> None:
+            for host in cluster.nodes.values():
+                host.run_admin_request(lambda driver: driver.request_snapshot())
+            self._scheduler.after(60, restart)
+
+        def restart() -> None:
+            cluster.disk(node).read_latency_ms = self._rng.randint(*SLOW_READ_MS)
+            cluster.restart(node)
+            await_load(min(self._scheduler.now_ms + LOAD_AWAITED_MS, self.until_ms))
+
+        def await_load(end_ms: int) -> None:
+            if self._scheduler.now_ms < end_ms:
+                if not self._is_loading(node):
+                    self._scheduler.after(20, partial(await_load, end_ms))
+                    return
+                self._inject_any()
+            cluster.disk(node).read_latency_ms = READ_LATENCY_MS  # The reads that have begun remain slow.
+
+        self._scheduler.after(self._rng.randrange(200, 600), compact)
 
     def _inject_full_disk(self) -> None:
         disk = self.cluster.disk(self._choose_node())
