@@ -58,7 +58,6 @@ from paxos_twisted_lab.simulator.checks.invariants import InvariantError
 from paxos_twisted_lab.simulator.devices.disk import SimDisk, make_initial_storage_id
 from paxos_twisted_lab.simulator.devices.scheduler import Action, HostClock
 from paxos_twisted_lab.simulator.devices.sockets import SimSocket
-from paxos_twisted_lab.simulator.setup.applications import NEXT_FORMAT
 from paxos_twisted_lab.simulator.world.driver_invariants import DRIVER_CHECKS
 from paxos_twisted_lab.simulator.world.environment import SimEnvironment
 from paxos_twisted_lab.simulator.world.instrumented import (
@@ -340,7 +339,7 @@ class SimNode:
         if self.is_running:
             self._env.tracer.on_fault(self.node, "is killed")
             self.kill()
-        description = "is upgraded" if version == NEXT_FORMAT else "is downgraded"
+        description = "is upgraded" if version > self.version else "is downgraded"
         self._env.tracer.on_change(self.node, description, Transition.VERSION_CHANGED)
         self.version = version
         self.ensure_running()
