@@ -507,8 +507,6 @@ class SimCluster:
             node for node, disk in disks.items() if disk.image is not None and disk.read_metadata().has_participated
         }
         exempt = {node for node in copies if len(lost) > 1 and self.nodes[node].epoch == self.membership.epoch}
-        # A new directory has the latest format. Peers in an older one refuse its handshake, so they cannot fence it.
-        exempt |= {node for node in self.banned if self.disk(node).format_version > self.model.application.format}
         drivers = [self.nodes[node].driver for node in self.banned - exempt]
         return not any(driver is not None and driver.status.join_state is JoinState.JOINING for driver in drivers)
 
