@@ -61,4 +61,4 @@ class Sensitive(Application):
 
     @query
     def read(self) -> int:
-        return self.totals["counter"]
+        return self.totals.get("counter", 0)

@@ -26,6 +26,7 @@ from paxos_twisted.consensus.primary_backup.settings import Mode
 from paxos_twisted.protocol.command import SettingsChange
 from paxos_twisted.server.peers.faults import FaultRule
 from paxos_twisted.statemachine.applications.adapter import TIMER_NAME
+from paxos_twisted.statemachine.applications.fingerprint import is_custom
 from paxos_twisted.statemachine.optional import RequiresLeader, Timestamped, has_deadlines
 from paxos_twisted_lab.roles.loader import RoleError
 from paxos_twisted_lab.simulator.adapters import ADAPTERS
@@ -34,6 +35,11 @@ from paxos_twisted_lab.simulator.checks.linearizability import search_order
 from paxos_twisted_lab.simulator.devices.wan import Wan
 from paxos_twisted_lab.simulator.faults.catch_up import check_catch_up
 from paxos_twisted_lab.simulator.faults.clock_skew import ClockStep, generate_clock_steps, schedule_clock_steps
+from paxos_twisted_lab.simulator.faults.format_upgrade import (
+    check_formats,
+    install_old_release,
+    schedule_format_upgrade,
+)
 from paxos_twisted_lab.simulator.faults.majority import check_bare_majority
 from paxos_twisted_lab.simulator.faults.nemesis import CRASH_MIX, MAINTENANCE_MIX, FaultMix, Nemesis
 from paxos_twisted_lab.simulator.faults.pinned_clients import start_pinned_clients
@@ -59,6 +65,10 @@ WAN_INTERVAL = 8
 
 PINNED_INTERVAL = 5
 """On average, one in this many runs has a reader and a writer pinned to every node."""
+
+
+OLD_FORMAT_INTERVAL = 8
+"""On average, one in this many runs of a built-in application starts in the oldest format."""
 
 
 SELF_CHECK_INTERVAL = 16
@@ -125,6 +135,8 @@ class RunResult(msgspec.Struct):
     reconfigurations: int = 0
     membership_changes: int = 0
     """The completed reconfigurations that added, removed or replaced a member."""
+    format: int = 0
+    """The cluster's format at the end."""
     virtual_ms: int = 0
     settled_ms: int = 0
     """The virtual time from healing all faults until the cluster was quiescent."""
@@ -204,6 +216,8 @@ class RunPlan(msgspec.Struct, frozen=True):
     """Whether every node also has a reader and a writer of its own. See `start_pinned_clients`."""
     clock_steps: tuple[ClockStep, ...] = ()
     """The changes of the hosts' wall clocks."""
+    has_format_upgrade: bool = False
+    """Whether the cluster starts in the oldest format, and is upgraded during the faults."""
 
 
 def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunPlan:
@@ -213,6 +227,10 @@ def generate_plan(cluster_seed: int, config: SimConfig = DEFAULT_CONFIG) -> RunP
     # The pinned clients come with message faults, which no-partitions mode does not survive.
     if not make_rng(cluster_seed, "has pinned clients").randrange(PINNED_INTERVAL) and not config.no_partitions:
         plan = msgspec.structs.replace(plan, has_pinned_clients=True, reads_use_log=False)
+    if not make_rng(cluster_seed, "old format").randrange(OLD_FORMAT_INTERVAL):
+        # A custom application may need the latest format, for example for its `on_upgrade`.
+        is_built_in = not is_custom(type(APPLICATIONS[config.application].state_machine()))
+        plan = msgspec.structs.replace(plan, has_format_upgrade=is_built_in)
     is_wan = not rng.randrange(WAN_INTERVAL) or config.slow_links
     return _adapt_to_wan(plan, Wan.generate(rng, plan.nodes)) if is_wan and not config.no_partitions else plan
 
@@ -369,8 +387,11 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
     initial_members = {cluster.disk(node).storage_id for node in cluster.ids}
     try:
         schedule_clock_steps(cluster, plan.clock_steps)
+        if plan.has_format_upgrade:
+            install_old_release(cluster)
         cluster.start()
-        if cluster.make_rng("beginning").random() < 0.8:  # Otherwise clients and faults overlap with the bootstrap.
+        # In the other runs, clients and faults overlap with the bootstrap.
+        if plan.has_format_upgrade or cluster.make_rng("beginning").random() < 0.8:
             cluster.run_until(cluster.is_serving, 2000 + cluster.wan_allowance_ms(), "the cluster bootstraps")
         cluster.add_clients(plan.clients, plan.profile)
         if plan.has_pinned_clients:
@@ -382,6 +403,8 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
         if plan.has_maintenance:
             interval_ms = 100 + (plan.wan.reconfiguration_ms // 2 if plan.wan else 0)
             Nemesis(cluster, MAINTENANCE_MIX, cluster.make_rng("life"), interval_ms, until_ms)
+        if plan.has_format_upgrade:
+            schedule_format_upgrade(cluster, plan.duration_ms)
         _schedule_settings_changes(cluster, plan)
         if cluster.model.is_custom:
             for delay_ms in cluster.make_rng("timers").sample(range(plan.duration_ms), TIME_SKIPS):
@@ -396,14 +419,16 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
             nemesis.run_last_fault(expendable[: (plan.nodes - 1) // 2], plan.profile)
         if not plan.no_partitions:
             check_bare_majority(cluster, expendable)
-        if plan.membership_changes and not cluster.membership.completed:
+        # A replaced disk has the latest format. Peers in an older one refuse its handshake until the epoch changes.
+        if (plan.membership_changes or plan.has_format_upgrade) and not cluster.membership.completed:
             _complete_reconfiguration(cluster)
         run.faults = nemesis.faults
         run.settled_ms = cluster.finish()
+        check_formats(cluster)
         if plan.wan is not None:
             check_catch_up(cluster)
         # The checker's model does not cover the hypothetical next format.
-        if seed % SEARCH_INTERVAL == 0 and cluster.model.application.format == LATEST_FORMAT:
+        if seed % SEARCH_INTERVAL == 0 and cluster.model.application.format <= LATEST_FORMAT:
             search_order(cluster.history, cluster.workload.get_checker_model())
     except OutputError:  # The trace output was closed.
         raise
@@ -417,6 +442,7 @@ def _run_plan(seed: int, plan: RunPlan, trace: Trace | None) -> RunResult:
         application = cluster.model.application
         unused = set() if has_deadlines(application) else {TIMER_NAME}
         run.untested = frozenset(application.op_names) - cluster.model.succeeded - unused
+    run.format = cluster.model.application.format
     run.events = cluster.scheduler.events
     run.leader_changes = cluster.leader_changes()
     memberships = [{member.storage_id for member in change.members} for change in cluster.membership.completed]

@@ -54,6 +54,7 @@ from paxos_twisted_lab.simulator.checks.invariants import InvariantError, Invari
 from paxos_twisted_lab.simulator.checks.linearizability import check_order, search_order
 from paxos_twisted_lab.simulator.checks.model import ModelError, ReferenceModel
 from paxos_twisted_lab.simulator.faults.catch_up import check_traffic
+from paxos_twisted_lab.simulator.faults.format_upgrade import check_formats
 from paxos_twisted_lab.simulator.faults.nemesis import FaultMix, Nemesis
 from paxos_twisted_lab.simulator.mutants import MUTANTS
 from paxos_twisted_lab.simulator.scenario import Harness
@@ -392,6 +393,10 @@ CLUSTER: Triggers = {
     "liveness: more than": [lambda cluster: setattr(cluster.scheduler, "events", EVENTS_MAX), call("run", 1)],
     "state-equality: two replicas differ": [deposit_outside_log(2), call("_check_final_state")],
     "state-equality: accounts": [deposit_outside_log(*NODES), call("_check_final_state")],
+    "state-equality: node 2 runs format": [
+        lambda cluster: setattr(cluster.nodes[2].state.application, "format", 0),
+        check_formats,
+    ],
     "state-equality: a backup": [
         freeze_backups,
         deposit_outside_log(*NODES),
