@@ -49,6 +49,9 @@ It does not fail them, because a time limit would also fail correct tests on a b
 OLD_RELEASE_COMMIT = "88c29130b3d0a99833a2698f5daa28f38732c524"
 """Version 0.6.0, from which the `lab-upgrade` stage upgrades."""
 
+FORMAT_8_COMMIT = "10d2954f57c7aadfa1bf58652b65190cbe065ed6"
+"""Version 0.5.0, with which that stage tests a change of the format, and the rules of format 8."""
+
 RUN_ID_VARIABLE = "PAXOS_TEST_RUN"
 """The environment variable that identifies this run's descendants, even after they detach."""
 
@@ -195,23 +198,33 @@ def new_release() -> Release:
     return Release(Path(__file__).parents[1], Path(sys.executable))
 
 
-@pytest.fixture(scope="session")
-def old_release(tmp_path_factory: pytest.TempPathFactory, new_release: Release) -> Release:
-    """Export the previous release from Git, and install it with its own Makefile and lock files."""
-    root = tmp_path_factory.mktemp("release")
-    git = ["git", "-C", Path(__file__).parents[1], "archive", OLD_RELEASE_COMMIT]
+def install_release(commit: str, root: Path, *extras: str) -> Release:
+    """Export a release from Git, and install it and the `extras` with its own Makefile and lock files."""
+    git = ["git", "-C", Path(__file__).parents[1], "archive", commit]
     archive = subprocess.run(git, capture_output=True, check=False)
     if archive.returncode:
         advice = "in a shallow clone, run `git fetch --unshallow`"
-        pytest.skip(f"requires commit {OLD_RELEASE_COMMIT}; {advice} ({archive.stderr.decode().strip()})")
+        pytest.skip(f"requires commit {commit}; {advice} ({archive.stderr.decode().strip()})")
     subprocess.run(["tar", "-x"], cwd=root, input=archive.stdout, check=True)
-    # Its lock files have no wheels for Python 3.15. An older Python also tests that a cluster may mix interpreters.
+    # The lock files of 0.5.0 have no wheels for Python 3.15. This also tests that a cluster may mix interpreters.
     python = shutil.which("python3.11") or sys.executable
-    make = ["make", f"PYTHON={python}", ".venv/.etcd", ".venv/.ansible"]
+    make = ["make", f"PYTHON={python}", *(f".venv/.{extra}" for extra in extras)]
     subprocess.run(make, cwd=root, env=os.environ | {"MAKEFLAGS": "", "PIP_COMPILE": "false"}, check=True)
-    release = Release(root, root / ".venv/bin/python")
+    return Release(root, root / ".venv/bin/python")
+
+
+@pytest.fixture(scope="session")
+def old_release(tmp_path_factory: pytest.TempPathFactory, new_release: Release) -> Release:
+    """Return the previous release."""
+    release = install_release(OLD_RELEASE_COMMIT, tmp_path_factory.mktemp("release"), "etcd", "ansible")
     assert release.version != new_release.version, "the tests tell the releases apart by their versions"
     return release
+
+
+@pytest.fixture(scope="session")
+def format_8_release(tmp_path_factory: pytest.TempPathFactory) -> Release:
+    """Return the last release that creates clusters in format 8."""
+    return install_release(FORMAT_8_COMMIT, tmp_path_factory.mktemp("release"), "etcd")
 
 
 @pytest.fixture(autouse=True, scope="module")

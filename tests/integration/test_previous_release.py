@@ -1,4 +1,7 @@
-"""Upgrade and roll back local nodes of the previous release, while the clients of both releases write."""
+"""Upgrade and roll back local nodes of the previous release, while the clients of both releases write.
+
+If both releases have the same format, finalizing changes nothing. Some tests therefore start from format 8 as well.
+"""
 
 import os
 import re
@@ -126,8 +129,13 @@ class MixedCluster:
                 assert self.find_leader() == leader
 
 
-@pytest.mark.parametrize("case", CLUSTERS)
-def test_rolling_upgrade_under_load(old_release: Release, new_release: Release, tmp_path: Path, case: str) -> None:
+@pytest.mark.parametrize(
+    ("origin", "case"), [*(("old_release", case) for case in CLUSTERS), ("format_8_release", "custom")]
+)
+def test_rolling_upgrade_under_load(
+    request: pytest.FixtureRequest, new_release: Release, tmp_path: Path, origin: str, case: str
+) -> None:
+    old_release = request.getfixturevalue(origin)
     with create_cluster(old_release, tmp_path, CLUSTERS[case]) as cluster:
         finalize = ("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
         start_nodes(cluster, old_release)
@@ -175,9 +183,11 @@ def put_through_etcd_port(cluster: LocalCluster, node: NodeId) -> None:
         assert connection.getresponse().status == 200
 
 
+@pytest.mark.parametrize("origin", ["old_release", "format_8_release"])
 def test_locks_and_watches_of_both_releases_outlast_every_step(
-    old_release: Release, new_release: Release, tmp_path: Path
+    request: pytest.FixtureRequest, new_release: Release, tmp_path: Path, origin: str
 ) -> None:
+    old_release = request.getfixturevalue(origin)
     with create_cluster(old_release, tmp_path, CLUSTERS["multipaxos"]) as cluster, ExitStack() as stack:
         start_nodes(cluster, old_release)
         holders = []
@@ -240,15 +250,15 @@ def upgrade_nodes(cluster: LocalCluster, old_release: Release, new_release: Rele
         new_release.verify(cluster.config_path, releases, old_release.format)
 
 
-def test_table_that_the_old_release_overlooks_is_replicated_only_by_a_new_version(
-    old_release: Release, new_release: Release, tmp_path: Path
+def test_table_that_format_8_overlooks_is_replicated_only_by_a_new_version(
+    format_8_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
     application = Path(shutil.copy(Path(__file__).parents[1] / "indirect_table_application.py", tmp_path / "rates.py"))
-    with create_cluster(old_release, tmp_path / "cluster", {"application": str(application)}) as cluster:
+    with create_cluster(format_8_release, tmp_path / "cluster", {"application": str(application)}) as cluster:
         client = "paxosclient", application, "--config", cluster.config_path
         finalize = "paxosctl", "--config", cluster.config_path, "upgrade", "finalize"
-        start_nodes(cluster, old_release)
-        upgrade_nodes(cluster, old_release, new_release, application, "pay", "ann")
+        start_nodes(cluster, format_8_release)
+        upgrade_nodes(cluster, format_8_release, new_release, application, "pay", "ann")
         assert "define a new version" in run(*finalize).stderr
 
         cluster.kill_all()
@@ -265,12 +275,12 @@ def test_table_that_the_old_release_overlooks_is_replicated_only_by_a_new_versio
 
 
 def test_helper_with_the_name_of_the_upgrade_hook_behaves_alike_in_both_releases(
-    old_release: Release, new_release: Release, tmp_path: Path
+    format_8_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
     application = Path(__file__).parents[1] / "hook_name_application.py"
-    with create_cluster(old_release, tmp_path, {"application": str(application)}) as cluster:
-        start_nodes(cluster, old_release)
-        upgrade_nodes(cluster, old_release, new_release, application, "upgrade")
+    with create_cluster(format_8_release, tmp_path, {"application": str(application)}) as cluster:
+        start_nodes(cluster, format_8_release)
+        upgrade_nodes(cluster, format_8_release, new_release, application, "upgrade")
         check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
         cluster.kill_all()
         start_nodes(cluster, new_release)
@@ -278,12 +288,12 @@ def test_helper_with_the_name_of_the_upgrade_hook_behaves_alike_in_both_releases
 
 
 def test_direct_subclass_of_the_state_machine_behaves_alike_in_both_releases(
-    old_release: Release, new_release: Release, tmp_path: Path
+    format_8_release: Release, new_release: Release, tmp_path: Path
 ) -> None:
     application = Path(__file__).parents[1] / "direct_subclass_application.py"
-    with create_cluster(old_release, tmp_path, {"application": str(application)}) as cluster:
-        start_nodes(cluster, old_release)
-        upgrade_nodes(cluster, old_release, new_release, application, "visit", "ann")
+    with create_cluster(format_8_release, tmp_path, {"application": str(application)}) as cluster:
+        start_nodes(cluster, format_8_release)
+        upgrade_nodes(cluster, format_8_release, new_release, application, "visit", "ann")
         check_output("paxosctl", "--config", cluster.config_path, "upgrade", "finalize")
 
 

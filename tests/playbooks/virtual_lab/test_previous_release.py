@@ -30,7 +30,9 @@ def test_upgrade_and_rollback_under_load(run: Run, old_release: Release, new_rel
         with load.paused():
             old_release.verify(CONFIG, dict.fromkeys(NODES, old_release), old_release.format)
         for options, release, format_version in steps:
-            assert "none failed" in run(*playbook("upgrade", *options))
+            # The benchmark of 0.6.0 changes real accounts, so the playbook does not run it after the rollback.
+            verdict = "none failed" if release is new_release else "Availability was not checked"
+            assert verdict in run(*playbook("upgrade", *options))
             with load.paused():
                 release.verify(CONFIG, dict.fromkeys(NODES, release), format_version)
 
@@ -47,5 +49,5 @@ def test_deployment_from_before_0_5_0_is_refused(run: Run) -> None:
         run("./paxoslab", "ssh", "node2", "sudo rm -r /etc/paxosnode")
     assert "node1: /etc/paxosnode-virtual has no deployment.json" in output
     assert "node2: /etc/paxosnode has no deployment.json" in output
-    assert "migrate it with version 0.5.0 first" in output
+    assert "migrate it with a backup" in output
     assert not any(row["changed"] for row in parse_recap(output).values())
