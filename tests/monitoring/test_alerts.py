@@ -534,7 +534,7 @@ NON_FIRING_CASES: Sequence[tuple[str, tuple[str, ...], Callable[[SyntheticCluste
         lambda cluster: cluster.cut_links([2], [1, 3], 60, 85),
         range(60, 120, 5),
     ),
-    ("a node is briefly not ready", ("PaxosNodeNotReady",), brief_catch_up, range(60, 120, 5)),
+    ("a node is briefly not ready", ("PaxosNodeNotReady", "PaxosDataFilesLost"), brief_catch_up, range(60, 120, 5)),
     ("one full disk", ("PaxosWritesRefused",), out_of_space(2), (85,)),
     ("a follower is not scraped", ("PaxosClusterUnmonitored",), unscraped(2), (35,)),
     ("a node is down when Prometheus starts", ("PaxosNodeDown",), lambda cluster: cluster.take_down(2, 0), (5, 25)),

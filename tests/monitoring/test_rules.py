@@ -24,7 +24,7 @@ PaxosFsyncSlow PaxosReactorBlocked PaxosReplicaLagging PaxosStateDiverged PaxosD
 PaxosMetricsMissing PaxosCertificateExpiring PaxosBackupOld PaxosBackupUnverified PaxosStateNearlyFull
 PaxosEtcdCallsFailing PaxosHostSaturated PaxosPeerLinkSaturated PaxosPeerLinkSlow PaxosPeerLinkDown
 PaxosNodeIsolated PaxosNodeNotReady PaxosWritesRefused PaxosClusterUnmonitored
-PaxosTimerDropped PaxosUpgradeHookFailed
+PaxosTimerDropped PaxosUpgradeHookFailed PaxosDataFilesLost
 """
 
 
