@@ -1,8 +1,13 @@
 """Record compatibility fixtures. Run `python -m tests.golden.released` once per release.
 
-Each engine's archive holds the configuration, node 1's data (a snapshot and later commands), a backup, one peer message
-of each type, and node 1's protocol transcripts. Later versions must be able to read all of them; see
-paxos_twisted/common/format_version.py. Client frames are covered by tests/protocol/test_message_encoding.py.
+Later versions must be able to read all of them; see paxos_twisted/common/format_version.py. Existing files are kept.
+
+- `released/VERSION/ENGINE.tar.xz` holds the configuration, node 1's data (a snapshot and later commands), a backup, one
+  peer message of each type, and node 1's protocol transcripts. Client frames are covered by
+  tests/protocol/test_message_encoding.py.
+- `released/VERSION/data/` holds the stored files of every application. See `released_data.py`.
+
+To add the latter for an earlier release, pass the directory of its source tree, in which `make setup` has run.
 """
 
 import shutil
@@ -10,20 +15,21 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 import msgspec
 
-from paxos_twisted import __version__
 from paxos_twisted.admin.admin_client import find_leader
 from paxos_twisted.common.types import NodeId
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.simulator.swarm import SimConfig, run_seed
 from paxos_twisted_lab.simulator.world.network import SimNetwork
-from tests.golden import HERE
+from tests.golden import HERE, extract
+from tests.golden.released_data import RECORDINGS
 from tests.golden.transcripts import (
     ACCOUNT,
     NODE_1,
@@ -38,8 +44,12 @@ from tests.golden.transcripts import (
     wait_until,
 )
 from tests.lab.simulator.digests import SEEDS
+from tests.releases import Release
 
 RELEASES = HERE / "released"
+
+OLDEST_VERSION = "0.5.0"
+"""The first release whose data directories later versions open."""
 
 EXPECTED_BALANCES = {17: 400, 18: 30}
 
@@ -114,9 +124,8 @@ def record(cluster: LocalCluster) -> dict[str, bytes]:
     return files | {name: msgspec.msgpack.encode(transcript) for name, transcript in transcripts.items()}
 
 
-def write_archive(engine: str, destination: Path) -> Path:
-    """Record this version into a new archive in the directory `destination`, and return its path."""
-    path = destination / f"{engine}.tar.xz"
+def write_archive(engine: str, path: Path) -> Path:
+    """Record this version on an engine into the file `path`, and return that path."""
     with tempfile.TemporaryDirectory() as directory:
         with LocalCluster.create(directory, engine=engine, extra_config="security: plaintext\n") as cluster:
             files = record(cluster)
@@ -127,11 +136,38 @@ def write_archive(engine: str, destination: Path) -> Path:
     return path
 
 
+def write_data(release: Release, name: str, path: Path) -> Path:
+    """Have a release record one of `RECORDINGS` into the file `path`, and return that path."""
+    with tempfile.TemporaryDirectory() as directory:
+        arguments = [name, path]
+        oldest = RELEASES / OLDEST_VERSION / "data/custom-multipaxos.tar.xz"
+        if RECORDINGS[name].next_version and release.version != OLDEST_VERSION:
+            # The restored cluster has the oldest format, so the release's files also span a change of the format.
+            extract(oldest, Path(directory))
+            arguments.append(Path(directory) / "final.backup")
+        release.run("python", "-I", HERE / "released_data.py", *arguments)
+    return path
+
+
 def main() -> None:
-    """Write the archives."""
-    (RELEASES / __version__).mkdir(parents=True, exist_ok=True)
-    for engine in ENGINES:
-        write_archive(engine, RELEASES / __version__)
+    """Write the files that the release does not have yet."""
+    match sys.argv[1:]:
+        case []:
+            release = Release(HERE.parents[1], Path(sys.executable))
+            recorders = {f"{engine}.tar.xz": partial(write_archive, engine) for engine in ENGINES}
+        case [root] if (python := Path(root, ".venv/bin/python").absolute()).exists():
+            release = Release(Path(root), python)
+            recorders = {}  # The transcripts are recorded inside this process, so only for this version.
+        case _:
+            sys.exit("usage: python -m tests.golden.released [SOURCE_TREE], where SOURCE_TREE has a .venv")
+    recorders |= {f"data/{name}.tar.xz": partial(write_data, release, name) for name in RECORDINGS}
+    for name, write in recorders.items():
+        path = RELEASES / release.version / name
+        if path.exists():
+            print(f"kept {path}")
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            print(f"recorded {write(path)}")
 
 
 if __name__ == "__main__":

@@ -32,14 +32,14 @@ from tests.golden.transcripts import (
     wait_until,
 )
 
-ARCHIVES = {f"{path.parent.name}-{path.stem}": path for path in sorted(RELEASES.glob("*/*"))}
+ARCHIVES = {f"{path.parent.name}-{path.stem}": path for path in sorted(RELEASES.glob("*/*.tar.xz"))}
 
 pytestmark = [pytest.mark.integration, pytest.mark.stage("core")]
 
 
 @pytest.fixture(scope="module", params=[*ARCHIVES, "multipaxos"])
 def archive(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return ARCHIVES.get(request.param) or write_archive(request.param, tmp_path_factory.mktemp("recorded"))
+    return ARCHIVES.get(request.param) or write_archive(request.param, tmp_path_factory.mktemp("recorded") / "tar.xz")
 
 
 @pytest.fixture
