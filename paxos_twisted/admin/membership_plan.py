@@ -67,6 +67,12 @@ def plan_membership_change(
         and not fenced
         and not any(_has_mismatched_addresses(statuses[node], latest) for node in live_nodes)
     ):
+        for node, status in statuses.items():
+            if isinstance(status, NodeStatus) and status.files_lost and node in members:
+                raise ChangeRefusedError(
+                    f"node {node} has lost its files. Take a backup, stop the node, move its directory away and start "
+                    "it with --init. Nothing was changed"
+                )
         return None
     eligible = set(live_nodes) - fenced
     staying = [
@@ -176,9 +182,9 @@ def _next_step(target: list[MemberStatus], staying: Collection[int], live_nodes:
 
 
 def is_intact(member: MemberStatus, statuses: Statuses) -> bool:
-    """Return whether the member is reachable and has the expected storage ID."""
+    """Return whether the member is reachable, has the expected storage ID and has not lost its files."""
     status = statuses.get(NodeId(member.node))
-    return isinstance(status, NodeStatus) and status.storage_id == member.storage_id
+    return isinstance(status, NodeStatus) and status.storage_id == member.storage_id and not status.files_lost
 
 
 def _is_fenced(status: NodeStatus | NodeError | None, latest: NodeStatus) -> bool:

@@ -49,6 +49,7 @@ REFUSALS: list[tuple[str, list[int], Changes, bool]] = [
     ("have the data (only 2)", [1, 2, 4], {1: None}, False),
     ("have the data (only 3)", [2, 3, 4], {2: {"role": "fenced"}}, False),
     ("none of the new members", [4, 5, 6], {}, False),
+    ("node 3 has lost its files", [1, 2, 3], {3: {"role": "fenced", "files_lost": "node.db was deleted"}}, False),
 ]
 
 
