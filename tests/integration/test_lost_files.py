@@ -108,6 +108,7 @@ def test_cluster_continues_without_the_node_and_readmits_it(tmp_path, engine):
             assert bank.deposit(17, 1) == balance + 1
             assert f"from node {node}" not in check_output("paxosctl", "backup", tmp_path / "current.backup", env=env)
             assert cluster.statuses()[node].applied == applied
+            assert f"node {node} has lost its files" in run("paxosctl", "member", "apply", env=env).stderr
 
             cluster.stop(node)
             directory.rename(tmp_path / "lost")
