@@ -1,8 +1,8 @@
 """A check that a cluster is empty, for test load that cannot be kept apart from real data.
 
-The playbooks run this file as a script, with the path of cluster.yml as its argument. It prints why the cluster may
-hold data and exits with 1, or exits with 0. They do so before they install anything, so the file must import only what
-the previous release has.
+The benchmark and the playbooks run this file as a program, with the path of cluster.yml as its argument. It prints why
+the cluster may hold data and exits with 1, or exits with 0. The playbooks do so before they install anything, so the
+file must import only what the previous release has.
 """
 
 import re
@@ -13,7 +13,6 @@ from typing import Final
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeError, NodeRejectedError, make_admin_clients, query_all
 from paxos_twisted.config.config import ConfigError, load
-from paxos_twisted.security.identity import Identity
 
 WAIT_S: Final = 10.0
 """Time for which to wait for a majority of ready nodes. A new cluster takes about three seconds to bootstrap."""
@@ -21,14 +20,13 @@ WAIT_S: Final = 10.0
 POLL_INTERVAL_S: Final = 0.2
 
 
-def find_data(config_path: Path, identity: Identity | None = None, wait_s: float = WAIT_S) -> str:
+def find_data(config_path: Path, wait_s: float = WAIT_S) -> str:
     """Return why the cluster may hold application data, or "" if a majority of its nodes report that it has none.
 
-    Users, settings and sessions are not application data.
+    Users, settings and sessions are not application data. The caller needs the `observe` permission.
 
     Args:
         config_path: The cluster configuration.
-        identity: The caller, who needs the `observe` permission, or None for the default.
         wait_s: The time after which nodes that are not ready count as unknown.
     """
     try:
@@ -36,7 +34,7 @@ def find_data(config_path: Path, identity: Identity | None = None, wait_s: float
     except ConfigError as error:
         return f"cannot check whether the cluster is empty: {error}"
     name = config.shared.cluster
-    apis = make_admin_clients(config, identity=identity).values()
+    apis = make_admin_clients(config).values()
     deadline = time.monotonic() + wait_s
     while True:
         sizes = query_all(apis, _fetch_state_size)

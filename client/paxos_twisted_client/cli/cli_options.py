@@ -273,6 +273,12 @@ class ClientSettings:
         """Return the configuration that describes the cluster, or None if only its addresses are known."""
         return None if self._get_endpoints() else self._find_config(self._options.get("config"), application)
 
+    @property
+    def identity_path(self) -> str | None:
+        """The certificate or token file that `--identity` or `PAXOS_IDENTITY` names."""
+        path: str | None = self._get_option("identity")
+        return path
+
     @cached_property
     def identity(self) -> Identity | None:
         """The client's credentials, or None for plaintext connections.
@@ -282,7 +288,7 @@ class ClientSettings:
         Raises:
             click.UsageError: The credentials are missing or invalid.
         """
-        identity_path = self._get_option("identity")
+        identity_path = self.identity_path
         if self._get_endpoints() and self._is_plaintext():
             return None
         config = self._find_config(self._options.get("config"), self._application)

@@ -1,6 +1,9 @@
 """The decision whether a client's generated load may touch real data."""
 
+import os
+import subprocess
 import sys
+from pathlib import Path
 
 import click
 
@@ -17,10 +20,8 @@ def confirm_load(application: str, settings: ClientSettings) -> None:
     """
     if application in ISOLATING_APPS:
         return
-    from paxos_twisted.admin.occupancy import find_data  # noqa: PLC0415 - keeps startup fast
-
     if path := settings.find_target_file(application):
-        finding = find_data(path, settings.identity)
+        finding = _find_data(path, settings)
     else:
         finding = "cannot check whether the cluster is empty, because --endpoints names no HTTP addresses"
     if not finding:
@@ -31,3 +32,20 @@ def confirm_load(application: str, settings: ClientSettings) -> None:
     if not sys.stdin.isatty():  # Piped input was not written as an answer to this question.
         raise click.UsageError(f"{problem} To run it anyway, add --real-data.")
     click.confirm(f"{problem[0].upper()}{problem[1:]}\nRun it anyway?", abort=True, err=True)
+
+
+def _find_data(config: Path, settings: ClientSettings) -> str:
+    """Return why the cluster may hold data, or "" if it is empty.
+
+    The check is a program of its own, because the admin API's client loads the engines, which this package must not.
+    """
+    environment = dict(os.environ)
+    if settings.identity is not None and settings.identity.token:
+        environment |= {"PAXOS_IDENTITY": "", "PAXOS_TOKEN": settings.identity.token}
+    elif settings.identity_path:
+        environment["PAXOS_IDENTITY"] = settings.identity_path
+    command = [sys.executable, "-P", "-m", "paxos_twisted.admin.occupancy", str(config)]
+    check = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=environment, check=False)
+    if not check.returncode:
+        return ""
+    return os.fsdecode(check.stdout).strip() or "cannot check whether the cluster is empty"

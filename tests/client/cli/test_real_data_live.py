@@ -17,6 +17,7 @@ from paxos_twisted.checker.verdict import Outcome
 from paxos_twisted.cli.check_history import check_history
 from paxos_twisted_client import connect
 from paxos_twisted_lab.local.cluster import LocalCluster
+from tests.cluster_tools import check_output
 from tests.relaxed_timeouts import RELAXED_CONFIG, program_argv
 
 pytestmark = pytest.mark.integration
@@ -26,11 +27,11 @@ ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.sta
 
 
 @contextmanager
-def start_cluster(directory: Path, application: str, **keys: Any) -> Iterator[LocalCluster]:
+def start_cluster(directory: Path, application: str, config: str = "", **keys: Any) -> Iterator[LocalCluster]:
     app = find_application(application)
     assert app is not None
     with LocalCluster.create(
-        directory / "cluster", nodes=1, application=app.name, extra_config=RELAXED_CONFIG, **keys
+        directory / "cluster", nodes=1, application=app.name, extra_config=RELAXED_CONFIG + config, **keys
     ) as cluster:
         cluster.start()
         cluster.wait_ready()
@@ -154,3 +155,13 @@ def test_custom_application_needs_confirmation_unless_it_is_empty(tmp_path: Path
             terminal.close()
             assert terminal.exitstatus == code
         run(cluster, "--bench -n 20 --real-data")
+
+
+def test_emptiness_is_checked_with_the_credentials_of_the_benchmark(tmp_path: Path) -> None:
+    with start_cluster(tmp_path, COUNTER, "http_anonymous_read: false\n") as cluster:
+        paxosctl = "paxosctl", "--config", cluster.config_path
+        check_output(*paxosctl, "user", "add", "ann")
+        token = cluster.config.cert_dir / "ann.token"
+        token.write_text(check_output(*paxosctl, "user", "token", "ann"))
+        token.chmod(0o600)
+        assert "'observe' permission" in run(cluster, f"--bench --identity {token}", code=2).stderr
