@@ -254,7 +254,8 @@ class SimDisk:
         is_corrupt = data is not None and planner.codec.compute_chunk_crc(slot, index, data) != crc
 
         def deliver() -> None:
-            if self._observer is observer:
+            # Each start has its own planner. The observer may be the same, although the reader has died.
+            if self._observer is observer and self._planner is planner:
                 observer.dispatch(lambda: callback(None if is_corrupt else data))
 
         now_ms = self._scheduler.now_ms
@@ -378,6 +379,7 @@ class SimDisk:
     def _close(self) -> None:
         self._observer = None
         self._in_flight = None
+        self._reads_end_ms = 0
         self._queue.clear()
 
     # Corruption and disk replacement

@@ -187,3 +187,15 @@ def test_corrupt_end_marker_fails_recovery() -> None:
     process.disk.image.end_marker = b"corrupt"
     with pytest.raises(StorageCorruptError):
         process.disk.open(process)
+
+
+def test_slow_read_does_not_outlive_its_process() -> None:
+    process = FakeProcess()
+    process.disk.open(process)
+    process.disk.read_latency_ms = 100
+    chunks: list[bytes | None] = []
+    process.disk.read_chunk(0, 0, chunks.append)
+    process.disk.kill()
+    process.disk.open(process)
+    process.run(200)
+    assert chunks == []
