@@ -73,7 +73,7 @@ class Cluster:
         if user:
             application = simulation.model.application
             installed = get_installed_versions(self._app.state_machine())
-            check_permissions(permissions, installed.list_permission_forms(application))
+            check_permissions(permissions, installed.list_permission_forms(application.version))
             simulation.operator.change_users("set", user, permissions)
             self._wait_until(lambda: simulation.model.has_user(user))
             simulation.run(SETTLE_MS)

@@ -36,7 +36,7 @@ class Documents2(Documents):
 
 
 def is_accepted(application, permission, held=()):
-    forms = get_installed_versions(application).list_permission_forms(application)
+    forms = get_installed_versions(application).list_permission_forms(application.version)
     try:
         check_permissions([permission], forms, held)
     except ValueError:
@@ -79,7 +79,7 @@ def test_permission_that_the_user_has_can_be_kept():
 
 def test_permission_of_the_next_version_can_be_granted_before_the_switch():
     installed = get_installed_versions(get_state_machine_class(Documents2)())
-    check_permissions(["archivist", "editor"], installed.list_permission_forms(make("custom")))
+    check_permissions(["archivist", "editor"], installed.list_permission_forms(make("custom").version))
 
 
 def test_state_machine_that_does_not_declare_its_permissions_accepts_any():

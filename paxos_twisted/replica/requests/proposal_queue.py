@@ -113,9 +113,7 @@ class ProposalQueue:
             if not self._time.cluster_clock.is_ready:
                 # This node has only its own clock so far. If that clock were a year ahead, the timestamp would enter
                 # the log, and every replica would act on it, for example by closing an auction early.
-                text = (
-                    f"node {self._config.node} has just started or woken, and awaits clock readings from peers"
-                )
+                text = f"node {self._config.node} has just started or woken, and awaits clock readings from peers"
                 return NoLeader(command.client, command.seq, RETRY_AFTER_MS, text)
             raw, command = self._time.stamp(raw, command)
         self.add(raw, (command,))

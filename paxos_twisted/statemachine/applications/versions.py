@@ -9,7 +9,7 @@ import inspect
 from collections.abc import Iterable, Mapping
 from functools import cache
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import Any, Final, get_args
 
 from paxos_twisted.common.format_version import OLDEST_FORMAT
 from paxos_twisted.protocol.command import ApplicationVersion
@@ -22,9 +22,6 @@ from paxos_twisted.statemachine.rules import STRICT_FORMAT, get_rules
 from paxos_twisted.statemachine.state_machine import StateMachine, get_union_members
 from paxos_twisted.statemachine.tables.table import Table
 from paxos_twisted.statemachine.tables.table_schema import check_extension
-
-if TYPE_CHECKING:
-    from paxos_twisted.statemachine.metadata import ApplicationMetadata
 
 _GUIDE: Final = "See docs/application-upgrades.md"
 _FRESH_HINT: Final = "To discard a local cluster's data while you experiment, run `paxoscluster up --fresh`"
@@ -77,14 +74,14 @@ class InstalledVersions:
         schema = self._get_schema(version.number) if get_rules(format_version).records_schema else ""
         return ApplicationVersion(version.number, version.fingerprint, schema)
 
-    def list_permission_forms(self, active: "ApplicationMetadata") -> list[str] | None:
-        """Return the permissions that `active` or a later version can require, or None if they are unknown.
+    def list_permission_forms(self, active_version: int) -> list[str] | None:
+        """Return the permissions that the active version or a later one can require, or None if they are unknown.
 
         Users need those of a later version before the cluster switches to it, or they would be locked out meanwhile.
         """
         forms: list[str] = []
         for number, cls in self._classes.items():
-            if number < active.version:
+            if number < active_version:
                 continue
             if issubclass(cls, ApplicationAdapter):
                 forms += (self._empty.get(number) or cls()).contract.permission_forms
