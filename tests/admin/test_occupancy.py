@@ -1,12 +1,16 @@
 """Tests for the check that a cluster is empty, with nodes whose answers cannot all be trusted."""
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from paxos_twisted.admin.admin_client import AdminClient, NodeRejectedError, NodeStatus, NodeUnreachableError
 from paxos_twisted.admin.occupancy import find_data
+from paxos_twisted.config.effective import render_effective
 from paxos_twisted.config.render import make_config
+from paxos_twisted.statemachine.replicated_state import ReplicatedState
+from tests.server.in_process_node import InProcessNode
 
 
 @pytest.mark.parametrize(
@@ -43,3 +47,17 @@ def test_only_a_current_majority_proves_emptiness(
     (tmp_path / "cluster.yml").write_text(make_config())
     result = find_data(tmp_path / "cluster.yml", wait_s=0)
     assert finding in result and bool(result) == bool(finding)
+
+
+@pytest.mark.stage("checks")
+def test_state_whose_size_cannot_be_measured_is_not_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = InProcessNode(tmp_path, "security: plaintext")
+    (tmp_path / "cluster.yml").write_text(render_effective(node.config))
+    monkeypatch.setattr(ReplicatedState, "measure_size", lambda self: None)
+    try:
+        with ThreadPoolExecutor() as pool:
+            finding = pool.submit(find_data, tmp_path / "cluster.yml", 60)
+            node.run_until(finding.done)
+    finally:
+        node.stop()
+    assert "holds data" in finding.result()

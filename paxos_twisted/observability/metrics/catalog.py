@@ -160,7 +160,7 @@ class LogMetrics(MetricGroup):
         "paxos_idempotency_size_bytes", "Size that counts against the capacity for idempotency keys."
     )
     session_ttl: int = gauge("paxos_session_ttl_slots", "Number of slots after which an idle session expires.")
-    state_size: int = gauge("paxos_state_size_bytes", "Size of the application state, as counted against the quota.")
+    state_size: float = gauge("paxos_state_size_bytes", "Size of the application state, as counted against the quota.")
     state_quota: int = gauge("paxos_state_quota_bytes", "State size above which writes that grow it are rejected.")
     state_hash_comparisons: int = counter(
         "paxos_state_hash_comparisons_total",

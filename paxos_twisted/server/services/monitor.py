@@ -140,7 +140,8 @@ def _refresh_components(metrics: Metrics, components: NodeComponents) -> None:
         metrics.sessions = state.session_count
         metrics.idempotency_keys, metrics.idempotency_size = state.idempotency_usage
     metrics.session_ttl = state.settings.session_ttl_slots
-    metrics.state_size = state.measure_size() or 0
+    size = state.measure_size()
+    metrics.state_size = float("nan") if size is None else size  # With 0, test load would take the cluster for empty.
     metrics.state_quota = state.settings.state_quota_bytes
     metrics.snapshot_slot = driver.status.snapshot_slot
     metrics.write_wait = driver.writes.timer.waited_ms / 1000
