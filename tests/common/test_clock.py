@@ -42,6 +42,7 @@ ALLOWED_USES = {
     ("paxos_twisted/security/identity.py", "time.time"): "certificate expiry",
     ("paxos_twisted/security/identity.py", "time.gmtime"): "displays expiry dates",
     ("paxos_twisted/cli/certificate_commands.py", "datetime.now"): "displays remaining validity",
+    ("paxos_twisted/cli/revocations.py", "time.time_ns"): "revocation timestamps",
     ("paxos_twisted/cli/archive.py", "time.time_ns"): "archive timestamps",
     ("paxos_twisted/cli/archive.py", "time.gmtime"): "archive file names",
     (
