@@ -123,7 +123,7 @@ def build_replica(
         engine=engine,
         state=state,
         network=join_guard,
-        clock=lambda: int(clock() * 1000),
+        clock=io.boot_clock_ms or (lambda: int(clock() * 1000)),
         wall_time_ms=(lambda: 0) if cluster_clock is None else cluster_clock,
         knows_time=lambda: time is None or not time.uses_time or time.cluster_clock.is_ready_for_queries,
         read_status=status_reader.read,

@@ -128,6 +128,7 @@ class InMemoryCluster:
         self.drivers: dict[NodeId, Driver] = {}
         self.isolated: set[NodeId] = set()
         self.now_ms = 0
+        self.suspended_ms = 0
         for node in MEMBERS:
             host = self.hosts[node] = FakeHost(self, node)
             self.drivers[node] = build_replica(
@@ -143,7 +144,15 @@ class InMemoryCluster:
                     else EPaxos(node, MEMBERS, EPaxosSettings(limits=limits), random.Random(node), application=Bank())
                 ),
                 ReplicatedState(Bank(), 10**6, is_ordered=is_ordered),
-                ReplicaIO(host, host, host, host, lambda: self.now_ms / 1000, enqueue_forwarded=host.forwarded.append),
+                ReplicaIO(
+                    host,
+                    host,
+                    host,
+                    host,
+                    lambda: self.now_ms / 1000,
+                    enqueue_forwarded=host.forwarded.append,
+                    boot_clock_ms=lambda: self.now_ms + self.suspended_ms,
+                ),
                 observers,
             )
         for node in MEMBERS:

@@ -100,7 +100,8 @@ class ReadCoordinator:
         engine: Provides the current leader and round.
         state: The state to read from.
         network: Transport to peers.
-        clock: Returns monotonic time in milliseconds.
+        clock: Returns monotonic time in milliseconds. It must count a suspend, or a host that wakes up would serve its
+            old state as fresh.
         wall_time_ms: Returns the cluster time, for applications that use timestamps.
         knows_time: Returns whether that time is known, or the application does not need it.
         read_status: Returns the status from which redirects are built.

@@ -75,10 +75,14 @@ class NodeNetwork(NamedTuple):
     connections: ConnectionRegistry
 
 
+def _read_boot_time_ms() -> int:
+    return boot_time_ns() // 1_000_000
+
+
 def _make_cluster_clock() -> ClusterClock:
     return ClusterClock(
         wall_ms=lambda: time.time_ns() // 1_000_000,
-        monotonic_ms=lambda: boot_time_ns() // 1_000_000,
+        monotonic_ms=_read_boot_time_ms,
         suspended_ms=lambda: (boot_time_ns() - time.monotonic_ns()) // 1_000_000,
     )
 
@@ -201,6 +205,7 @@ class ComponentFactory:
                 disk=store,
                 network=links,
                 clock=time.perf_counter,
+                boot_clock_ms=_read_boot_time_ms,
                 time=ProposerTimeSource(application, self.cluster_clock, random.Random(os.urandom(16))),
                 bootstrap_blocker=links.bootstrap_blocker,
                 bytes_received=links.bytes_admitted,

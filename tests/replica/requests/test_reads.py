@@ -114,3 +114,13 @@ def test_leader_without_a_quorum_does_not_accumulate_retransmitted_requests() ->
     for _ in range(10):  # With a higher round, the request is not itself a confirmation.
         leader.on_message(node, ReadIndex(node, leader.engine.round + 1, 7))
     assert len(leader.reads._next_request.peer_requests) == 1
+
+
+def test_suspend_counts_toward_the_staleness_of_a_read() -> None:
+    follower = Follower()
+    follower.cluster.run(2 * REFRESH_INTERVAL_MS)
+    for suspended_ms, reply_count in (0, 1), (5000, 0):
+        follower.cluster.suspended_ms = suspended_ms
+        follower.driver.on_reads(reads := Reads(max_staleness_ms=1000))
+        follower.driver.flush()
+        assert len(reads.replies) == reply_count

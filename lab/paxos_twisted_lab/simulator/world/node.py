@@ -288,6 +288,7 @@ class SimNode:
                 disk=self.disk,
                 network=self._links,
                 clock=lambda: self.clock.local_ms() / 1000,
+                boot_clock_ms=self.clock.boot_ms,
                 time=time,
                 bytes_received=lambda peer: env.network.links[peer, self.node].bytes_received,
                 make_nonce=lambda: f"{self._rng.getrandbits(32):08x}",
