@@ -282,6 +282,18 @@ def _read_if_present(file: Path) -> str:
         return ""
 
 
+def find_command(pid: int) -> tuple[Path, list[str]] | None:
+    """Return a link to the working directory of a process, and its arguments, or None if the system does not tell.
+
+    Raises:
+        OSError: The process does not exist, or is hidden from this user.
+    """
+    if not os.path.exists("/proc/self/cmdline"):
+        return None
+    process = Path(f"/proc/{pid}")
+    return process / "cwd", os.fsdecode((process / "cmdline").read_bytes()).split("\0")
+
+
 def list_process_ids() -> list[int]:
     """Return the IDs of all processes on this host."""
     if os.path.exists("/proc/self/stat"):

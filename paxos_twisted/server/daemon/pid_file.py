@@ -8,6 +8,8 @@ import re
 from pathlib import Path
 from typing import Final
 
+from paxos_twisted.common.portability import find_command
+
 DEFAULT_NAME: Final = "twistd.pid"
 
 _CONTENT: Final = re.compile(rb"[\s\0]*(\d{0,10})[\s\0]*")
@@ -35,15 +37,14 @@ def _may_have_written(pid: int, path: Path) -> bool:
     """Return whether the process `pid` is a twistd whose PID file is `path`, or whether that cannot be ruled out."""
     if pid in (os.getpid(), os.getppid()):  # In a container, every start gets the same PIDs.
         return False
-    if not Path("/proc/self/cmdline").exists():
-        return True
-    process = Path("/proc", str(pid))
     try:
-        arguments = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
+        if (command := find_command(pid)) is None:
+            return True
+        directory, arguments = command
         if not any("twistd" in argument for argument in arguments[:3]):
             return False
         # After a reboot, the PID may belong to another node on this host, which has a PID file of its own.
-        return (process / "cwd" / _get_pid_file_option(arguments)).samefile(path)
+        return (directory / _get_pid_file_option(arguments)).samefile(path)
     except (FileNotFoundError, ProcessLookupError):
         return False
     except PermissionError:
