@@ -36,6 +36,7 @@ def test_revocation_time_follows_cluster_clock(monkeypatch: pytest.MonkeyPatch, 
     components.clients.availability.cluster_conflict = ""
     components.driver.state.application.format = LATEST_FORMAT
     inputs.driver.engine.links.quorum_round_trip_ms.return_value = 0
+    components.clients.availability.files_lost = ""
     admin_api = AdminApi(Mock(), Clock(), inputs, lambda: components, Mock(), Mock())
     params = {"kind": "revoke", "name": "operator"}
     with pytest.raises(AdminRequestError, match="cluster time"):

@@ -50,7 +50,7 @@ from tests.replica.test_driver import MEMBERS, InMemoryCluster, make_run, start_
     ],
 )
 def test_unreliable_backup_is_rejected(driver: dict[str, Any], allow_stale: bool, message: str) -> None:
-    components = Mock(driver=Mock(**driver), clients=Mock(availability=Mock(cluster_conflict="")))
+    components = Mock(driver=Mock(**driver), clients=Mock(availability=Mock(cluster_conflict="", files_lost="")))
     admin_api = AdminApi(Mock(), Mock(), Mock(is_stopped=False), lambda: components, Mock(), Mock())
     with pytest.raises(AdminRequestError, match=message):
         admin_api.backup({"stale": allow_stale})
@@ -60,7 +60,7 @@ def request_backup(driver: Driver, clock: Clock, *, allow_stale: bool = False, *
     """Request a backup, and return a list that receives the slot of its state or the error."""
     inputs = FailStopDriver(pytest.fail)
     inputs.driver = driver
-    components = Mock(driver=driver, clients=Mock(availability=Mock(cluster_conflict="")))
+    components = Mock(driver=driver, clients=Mock(availability=Mock(cluster_conflict="", files_lost="")))
     admin_api = AdminApi(Mock(), clock, inputs, lambda: components, Mock(), Mock())
     outcomes: list[Any] = []
     backup = admin_api.backup({"stale": allow_stale, **params})

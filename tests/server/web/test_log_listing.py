@@ -42,7 +42,9 @@ class Harness:
         return driver.state.applied
 
     def post(self, node: int, name: str, body: dict[str, Any]) -> Any:
-        components = Mock(driver=self.cluster.nodes[node].driver, clients=Mock(availability=Mock(cluster_conflict="")))
+        components = Mock(
+            driver=self.cluster.nodes[node].driver, clients=Mock(availability=Mock(cluster_conflict="", files_lost=""))
+        )
         admin_api = AdminApi(Mock(), Mock(), Mock(is_stopped=False), lambda: components, Mock(), Mock())
         return msgspec.to_builtins(admin_api.actions()[name](dict(body)))
 
