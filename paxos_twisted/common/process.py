@@ -41,6 +41,13 @@ def raise_fd_limit(target: int) -> int:
     return get_fd_limit(target)
 
 
+def fill_closed_streams() -> None:
+    """Open /dev/null in place of closed standard streams, so that no other file gets one of their descriptors."""
+    while (fd := os.open(os.devnull, os.O_RDWR)) <= 2:
+        os.set_inheritable(fd, True)
+    os.close(fd)
+
+
 def tune_garbage_collection() -> None:
     """Make garbage collection infrequent and exempt the long-lived objects created during startup."""
     gc.collect()

@@ -22,7 +22,7 @@ from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-de
 from paxos_twisted.common.address import Address, parse_address
 from paxos_twisted.common.clock import monotonic_reactor
 from paxos_twisted.common.parsing import parse_duration, parse_fraction
-from paxos_twisted.common.process import EXIT_USAGE
+from paxos_twisted.common.process import EXIT_USAGE, fill_closed_streams
 from paxos_twisted.common.types import LOG_LEVELS, NodeId
 from paxos_twisted.config.config import Config, ConfigError, load
 from paxos_twisted.config.discovery import CONFIG_NOT_FOUND, find_config
@@ -294,6 +294,7 @@ class Options(usage.Options):
 
     def _prepare_twistd(self, twistd: ServerOptions) -> None:
         """Clear the way for twistd's PID file, and install the node's log observer unless `--logger` was given."""
+        fill_closed_streams()  # A daemon redirects their descriptors, and would thereby close its log.
         if twistd["pidfile"]:
             try:
                 pid_file.remove_if_stale(Path(twistd["pidfile"]))

@@ -44,7 +44,10 @@ def _may_have_written(pid: int, path: Path) -> bool:
         if not any("twistd" in argument for argument in arguments[:3]):
             return False
         # After a reboot, the PID may belong to another node on this host, which has a PID file of its own.
-        return (directory / _get_pid_file_option(arguments)).samefile(path)
+        own_file = Path(_get_pid_file_option(arguments))
+        if not own_file.is_absolute() and any(argument.startswith(("-d", "--ru")) for argument in arguments):
+            return own_file.name == path.name  # With --rundir, it has left the directory that the name refers to.
+        return (directory / own_file).samefile(path)
     except (FileNotFoundError, ProcessLookupError):
         return False
     except PermissionError:

@@ -22,7 +22,7 @@ def install_handlers(reactor: Any, log_file: LogFile | None) -> None:
             _report("received SIGUSR1, but there is no log file to rotate")
         else:
             log_file.request_rotation()
-            _report("received SIGUSR1; starting a new log file")
+            _report("received SIGUSR1, which asks for a new log file")
 
     def on_hangup() -> None:
         # logrotate sends the same signal as a terminal that closes.

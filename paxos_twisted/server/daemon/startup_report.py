@@ -40,8 +40,8 @@ class StartupReport:
 
 def fork_waiting_command() -> StartupReport:
     """Fork, and return in the child, which twistd will turn into the daemon. The parent waits and then exits."""
-    sys.stdout.flush()
-    sys.stderr.flush()
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        stream.flush()
     read_fd, write_fd = os.pipe()
     if child := os.fork():
         os.close(write_fd)

@@ -40,6 +40,8 @@ def check_supported(twistd: Mapping[str, Any]) -> None:
             raise UsageError(f"twistd's --{option} is for an application file, and cannot be used with a plugin")
     if (reactor := twistd.get("reactor", "default")) not in _REACTORS:
         raise UsageError(f"twistd's --reactor {reactor} is not supported; choose from {', '.join(_REACTORS)}")
+    if twistd["syslog"] and twistd["logfile"]:
+        raise UsageError("twistd's --syslog and --logfile are mutually exclusive")
     if not os.path.isdir(twistd["rundir"]):
         raise UsageError(f"twistd's --rundir: {twistd['rundir']} is not a directory")
     if twistd["pidfile"]:

@@ -151,6 +151,21 @@ def test_pid_file_of_another_daemon_is_kept_only_if_that_daemon_wrote_it(host, t
         neighbor.stop(signal.SIGKILL)
 
 
+def test_pid_file_of_a_daemon_that_has_changed_its_directory_is_kept(host, tmp_path):
+    neighbor = Host(tmp_path)
+    host.start("--rundir", tmp_path, *NODE, "--init")
+    result = host.run(*NODE, "--init", "--config", neighbor.config)
+    neighbor.stop(signal.SIGKILL)
+    assert "Another twistd server is running" in result.stderr
+    assert int(host.pid_file.read_text()) == host.pid
+
+
+def test_daemon_starts_without_standard_streams(host):
+    subprocess.run(["sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh", TWISTD, *NODE, "--init"], cwd=host.path, check=True)
+    assert host.deposit() == 1
+    host.wait_for_log("became leader")
+
+
 def test_file_that_is_no_pid_file_is_kept(host):
     text = host.config.read_text()
     assert host.run("--pidfile", "cluster.yml", *NODE, "--init").returncode != 0
@@ -182,6 +197,7 @@ def test_daemon_that_cannot_open_its_data_fails_the_command(host):
         (["--rundir", "missing"], "--rundir"),
         (["--uid", "54321"], "--uid"),
         (["--logfile", "missing/node.log"], "--logfile"),
+        (["--syslog", "--logfile", "node.log"], "--syslog"),
         (["--logfile", "-"], "a daemon cannot log to stdout"),
         (["--pidfile", "missing/node.pid"], "--pidfile"),
         (["--profile", "missing/profile"], "--profile"),
