@@ -44,7 +44,7 @@ from paxos_twisted.statemachine.applications.versions import ApplicationVersionE
 from paxos_twisted.statemachine.effects import ReplayMismatchError
 from paxos_twisted.statemachine.replicated_state import ReplicatedState, SnapshotError, UnsupportedCommandError
 from paxos_twisted.storage.directory import DATABASE_FILE, DirectoryLock, enter_epoch, make_storage_id, read_metadata
-from paxos_twisted.storage.errors import StoreError, describe_error
+from paxos_twisted.storage.errors import REPLACEMENT_ADVICE, StorageCorruptError, StoreError, describe_error
 from paxos_twisted.storage.member_cache import MemberJoinTimes, load_initial_members, load_last_known_members
 from paxos_twisted.storage.recovery import RecoveryResult
 from paxos_twisted.storage.verify import check_immutable_settings, open_log, verify_store
@@ -116,6 +116,11 @@ def force_new_cluster(options: GlobalOptions, node: str, yes: bool) -> None:
                 click.confirm(question, abort=True, err=True)
             check_peers()  # They may have returned during the replay or the prompt.
             old_log_path = _create_single_member_cluster(config, node_id, path, surviving)
+    except StorageCorruptError as error:  # Its own advice is to run this command.
+        fail(
+            f"node {node_id}: {str(error).removesuffix(REPLACEMENT_ADVICE)}Use an intact node or a backup. If there is "
+            "neither, see docs/operations.md#replace-a-failed-disk"
+        )
     except StoreError as error:
         fail(f"node {node_id}: {error}")
     except (OSError, sqlite3.Error) as error:

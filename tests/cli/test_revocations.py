@@ -48,8 +48,8 @@ class NodeWithUsers(FakeNode):
         self.change("set", "eve", permissions=("all",))
         self.change("revoke", "eve")
 
-    def save(self, path):
-        header = BackupHeader(LATEST_FORMAT, "", "local", "multipaxos", "bank", self.state.applied, START_MS)
+    def save(self, path, **fields):
+        header = BackupHeader(LATEST_FORMAT, "", "local", "multipaxos", "bank", self.state.applied, START_MS, **fields)
         path.write_bytes(gzip.compress(b"".join(stream_backup(header, self.state.begin_snapshot()))))
 
 
@@ -97,6 +97,17 @@ def test_export_carries_revocations_but_no_hashes(config):
     assert_all_revoked(read_users(config))
     assert "a.jsonl lacks any revocation after 2027-01-1" in notices
     assert "node-4 is revoked, but" in notices
+
+
+@pytest.mark.parametrize("source", ["a.backup", "a.jsonl"])
+def test_stale_backup_vouches_for_no_time(source):
+    node = NodeWithUsers()
+    node.decide(1)
+    node.save(Path("a.backup"), is_stale=True)
+    Path("a.jsonl").write_text(paxosctl("export", "a.backup").stdout)
+    notices = paxosctl("restore", source, "all").stderr
+    assert f"{source} may lack revocations" in notices
+    assert " after 20" not in notices
 
 
 @pytest.mark.parametrize("place", ["same log", "next backup", "log of a corrupt backup", "backup without a log"])

@@ -22,6 +22,7 @@ from paxos_twisted.cli.command_line import GlobalOptions
 from paxos_twisted.cli.point_in_time import (
     ArchiveReplayer,
     RecoveryTarget,
+    RecoveryTargetType,
     RecoveryWindow,
     read_archive,
     read_backup,
@@ -236,12 +237,12 @@ def _flip_bit(data: bytes) -> bytes:
 
 @pytest.mark.parametrize("corrupt", [_truncate, _flip_bit])
 def test_corrupt_log_is_read_up_to_corruption_and_not_resumed(
-    archive_dir: Path, corrupt: Callable[[bytes], bytes]
+    archive_dir: Path, corrupt: Callable[[bytes], bytes], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert open_latest_log(archive_dir) is not None
     path = archive_dir / f"{LATEST_NAME}.log"
     path.write_bytes(corrupt(path.read_bytes()))
-    assert restore_balance(archive_dir) == 35
+    assert restore_balance_as_advised(archive_dir, capsys, path.name) == 35
     assert open_latest_log(archive_dir) is None
 
 
@@ -253,8 +254,7 @@ def test_corruption_is_reported_and_fails_verification(
     data = bytearray(path.read_bytes())
     data[offset] ^= 0x40
     path.write_bytes(data)
-    assert restore_balance(archive_dir) < 40
-    assert f"{LATEST_NAME}.log is corrupt" in capsys.readouterr().err
+    assert restore_balance_as_advised(archive_dir, capsys, f"{LATEST_NAME}.log is corrupt") < 40
     with pytest.raises(SystemExit):
         list(verify_archive(archive_dir))
 
@@ -379,12 +379,10 @@ def test_missing_file_is_reported_and_fails_verification(
     archive_dir: Path, suffix: str, fault: Any, message: str
 ) -> None:
     fault(archive_dir / f"{LATEST_NAME}{suffix}")
-    for remaining in ("older ones", "nothing else"):
-        for args, code in ((["export"], int(remaining == "nothing else")), (["archive", "--verify"], 1)):
+    for _remaining in ("older ones", "nothing else"):
+        for args in (["export"], ["archive", "--verify"]):
             result = CliRunner().invoke(main.cli, [*args, str(archive_dir)])
-            assert (result.exit_code, f"{LATEST_NAME}{suffix} {message}" in result.stderr) == (code, True), (
-                result.stderr
-            )
+            assert (result.exit_code, f"{LATEST_NAME}{suffix} {message}" in result.stderr) == (1, True), result.stderr
             assert "slot 34" not in result.stdout
         for path in archive_dir.glob("*T0000[12]0Z.*"):
             path.unlink()
@@ -432,6 +430,15 @@ def test_restore_falls_back_to_earlier_backups(
     assert "no intact base backup" in capsys.readouterr().err
 
 
+def restore_balance_as_advised(directory: Path, capsys: pytest.CaptureFixture[str], problem: str) -> int:
+    """Check that a damaged archive has no latest state, and restore it with the target that the error suggests."""
+    with pytest.raises(SystemExit):
+        read_archive(directory, None)
+    error = capsys.readouterr().err
+    assert problem in error
+    return restore_balance(directory, RecoveryTargetType().convert(error.split("--until ")[-1].strip(), None, None))
+
+
 @pytest.mark.parametrize("has_other_log", [False, True], ids=["missing slots", "same slots of another log"])
 def test_fallback_stops_at_gap(tmp_path: Path, has_other_log: bool, capsys: pytest.CaptureFixture[str]) -> None:
     write_gapless_archive(tmp_path, 0)
@@ -441,8 +448,7 @@ def test_fallback_stops_at_gap(tmp_path: Path, has_other_log: bool, capsys: pyte
     node.decide(5)
     node.write(log)
     corrupt_file(log.path.with_suffix(".backup"))
-    assert restore_balance(tmp_path) == 40
-    assert "commands after slot 39 were not restored" in capsys.readouterr().err
+    assert restore_balance_as_advised(tmp_path, capsys, "commands after slot 39 cannot be restored") == 40
     with pytest.raises(SystemExit):
         read_archive(tmp_path, RecoveryTarget(Slot(43)))
     assert "has a gap" in capsys.readouterr().err
@@ -453,8 +459,7 @@ def test_corrupt_log_after_missing_backup_is_reported(tmp_path: Path, capsys: py
     backup.unlink()
     log = backup.with_suffix(".log")
     log.write_bytes(_flip_bit(log.read_bytes()))
-    assert restore_balance(tmp_path) == 38
-    assert f"{log} is corrupt; commands after slot 37 were not restored" in capsys.readouterr().err
+    assert restore_balance_as_advised(tmp_path, capsys, f"{log} is corrupt") == 38
 
 
 def test_fallback_applies_reconfiguration_in_two_logs_once(tmp_path: Path) -> None:
@@ -475,14 +480,14 @@ def test_fallback_applies_reconfiguration_in_two_logs_once(tmp_path: Path) -> No
     assert (restored.header.epoch, restored.slot, restored.digest) == (1, 4, expected.digest)
 
 
-def test_backup_of_newer_release_is_not_taken_for_damage(archive_dir: Path) -> None:
+def test_backup_of_newer_release_is_not_taken_for_damage(archive_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = archive_dir / f"{LATEST_NAME}.backup"
     header = msgspec.structs.replace(read_backup(path).header, format=LATEST_FORMAT + 1)
     path.write_bytes(gzip.compress(b"".join(stream_backup(header, FakeNode().state.begin_snapshot()))))
     with pytest.raises(SystemExit):
         read_archive(archive_dir, None)
     path.write_bytes(path.read_bytes()[:-8] + bytes(8))  # With a wrong checksum, the format may be what is damaged.
-    assert restore_balance(archive_dir) == 30
+    assert restore_balance_as_advised(archive_dir, capsys, "CRC check failed") == 30
 
 
 def test_unfinished_backup_is_not_reported_missing(archive_dir: Path) -> None:
@@ -554,7 +559,8 @@ def test_log_that_is_cut_between_records_is_incomplete(tmp_path: Path, index: in
     assert verified.exit_code == 1
     assert f"{log} is incomplete" in verified.stderr
     is_needed = index == -1
-    assert ("were not restored" in CliRunner().invoke(main.cli, ["export", str(tmp_path)]).stderr) == is_needed
+    exported = CliRunner().invoke(main.cli, ["export", str(tmp_path)])
+    assert (exported.exit_code, bool(exported.stdout)) == (is_needed, not is_needed)
     assert (open_latest_log(tmp_path) is None) == is_needed
 
 

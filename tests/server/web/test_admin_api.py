@@ -68,6 +68,17 @@ def request_backup(driver: Driver, clock: Clock, *, allow_stale: bool = False, *
     return outcomes
 
 
+@pytest.mark.parametrize("allow_stale", [False, True])
+def test_backup_records_whether_a_quorum_confirmed_it(allow_stale: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos_twisted.server.web.admin_api.stream_backup", stream := Mock())
+    cluster = SimCluster(1, ClusterSpec())
+    cluster.start()
+    cluster.run_until(cluster.is_serving, 5000, "the cluster is serving")
+    outcomes = request_backup(cluster.nodes[cluster.wait_for_leader()].driver, Clock(), allow_stale=allow_stale)
+    cluster.run_until(lambda: bool(outcomes), 5000, "the backup starts")
+    assert stream.call_args.args[0].is_stale == allow_stale
+
+
 def test_node_that_lost_its_snapshot_serves_no_empty_backup() -> None:
     cluster = SimCluster(1, ClusterSpec(engine="multipaxos"))  # With other engines, such a node does not start.
     cluster.start()
