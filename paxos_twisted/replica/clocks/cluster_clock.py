@@ -11,7 +11,8 @@ waits for the readings of a quorum, gives the other members `SYNC_TIMEOUT_MS` to
 
 All times are stored as offsets from the local monotonic clock, so that they advance by themselves. That clock must
 count a suspend of the host. Otherwise, a laptop that has slept for two hours would take them for a step of its wall
-clock, and set timers by a time that is two hours old.
+clock, and set timers by a time that is two hours old. After a suspend, a node learns the agreed time anew, as it does
+after a restart.
 """
 
 from collections.abc import Callable, Iterable
@@ -65,7 +66,8 @@ class ClusterClock:
         self._wall_ms = wall_ms
         self._monotonic_ms = monotonic_ms
         self._suspended_ms = suspended_ms
-        self._confirmed_suspended_ms = suspended_ms()  # Its value when other clocks last confirmed the agreed time.
+        self._noticed_suspended_ms = suspended_ms()
+        self._has_forgotten = False  # Whether a suspend has ever made this process forget an agreed time.
         self._agreed_offset_ms: int | None = None
         self._agreed_at_ms = 0  # The monotonic time at which a majority last confirmed that offset.
         self._local_offset_ms = wall_ms() - monotonic_ms()  # It excludes a step that has not been accepted.
@@ -95,6 +97,7 @@ class ClusterClock:
 
     def on_tick(self) -> None:
         """Read the local wall clock. Call this only while the node is a participating member."""
+        self._notice_suspend()
         self._update(self._monotonic_ms())
 
     def on_peer_time(self, node: NodeId, wall_time_ms: int, agreed_time_ms: int = 0, agreed_age_ms: int = 0) -> None:
@@ -106,6 +109,7 @@ class ClusterClock:
             agreed_time_ms: The peer's agreed time, or 0 if it has none or runs 0.5.0.
             agreed_age_ms: The peer's `agreed_age_ms`.
         """
+        self._notice_suspend()
         now_ms = self._monotonic_ms()
         if wall_time_ms:
             self._record_reading(node, wall_time_ms - now_ms, now_ms)
@@ -114,8 +118,6 @@ class ClusterClock:
         if agreed_time_ms and self._should_adopt(node, agreed_age_ms):
             self._agreed_offset_ms = agreed_time_ms - now_ms
             self._agreed_at_ms = now_ms - agreed_age_ms
-        if agreed_time_ms and self._has_unconfirmed_suspend():
-            self._confirm_suspend(node, agreed_time_ms - now_ms)
         if self._query_deadline_ms is None:
             self._query_deadline_ms = now_ms + SYNC_TIMEOUT_MS
         self._update(now_ms)
@@ -138,10 +140,9 @@ class ClusterClock:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the node has an agreed time that it can rely on, or has finished waiting for one."""
-        if self._agreed_offset_ms is not None:
-            return not self._has_unconfirmed_suspend()
-        if len(self._known_offsets_ms) + 1 == self._member_count:
+        """Whether the node has an agreed time, or has finished waiting for one."""
+        self._notice_suspend()
+        if self._agreed_offset_ms is not None or len(self._known_offsets_ms) + 1 == self._member_count:
             return True
         return self._sync_deadline_ms is not None and self._monotonic_ms() >= self._sync_deadline_ms
 
@@ -152,8 +153,9 @@ class ClusterClock:
         A follower can serve queries although it hears only the leader, and so never the readings of a quorum. Unlike a
         timestamp, the answer to a query leaves nothing behind, so the earliest reading will do.
         """
-        has_waited = self._query_deadline_ms is not None and self._monotonic_ms() >= self._query_deadline_ms
-        return has_waited or self.is_ready
+        if self.is_ready:
+            return True
+        return self._query_deadline_ms is not None and self._monotonic_ms() >= self._query_deadline_ms
 
     @property
     def agreed_age_ms(self) -> int:
@@ -162,41 +164,54 @@ class ClusterClock:
 
     def get_agreed_time_ms(self) -> int | None:
         """Return the last agreed time plus the monotonic time since then, or None if the node knows of none."""
+        self._notice_suspend()
         return None if self._agreed_offset_ms is None else self._monotonic_ms() + self._agreed_offset_ms
 
     @property
     def local_time_ms(self) -> int:
         """The local reading to report to peers, or 0 while the wall clock does not count because it has jumped."""
-        return self._monotonic_ms() + self._local_offset_ms if self._step_offset_ms is None else 0
+        return self._monotonic_ms() + self._local_offset_ms if self._local_reading_counts else 0
 
     # Internals
 
-    def _has_unconfirmed_suspend(self) -> bool:
-        """Return whether the agreed time includes a suspend that only this host has measured.
+    def _notice_suspend(self) -> None:
+        """Forget the agreed time if the host has slept.
 
         The kernel measures a suspend with the hardware clock. If that is set while the host hibernates, as another
-        operating system does, the monotonic clock jumps by hours, and one host would decide the time. A node that is a
-        quorum by itself may have nobody to ask.
+        operating system does, the monotonic clock jumps by hours. One host would then decide the time, and pass it on
+        to peers that restart. A node that is a quorum by itself may have nobody to ask, and keeps its time.
         """
-        return self._quorum_size > 1 and self._suspended_ms() - self._confirmed_suspended_ms > READING_TTL_MS
+        suspended_ms = self._suspended_ms()
+        if suspended_ms - self._noticed_suspended_ms <= READING_TTL_MS:
+            return
+        self._noticed_suspended_ms = suspended_ms
+        if self._quorum_size > 1:
+            self._has_forgotten |= self._agreed_offset_ms is not None
+            self._agreed_offset_ms = None
+            self._known_offsets_ms.clear()  # `_readings` stays, to reveal reports from before the suspend.
+            self._sync_deadline_ms = None
+            self._query_deadline_ms = None
 
-    def _confirm_suspend(self, node: NodeId, peer_offset_ms: int) -> None:
-        """Check the agreed time against a peer's, and keep the earlier one, because the peer may have slept too."""
-        reading = self._readings.get(node)
-        is_late = reading is not None and reading.late_since_ms is not None  # It may date from before the suspend.
-        if self._agreed_offset_ms is not None and not is_late:
-            self._agreed_offset_ms = min(self._agreed_offset_ms, peer_offset_ms)
-            self._confirmed_suspended_ms = self._suspended_ms()
+    @property
+    def _local_reading_counts(self) -> bool:
+        """Whether the local reading is reported, and counts toward a majority.
+
+        After a step, it does only while the node has no agreed time. The reading excludes the step, and if all clocks
+        jump just as their hosts wake up, there is no other time to serve by.
+        """
+        return self._step_offset_ms is None or self._agreed_offset_ms is None
 
     def _should_adopt(self, node: NodeId, agreed_age_ms: int) -> bool:
         """Return whether the agreement that a peer has just reported should replace this node's."""
+        # A report that has waited in a socket looks recent, but its time is old. Only the reading in it can show that.
+        reading = self._readings.get(node)
+        if reading is not None and reading.late_since_ms is not None:
+            return False
         # Suppose that one of three members is down, the second has a clock that is a day behind, and the third
         # restarts. It will not see a majority agree, and the earliest reading would set the time back by a day.
         if self._agreed_offset_ms is None:
             return True
-        # A report that has waited in a socket looks recent, but its time is old. Only the reading in it can show that.
-        reading = self._readings.get(node)
-        if reading is None or reading.late_since_ms is not None:
+        if reading is None:
             return False
         # Only a current agreement replaces an old one. Of two old ones, the more recent may just come from a virtual
         # machine whose monotonic clock was frozen in the meantime.
@@ -227,12 +242,11 @@ class ClusterClock:
             if now_ms < reading.expires_ms and reading.late_since_ms is None
         ]
         self._read_wall_clock(now_ms, offsets_ms)
-        if self._step_offset_ms is None:
+        if self._local_reading_counts:
             offsets_ms.append(self._local_offset_ms)
         if agreeing_ms := self._select_agreeing(offsets_ms):
             self._agreed_offset_ms = median_low(agreeing_ms)
             self._agreed_at_ms = now_ms
-            self._confirmed_suspended_ms = self._suspended_ms()
         # The wait begins only with a quorum, which includes a correct clock if a majority has one. If it began with the
         # process, the first node to return from a power failure would wait it out alone. It could then win an election
         # and fire timers by its own clock before the first report arrived.
@@ -248,7 +262,8 @@ class ClusterClock:
         does, or if there is no agreed time to protect.
         """
         offset_ms = self._wall_ms() - now_ms
-        if self._agreed_offset_ms is not None and abs(offset_ms - self._local_offset_ms) > STEP_TOLERANCE_MS:
+        has_time_to_protect = self._agreed_offset_ms is not None or self._has_forgotten
+        if has_time_to_protect and abs(offset_ms - self._local_offset_ms) > STEP_TOLERANCE_MS:
             if self._step_offset_ms is None or abs(offset_ms - self._step_offset_ms) > STEP_TOLERANCE_MS:
                 self._step_offset_ms = offset_ms
                 self._step_time_ms = now_ms

@@ -201,13 +201,14 @@ SLEEP_MS = 45_000
 """Longer than the error that the invariants tolerate, and shorter than the time for which a step is distrusted."""
 
 
-def sleep(cluster: SimCluster, nodes: Sequence[NodeId], hardware_error_ms: int = 0) -> None:
-    """Suspend hosts and wake them. The hardware clock of node 1 mismeasures the suspend by the given amount."""
+def sleep(cluster: SimCluster, nodes: Sequence[NodeId], overstating: Sequence[NodeId] = ()) -> None:
+    """Suspend hosts and wake them. The hardware clocks of those in `overstating` add a day to the suspend."""
     cluster.run(2 * PROGRESS_INTERVAL_MS)
     for node in nodes:
         cluster.suspend(node)
     cluster.run(SLEEP_MS)
-    cluster.nodes[ONE].clock.wake(hardware_error_ms)
+    for node in overstating:
+        cluster.nodes[node].clock.wake(DAY_MS)
     for node in nodes:
         cluster.resume(node)
 
@@ -236,29 +237,43 @@ def test_step_of_all_clocks_is_distrusted_after_a_suspend(engine: str, nodes: in
 
 @ENGINES
 @WRONG
-def test_bare_quorum_with_a_wrong_clock_keeps_the_time_across_a_suspend(
-    engine: str, wrong_ms: int, errors_ms: list[int]
-) -> None:
+def test_bare_quorum_uses_earliest_clock_after_a_suspend(engine: str, wrong_ms: int, errors_ms: list[int]) -> None:
     cluster = start_cluster(engine, {TWO: wrong_ms})
     cluster.run(PROGRESS_INTERVAL_MS)
     cluster.kill(THREE)
     sleep(cluster, [ONE, TWO])
-    serve(cluster)
-    assert is_accurate(errors_ms)
+    errors_ms.clear()
+    serve(cluster, 2 * SYNC_TIMEOUT_MS)
+    assert is_accurate([error_ms - min(wrong_ms, 0) for error_ms in errors_ms])
 
 
 @ENGINES
-@pytest.mark.parametrize("sleepers", [[ONE], [ONE, TWO, THREE]], ids=["alone", "with the others"])
-def test_host_that_overstates_its_suspend_has_no_effect(
-    engine: str, sleepers: list[NodeId], errors_ms: list[int]
+@pytest.mark.parametrize(
+    ("nodes", "sleepers", "overstating"),
+    [(3, [ONE], [ONE]), (3, [ONE, TWO, THREE], [ONE]), (5, [FOUR, FIVE], [FOUR, FIVE])],
+    ids=["alone", "with the others", "two of five"],
+)
+def test_minority_that_overstates_its_suspend_has_no_effect(
+    engine: str, nodes: int, sleepers: list[NodeId], overstating: list[NodeId], errors_ms: list[int]
 ) -> None:
-    cluster = start_cluster(engine, {})
+    cluster = start_cluster(engine, {}, nodes)
     cluster.set_rules([FaultRule(kinds=("ProgressReport",), loss=1.0)])  # Requests arrive before any report does.
-    sleep(cluster, sleepers, hardware_error_ms=DAY_MS)
+    sleep(cluster, sleepers, overstating)
     is_served = send_requests(cluster, cluster.ids)
     cluster.run(2000)
     cluster.set_rules([])
     cluster.run_until(is_served, 2 * LATE_REPORTS_MS, "all members serve")
+    assert is_accurate(errors_ms)
+
+
+@ENGINES
+def test_restarted_node_does_not_adopt_an_overstated_suspend(engine: str, errors_ms: list[int]) -> None:
+    cluster = start_cluster(engine, {})
+    cluster.kill(TWO)
+    cluster.kill(THREE)
+    sleep(cluster, [ONE], overstating=[ONE])
+    cluster.restart(THREE)
+    serve(cluster, 3 * SYNC_TIMEOUT_MS)
     assert is_accurate(errors_ms)
 
 
