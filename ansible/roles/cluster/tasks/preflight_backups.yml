@@ -15,7 +15,7 @@
     cluster_backups: "{{ cluster_backup_host.facts.backups }}"
     cluster_problem: >-
       {{ inventory_hostname }}: the backups in {{ backup_dir }} may be lost, because {{ cluster_backups.cleaner }}.
-      Set backup_dir to a permanent directory and run backup.yml, or accept the risk with cluster_allow_temporary_storage.
+      Set backup_dir to a permanent directory and run backup.yml, or accept the risk with cluster_allow_temporary_storage=true.
   block:
     - name: Refuse a new backup directory that the host cleans
       ansible.builtin.fail:
