@@ -30,7 +30,6 @@ ALLOWED_USES = {
     ("paxos_twisted/storage/member_cache.py", "time.time_ns"): "member join times",
     ("paxos_twisted/storage/directory.py", "time.time_ns"): "storage creation times, which order incarnations",
     ("paxos_twisted/server/web/authorization.py", "time.time_ns"): "audit log timestamps",
-    ("paxos_twisted/cli/user_commands.py", "time.gmtime"): "displays audit timestamps",
     (
         "paxos_twisted/cli/user_commands.py",
         "time.time",
@@ -40,7 +39,6 @@ ALLOWED_USES = {
     ("paxos_twisted/security/ca.py", "time.time_ns"): "certificate validity periods",
     ("paxos_twisted/security/ca.py", "datetime.now"): "certificate renewal",
     ("paxos_twisted/security/identity.py", "time.time"): "certificate expiry",
-    ("paxos_twisted/security/identity.py", "time.gmtime"): "displays expiry dates",
     ("paxos_twisted/cli/certificate_commands.py", "datetime.now"): "displays remaining validity",
     ("paxos_twisted/cli/revocations.py", "time.time_ns"): "revocation timestamps",
     ("paxos_twisted/cli/archive.py", "time.time_ns"): "archive timestamps",
