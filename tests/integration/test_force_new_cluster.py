@@ -118,4 +118,4 @@ def test_recovery_reports_join_date_of_member_without_commands(tmp_path: Path) -
         )
         cluster.kill_all()
         output = run("paxosctl", "force-new-cluster", 2, text="n\n", env=env).stdout
-        assert re.search(r"Node 2 has commands up to slot \d+, .* on \d{4}-", output), output
+        assert re.search(r"Node 2 has commands up to slot \d+, .* at \d{4}-\S+[+-]\d\d:\d\d\.", output), output
