@@ -1,6 +1,7 @@
 """Commands and checks that the virtual lab tests share."""
 
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -16,10 +17,11 @@ from tests.monitoring.expressions import dashboard_expressions
 
 ANSIBLE = Path(__file__).resolve().parents[3] / "ansible"
 
-SUBNET = "10.79.79.0/24"
+SUBNET = os.environ.get("PAXOS_TEST_SUBNET", "10.79.79.0/24")
 """A non-default subnet, to avoid disturbing a developer's lab."""
 
-SECRETS = ANSIBLE / ".secrets" / "virtual-10.79.79"
+NETWORK = SUBNET.removesuffix(".0/24")
+SECRETS = ANSIBLE / ".secrets" / f"virtual-{NETWORK}"
 
 Run = Callable[..., str]
 Versions = dict[str, tuple[str, ...]]
@@ -58,7 +60,7 @@ def empty_panels(metric_pattern: str, since: float) -> set[str]:
         variables = {"cluster": "virtual", "node": ".*", "__rate_interval": "4s", "__range": "60s", "__range_s": 60}
         query = Template(entry.expr).safe_substitute(variables)
         form = urlencode({"query": query, "start": since, "end": time.time(), "step": 0.5}).encode()
-        with urllib.request.urlopen("http://10.79.79.100:9090/api/v1/query_range", form, timeout=60) as response:
+        with urllib.request.urlopen(f"http://{NETWORK}.100:9090/api/v1/query_range", form, timeout=60) as response:
             result = json.load(response)["data"]["result"]
         if all(value == "NaN" for series in result for _, value in series["values"]):
             empty.add(entry.location)

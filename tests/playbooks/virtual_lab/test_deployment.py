@@ -9,6 +9,7 @@ from virtual import network
 from virtual.plan import Lab
 
 from tests.playbooks.virtual_lab.helpers import (
+    NETWORK,
     SECRETS,
     SUBNET,
     Run,
@@ -40,7 +41,7 @@ def test_deploy_succeeds_and_is_idempotent(run: Run, deployed_lab: str) -> None:
     assert "all nodes agree" in deployed_lab
     assert "Skipping Grafana: monitor cannot download" in deployed_lab
     assert re.search(
-        r"Leader: +node\d.*http://10.79.79.100:9090.*Grafana:.*bankclient --bench", deployed_lab, re.DOTALL
+        rf"Leader: +node\d.*http://{NETWORK}.100:9090.*Grafana:.*bankclient --bench", deployed_lab, re.DOTALL
     )
     run("./paxoslab", "ssh", "node2", "sudo chmod 666 /etc/paxosnode-virtual/cluster.yml")
     second = parse_recap(run(*playbook("deploy")))
@@ -87,7 +88,7 @@ def test_clients_on_different_hosts_share_state(run: Run) -> None:
     """Each client contacts its local node, which may redirect it to the leader."""
     for number, (name, balance) in enumerate([("node1", 100), ("node2", 200), ("node3", 300)], 1):
         config = "--config /etc/paxosnode-virtual/cluster.yml"
-        command = f"sudo bankclient {config} --endpoints 10.79.79.{number}:7101 --cluster virtual deposit 7007 100"
+        command = f"sudo bankclient {config} --endpoints {NETWORK}.{number}:7101 --cluster virtual deposit 7007 100"
         assert f"account 7007: balance {balance}" in run("./paxoslab", "ssh", name, command)
 
 

@@ -24,6 +24,7 @@ from paxos_twisted.protocol.frames import encode_frame
 from paxos_twisted.protocol.handshake import PROTOCOL_VERSION, ClientHello, HandshakeRejected, PeerHello
 from tests.playbooks.test_playbooks import PLAYBOOKS
 from tests.playbooks.virtual_lab.helpers import (
+    NETWORK,
     SECRETS,
     SUBNET,
     Run,
@@ -127,7 +128,7 @@ def test_eavesdropper_with_config_gains_no_access(run: Run, tmp_path: Path) -> N
         token = run_on_node("paxosctl user token evelyn").strip()
         run_on_node(f"bankclient deposit {account} 100")
         assert "requires 'account 1'" in run_on_node(f"PAXOS_TOKEN={token} bankclient withdraw 1 1 2>&1 || true")
-        urllib.request.urlopen("http://10.79.79.1:7201/livez", timeout=30).close()
+        urllib.request.urlopen(f"http://{NETWORK}.1:7201/livez", timeout=30).close()
         # This plaintext request marks the end of the capture.
         while b"GET /livez" not in (packet := sniffer.recv(1 << 17)):
             assert not any(item in packet for item in (b"evelyn", token[-20:].encode(), account.to_bytes(8, "big")))
@@ -142,14 +143,14 @@ def test_eavesdropper_with_config_gains_no_access(run: Run, tmp_path: Path) -> N
         ClientHello(PROTOCOL_VERSION, "virtual", "bank", 1, "evelyn:guess"),
     )
     for context, handshake in product((None, anonymous, forger), handshakes):
-        plain = socket.create_connection(("10.79.79.1", 7101), timeout=30)
+        plain = socket.create_connection((f"{NETWORK}.1", 7101), timeout=30)
         outcome = pytest.raises((ssl.SSLError, ConnectionError)) if context is forger else nullcontext()
         with context.wrap_socket(plain) if context else plain as connection, outcome:
             connection.sendall(encode_frame(msgspec.msgpack.encode(handshake)))
             rejection = msgspec.msgpack.decode(connection.recv(4096)[4:], type=HandshakeRejected)
             assert rejection.reason == ("certificate" if context else "security")
     for page, body in ("status", None), ("admin/backup", b"{}"), ("admin/handover", b"{}"), ("admin/fault", b"{}"):
-        request = urllib.request.Request(f"https://10.79.79.1:7201/{page}", body, {"Content-Type": "application/json"})
+        request = urllib.request.Request(f"https://{NETWORK}.1:7201/{page}", body, {"Content-Type": "application/json"})
         with pytest.raises(urllib.error.HTTPError, match="403") as refused:
             urllib.request.urlopen(request, timeout=30, context=anonymous)
         refused.value.close()
@@ -183,7 +184,7 @@ def test_node_starts_after_late_disk_mount(run: Run) -> None:
     [
         pytest.param(
             ["cluster_port=7111"],
-            "address of node 1: 10.79.79.1:7101 becomes 10.79.79.1:7111",
+            f"address of node 1: {NETWORK}.1:7101 becomes {NETWORK}.1:7111",
             id="a port that all nodes would have to change at once",
         ),
         pytest.param(["cluster_name=other"], "node1: port 7101 is in use by paxosnode", id="another cluster's ports"),
@@ -266,7 +267,7 @@ def test_node_with_missing_or_foreign_data_is_not_started(run: Run) -> None:
     run("./paxoslab", "ssh", "node1", f"sudo tar -C {data} -cf - data > /tmp/data.tar && sudo chmod 644 /tmp/data.tar")
     key, known_hosts = Lab.from_subnet(SUBNET).key, Lab.from_subnet(SUBNET).known_hosts
     archive = subprocess.run(
-        ["ssh", "-i", str(key), "-o", f"UserKnownHostsFile={known_hosts}", "lab@10.79.79.1", "cat /tmp/data.tar"],
+        ["ssh", "-i", str(key), "-o", f"UserKnownHostsFile={known_hosts}", f"lab@{NETWORK}.1", "cat /tmp/data.tar"],
         capture_output=True,
         check=True,
     ).stdout
@@ -277,7 +278,7 @@ def test_node_with_missing_or_foreign_data_is_not_started(run: Run) -> None:
             str(key),
             "-o",
             f"UserKnownHostsFile={known_hosts}",
-            "lab@10.79.79.2",
+            f"lab@{NETWORK}.2",
             f"sudo tar -C {data} -xf -",
         ],
         input=archive,

@@ -15,6 +15,7 @@ from paxos_twisted.common.format_version import LATEST_FORMAT
 from paxos_twisted_client import connect
 from paxos_twisted_lab.next_version import get_future_version
 from tests.playbooks.virtual_lab.helpers import (
+    NETWORK,
     SECRETS,
     SUBNET,
     Run,
@@ -45,7 +46,7 @@ def background_deposits(deployed_lab: str) -> Iterator[None]:
     stop = threading.Event()
 
     def deposit_until_stopped() -> None:
-        nodes = ",".join(f"10.79.79.{number}:7101" for number in (1, 2, 3))
+        nodes = ",".join(f"{NETWORK}.{number}:7101" for number in (1, 2, 3))
         with connect(None, "bank", endpoints=nodes, cluster="virtual", identity=str(SECRETS / "operator.crt")) as bank:
             balance = bank.balance(8008)
             while not stop.wait(0.1):

@@ -15,6 +15,7 @@ from paxos_twisted_lab.local.cluster import LocalCluster
 from tests.playbooks.grafana_repository import serve_repository
 from tests.playbooks.virtual_lab.helpers import (
     ANSIBLE,
+    NETWORK,
     SECRETS,
     SUBNET,
     Run,
@@ -133,7 +134,7 @@ def test_deployed_node_exports_same_metrics_as_local_node(run: Run, tmp_path: Pa
     assert "process_cpu_seconds_total" in local
     context = ssl.create_default_context(cafile=SECRETS / "ca.crt")  # Verify the address too, as curl does.
     context.load_cert_chain(SECRETS / "prometheus.crt", SECRETS / "prometheus.key")
-    with urllib.request.urlopen("https://10.79.79.1:7201/metrics", timeout=10, context=context) as page:
+    with urllib.request.urlopen(f"https://{NETWORK}.1:7201/metrics", timeout=10, context=context) as page:
         assert metric_names(page.read().decode()) == local
 
 
