@@ -19,10 +19,10 @@ jobs:
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"] # pip-audit skips the pins for other versions
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: ${{ matrix.python }}
       - run: make audit

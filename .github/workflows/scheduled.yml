@@ -34,11 +34,11 @@ jobs:
           - lab-team
           - lab-upgrade
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           fetch-depth: 0 # lab-upgrade exports the previous release
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: sudo env "PATH=$PATH" .ci/run ${{ matrix.stage }}
@@ -47,7 +47,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: docker compose up -d
@@ -59,7 +59,7 @@ jobs:
       - if: failure()
         run: docker compose logs
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: dashboards
           path: build/dashboards
@@ -84,10 +84,10 @@ jobs:
       SEEDS: 2000
       JOB_INDEX: ${{ strategy.job-index }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
       # Each job of each run gets its own range of seeds. Rerunning a job repeats its range.
