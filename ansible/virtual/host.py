@@ -1,10 +1,13 @@
 """Prerequisite checks, subprocesses, locking and mounts on the lab's host."""
 
 import fcntl
+import itertools
 import os
+import re
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,6 +28,12 @@ PACKAGES = {
 
 DEBIAN_KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 """The keys that sign the image's packages. Ubuntu neither installs nor trusts them by default."""
+
+APT_LOCK_TIMEOUT_S = 600
+"""How long to wait for apt, which unattended-upgrades can occupy for minutes after a boot."""
+
+APT_RETRY_DELAY_S = 2
+APT_LOCK_ERROR = re.compile(r"Could not get lock|locked by another process")
 
 
 def check_prerequisites(*, root: bool = True) -> None:
@@ -62,8 +71,31 @@ def install_packages() -> None:
     missing = missing_packages()
     if missing and os.geteuid() == 0 and find_command("apt-get"):
         print(f"Installing {' '.join(missing)} ...", flush=True)
-        run("apt-get", "update")
-        run("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "--yes", "--no-install-recommends", *missing)
+        run_apt("update")
+        run_apt("install", "--yes", "--no-install-recommends", *missing)
+
+
+def run_apt(*arguments: str) -> None:
+    """Run apt-get, and repeat it while another program holds one of its locks.
+
+    apt's own `DPkg::Lock::Timeout` is not enough, because it does not cover the lock of the package lists.
+
+    Raises:
+        LabError: apt-get failed for another reason, or the lock was not released in time.
+    """
+    deadline = time.monotonic() + APT_LOCK_TIMEOUT_S
+    for attempt in itertools.count():
+        try:
+            # apt translates its messages.
+            run("env", "LC_ALL=C", "DEBIAN_FRONTEND=noninteractive", "apt-get", *arguments)
+        except LabError as error:
+            if not APT_LOCK_ERROR.search(str(error)) or time.monotonic() >= deadline:
+                raise
+        else:
+            return
+        if not attempt:
+            print(f"Waiting for another program to finish with apt (up to {APT_LOCK_TIMEOUT_S} s) ...", flush=True)
+        time.sleep(APT_RETRY_DELAY_S)
 
 
 def can_create_namespaces() -> bool:

@@ -1,12 +1,15 @@
 """The virtual lab on typical workstations: Ubuntu, Docker's firewall policy, and sudo with a password."""
 
+import fcntl
 import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from virtual import host
+from virtual.plan import LabError
 
 from tests.playbooks.test_inventory_checks import ANSIBLE
 
@@ -66,3 +69,40 @@ def test_power_cut_requires_passwordless_sudo(tmp_path: Path, sudo_status: int) 
         check=True,
     )
     assert ("power-cut" if sudo_status == 0 else "[]") in result.stdout
+
+
+@pytest.fixture
+def private_apt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Give the real apt-get an empty system in a directory, with no sources, no hooks and its own locks."""
+    for directory in ("etc/apt/apt.conf.d", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial", "dpkg"):
+        (tmp_path / directory).mkdir(parents=True)
+    for name in ("etc/apt/sources.list", "dpkg/status"):
+        (tmp_path / name).touch()
+    (tmp_path / "apt.conf").write_text(f'Dir "{tmp_path}/"; Dir::State::status "{tmp_path}/dpkg/status";\n')
+    monkeypatch.setenv("APT_CONFIG", str(tmp_path / "apt.conf"))
+    monkeypatch.setattr(host, "missing_packages", lambda: ["no-such-package"])
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    return tmp_path
+
+
+@pytest.mark.requires("apt-get")
+@pytest.mark.parametrize("lock", ["var/lib/apt/lists/lock", "dpkg/lock-frontend"])
+def test_installation_waits_until_apt_is_free(
+    private_apt: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], lock: str
+) -> None:
+    with (private_apt / lock).open("w") as file:
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        monkeypatch.setattr(host, "time", SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: file.close()))
+        # Only an installation that got past both locks looks for the package. That error is not retried.
+        with pytest.raises(LabError, match="Unable to locate package"):
+            host.install_packages()
+    assert "Waiting for another program" in capsys.readouterr().out
+
+
+@pytest.mark.requires("apt-get")
+def test_installation_names_the_lock_that_it_gave_up_on(private_apt: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host, "APT_LOCK_TIMEOUT_S", 0)
+    with (private_apt / "var/lib/apt/lists/lock").open("w") as file:
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        with pytest.raises(LabError, match=f"held by process {os.getpid()}"):
+            host.install_packages()
