@@ -28,9 +28,11 @@ from typing import Any, NamedTuple, TypedDict
 from ansible.module_utils.basic import AnsibleModule
 
 try:
+    from ansible.module_utils.paxos_identity import DataIdentity, read_data_identity
     from ansible.module_utils.paxos_ownership import UntrustedPathError, check_not_planted, check_protected
 except ImportError:  # The module is run from the checkout, without Ansible to bundle that file.
     from paxos_twisted.common.ownership import UntrustedPathError, check_not_planted, check_protected
+    from paxos_twisted.storage.identity import DataIdentity, read_data_identity
 
 DOCUMENTATION = """
 module: paxos_facts
@@ -42,6 +44,7 @@ description:
 options:
   name: {description: The cluster's name., type: str, required: true}
   address: {description: The address that other hosts connect to., type: str, default: ""}
+  node_id: {description: The ID of the node whose data the host should have., type: str, default: ""}
   install_dir: {description: Overrides the parent directory of the releases., type: path, default: ""}
   data_root: {description: Overrides the parent directory of the data., type: path, default: ""}
   node_account: {description: Overrides the account that runs the node., type: str, default: ""}
@@ -145,6 +148,8 @@ class Data(TypedDict):
 
     entries: list[str]
     has_log: bool
+    identity: DataIdentity | None  # None without a readable log.
+    set_aside: list[str]  # The earlier data directories that a replacement or a restore has kept.
     restoring: str  # The digest of a backup whose restore is unfinished.
     free_mb: int
     mount: str
@@ -225,6 +230,7 @@ class Facts(TypedDict):
     node_login: list[str]  # The home directory and the shell of the node's account, if it exists.
     has_supervisor: bool
     has_daemon_log: bool
+    misnamed_units: list[str]  # The unit files that start only on a host of another name.
     config: str  # The text of the node's cluster.yml.
     client_config: str
     cluster: str
@@ -340,12 +346,37 @@ def plan_system_layout(name: str, install_dir: str, data_root: str) -> Layout:
     }
 
 
-def plan_user_layout(name: str, user: pwd.struct_passwd, user_root: str, install_dir: str, data_root: str) -> Layout:
+def find_user_layout(layouts: list[Layout], identity: DataIdentity | None, address: str) -> Layout:
+    """Return the layout that this host was deployed with, among those of all host names that have a directory.
+
+    The first one is that of the current name. Names change, for example through cloud-init or DHCP, so the data
+    decides. The other directories may also belong to hosts that share the home directory. A host without data is
+    therefore recognized by its address.
+    """
+    for layout in layouts if identity else ():
+        if read_data_identity(f"{layout['state_dir']}/data") == identity:
+            return layout
+    if address and not os.path.exists(layouts[0]["base_dir"]):
+        for layout in layouts:
+            if read(f"{layout['base_dir']}/address") == address:
+                return layout
+    return layouts[0]
+
+
+def list_misnamed_units(layout: Layout) -> list[str]:
+    """Return the files of the cluster's services and timers whose `ConditionHost` is no longer true."""
+    services = [f"{layout['unit_dir']}/{unit}" for unit in layout["units"].values()]
+    paths = services + [re.sub("service$", "timer", path) for path in services]
+    return [path for path in paths if re.findall(r"(?m)^ConditionHost=(.*)", read(path)) not in ([], [platform.node()])]
+
+
+def plan_user_layout(
+    name: str, host: str, user: pwd.struct_passwd, user_root: str, install_dir: str, data_root: str
+) -> Layout:
     """Return the layout of a cluster that is deployed without root.
 
-    Paths and units include the host name, because several hosts may share the home directory.
+    Paths and units include a short host name, because several hosts may share the home directory.
     """
-    host = platform.node().partition(".")[0]
     base = f"{user_root}/{name}/{host}"
     suffix = "-{}-{}-{}".format(re.sub(r"[^\w.-]", "_", user.pw_name), name, host)
     units = {service: f"{service}@{name}:{host}.service" for service in SERVICES}
@@ -564,6 +595,8 @@ def inspect_data(directory: str, rules: list[CleanupRule]) -> Data:
     return {
         "entries": entries[:10],
         "has_log": "node.db" in entries,
+        "identity": read_data_identity(directory),
+        "set_aside": sorted(glob.glob(f"{glob.escape(directory)}-until-*")),
         "restoring": read(f"{os.path.dirname(directory)}/restoring"),
         "free_mb": shutil.disk_usage(ancestor).free >> 20,
         "mount": mount,
@@ -672,6 +705,7 @@ def inspect_host(  # noqa: PLR0913 - one parameter per option
     *,
     trusted_accounts: list[str],
     programs: list[str],
+    node_id: str = "",
     backup_dir: str = "",
 ) -> Facts:
     """Return the host's facts. The arguments are the module's options."""
@@ -679,7 +713,12 @@ def inspect_host(  # noqa: PLR0913 - one parameter per option
     login = pwd.getpwuid(int(os.environ.get("SUDO_UID", "0")) if is_root else os.geteuid())
     system_layout = plan_system_layout(name, install_dir, data_root)
     user_root = re.sub("^~", lambda _: login.pw_dir, user_root)
-    user_layout = plan_user_layout(name, login, user_root, install_dir, data_root)
+    hosts = [platform.node().partition(".")[0]]
+    if not is_root:  # Root must not open the files that a user controls.
+        hosts += map(os.path.basename, sorted(glob.glob(f"{glob.escape(user_root)}/{glob.escape(name)}/*")))
+    user_layouts = [plan_user_layout(name, host, login, user_root, install_dir, data_root) for host in hosts]
+    identity: DataIdentity | None = {"cluster": name, "node": int(node_id)} if node_id.isdecimal() else None
+    user_layout = find_user_layout(user_layouts, None if is_root else identity, address)
     layout, other_layout = (system_layout, user_layout) if is_root else (user_layout, system_layout)
     accounts = sorted({login.pw_name, layout["node_account"], layout["monitoring_account"], *trusted_accounts})
     if is_root and node_account:
@@ -735,6 +774,7 @@ def inspect_host(  # noqa: PLR0913 - one parameter per option
         "node_login": read_login(layout["node_account"]),
         "has_supervisor": os.path.exists(f"{layout['run_dir']}/supervisord.conf"),
         "has_daemon_log": os.path.exists(f"{layout['run_dir']}/paxosnode.log"),
+        "misnamed_units": list_misnamed_units(layout),
         "config": read(f"{layout['node_dir']}/cluster.yml"),
         "client_config": read(f"{layout['client_dir']}/cluster.yml"),
         "cluster": read_cluster_name(own_dir),
@@ -761,6 +801,7 @@ def main() -> None:
     options = {
         "name": {"required": True},
         "address": {"default": ""},
+        "node_id": {"default": ""},
         "install_dir": {"type": "path", "default": ""},
         "data_root": {"type": "path", "default": ""},
         "node_account": {"default": ""},

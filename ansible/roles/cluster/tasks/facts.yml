@@ -6,6 +6,8 @@
   paxos_facts:
     name: "{{ cluster_name | string }}"
     address: "{{ (hostvars | cluster_hosts([inventory_hostname]))[inventory_hostname].address }}"
+    # A replacement must not take over the directory of its predecessor, which a shared file system may show.
+    node_id: "{{ '' if inventory_hostname == replace_node | default('') else hostvars[inventory_hostname].paxosnode_id | default('') | string }}"
     install_dir: "{{ cluster_install_dir }}"
     data_root: "{{ cluster_data_root }}"
     node_account: "{{ hostvars[inventory_hostname].paxosnode_user | default('') }}"

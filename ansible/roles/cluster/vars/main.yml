@@ -13,6 +13,8 @@ cluster_node_data: "{{ cluster_layout.state_dir }}/data"
 cluster_client_config: "{{ cluster_layout.client_dir }}/cluster.yml"
 cluster_client_certs: "{{ cluster_layout.client_dir }}/certs"
 cluster_secrets_dir: "{{ [playbook_dir, cluster_cert_dir | expanduser] | path_join }}"
+# This file exists while the cluster has data, as far as the controller knows. destroy.yml and `paxoslab down` delete it.
+cluster_deployment_record: "{{ cluster_secrets_dir }}/deployed-{{ cluster_name }}.json"
 cluster_controller_config: "{{ cluster_secrets_dir }}/client/cluster.yml"
 # The facts of the hosts that the playbook may change, by host.
 cluster_machines: "{{ hostvars | collect_facts(groups['paxos_available'] | default(ansible_play_hosts)) }}"
