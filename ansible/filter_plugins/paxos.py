@@ -53,6 +53,7 @@ PORTS = {
     "node_exporter_port": ("node_exporter_port", 9100),
     "prometheus_port": ("prometheus_port", 9090),
     "grafana_port": ("grafana_port", 3000),
+    "alertmanager_port": ("prometheus_alertmanager_port", 9093),
 }
 """The variable that overrides each port, and its standard number. Derived ports follow the base port in this order."""
 
@@ -131,7 +132,7 @@ def cluster_hosts(hostvars: Any, names: list[str]) -> dict[str, dict[str, Any]]:
         host |= {"base_port": base, "has_new_ports": is_new}
         use_packages = (known[name] or inspected[0])["use_packages"] if inspected else {}
         for offset, (kind, (variable, standard)) in enumerate(PORTS.items(), 1):
-            service = kind.removesuffix("_port")
+            service = "prometheus" if kind == "alertmanager_port" else kind.removesuffix("_port")
             method = variables.get(
                 f"{service}_install_method", "package" if use_packages.get(service) else "standalone"
             )
@@ -741,7 +742,7 @@ def _value_problem(name: str, value: Any, option: Mapping[str, Any]) -> str:
         return f"{name} is {value!r}; it must be {' or '.join(map(str, choices))}"
     if name == "cluster_base_port" and value not in ("auto", "standard"):
         is_valid = str(value).isdecimal() and 1024 <= int(value) <= 65535 - len(PORTS)
-        return "" if is_valid else f"{name} is {value!r}; it must be auto, standard or a number from 1024 to 65527"
+        return "" if is_valid else f"{name} is {value!r}; it must be auto, standard or a number from 1024 to 65526"
     if name == "cluster_name" and not CLUSTER_NAME.fullmatch(str(value)):
         return f"{name} is {value!r}; it must be a letter or digit, and up to 62 more of these or '.', '_' and '-'"
     if name == "backup_dir" and not str(value).startswith(("/", "{{")):

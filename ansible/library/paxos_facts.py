@@ -51,6 +51,7 @@ options:
   user_root: {description: The directory for all clusters of a user without root., type: path, required: true}
   trusted_accounts: {description: More users and groups that may control the directories., type: list, elements: str}
   programs: {description: The paths of more programs to check., type: list, elements: str}
+  is_monitor: {description: Whether this is the monitoring host., type: bool, default: false}
   backup_dir: {description: A directory for backups to inspect., type: path, default: ""}
 """
 
@@ -63,6 +64,7 @@ SERVICES = (
     "paxos-backup",
     "paxos-backup-verify",
     "paxos-prometheus",
+    "paxos-alertmanager",
     "paxos-node-exporter",
     "paxos-grafana",
 )
@@ -73,6 +75,12 @@ MONITORING_SERVICES = {
     "grafana": "paxos-grafana",
 }
 """The unit that runs each monitoring service unless the service comes from a package."""
+
+PACKAGES = {
+    "prometheus": ("prometheus", "2.42"),
+    "node_exporter": ("prometheus-node-exporter", "1.5"),
+}
+"""The distribution's package of each service, and the oldest version that accepts our configuration."""
 
 DEFAULT_CLIENT_DIR = "/etc/paxos-twisted"
 """Default configuration directory of clients. It is a link to the directory of the host's first cluster."""
@@ -131,6 +139,15 @@ class Unit(TypedDict):
     status: str
     pid: int | None
     release: str  # The directory that the process runs from.
+
+
+class Package(TypedDict):
+    """A package of the distribution, compared with the oldest version that we support."""
+
+    name: str
+    minimum: str
+    version: str  # The installed version if it suffices, and otherwise the one that apt would install.
+    state: str  # "installed", "available", "too old", or "unknown" if apt's lists lack the package
 
 
 class Listener(TypedDict):
@@ -221,6 +238,7 @@ class Facts(TypedDict):
     survives_logout: bool
     is_default: bool
     package_owners: dict[str, str]
+    packages: dict[str, Package]  # By service, for those that this host could run from a package.
     use_packages: dict[str, bool]
     units: dict[str, Unit]
     unit: Unit  # The node's.
@@ -651,6 +669,27 @@ def find_package_owners() -> dict[str, str]:
     return owners
 
 
+def parse_upstream_version(text: str) -> list[int]:
+    """Return the leading numbers of a Debian version without its epoch: [2, 31, 2] for "1:2.31.2+ds1-1ubuntu1"."""
+    match = re.match(r"(?:\d+:)?(\d+(?:\.\d+)*)", text)
+    return [int(number) for number in match[1].split(".")] if match else []
+
+
+def inspect_package(name: str, minimum: str) -> Package:
+    """Compare a package with a minimum version. apt can take a second, so it is asked only if dpkg has no answer."""
+    required = parse_upstream_version(minimum)
+    status, _, version = run("dpkg-query", "--show", "--showformat=${db:Status-Status} ${Version}", name).partition(" ")
+    if status == "installed" and parse_upstream_version(version) >= required:
+        return {"name": name, "minimum": minimum, "version": version, "state": "installed"}
+    # For a name that it does not know, apt-cache lists every package that contains the name.
+    policy = run("env", "LC_ALL=C", "apt-cache", "policy", name)
+    candidate = re.search(rf"(?m)^{re.escape(name)}:\n.*\n +Candidate: (\d\S*)", policy)
+    if not candidate:
+        return {"name": name, "minimum": minimum, "version": "", "state": "unknown"}
+    state = "available" if parse_upstream_version(candidate[1]) >= required else "too old"
+    return {"name": name, "minimum": minimum, "version": candidate[1], "state": state}
+
+
 def is_default_cluster(name: str, layout: Layout) -> bool:
     """Return whether the cluster may provide the host's commands and its default client configuration."""
     if owner := read_cluster_name(DEFAULT_CLIENT_DIR):
@@ -705,6 +744,7 @@ def inspect_host(  # noqa: PLR0913 - one parameter per option
     *,
     trusted_accounts: list[str],
     programs: list[str],
+    is_monitor: bool = False,
     node_id: str = "",
     backup_dir: str = "",
 ) -> Facts:
@@ -745,6 +785,18 @@ def inspect_host(  # noqa: PLR0913 - one parameter per option
     units = inspect_units(layout)
     cleanup_rules = read_cleanup_rules()
     can_install_packages = is_root and bool(shutil.which("apt-get"))
+    packaged = [
+        service
+        for service, unit in MONITORING_SERVICES.items()
+        if can_install_packages and owners[service] in (name, "") and unit not in units
+    ]
+    packages = {
+        service: inspect_package(*PACKAGES[service])
+        for service in packaged
+        if service in PACKAGES and (is_monitor or service == "node_exporter")
+    }
+    # A cluster keeps a package that it already uses. Another server would leave that one running, with the data.
+    too_old = [service for service in packages if packages[service]["state"] == "too old" and not owners[service]]
     return {
         "layout": layout,
         "user": "" if is_root else login.pw_name,
@@ -760,10 +812,8 @@ def inspect_host(  # noqa: PLR0913 - one parameter per option
         "survives_logout": survives_logout(layout["manager"], login),
         "is_default": is_root and is_default_cluster(name, layout),
         "package_owners": owners,
-        "use_packages": {
-            service: can_install_packages and owners[service] in (name, "") and unit not in units
-            for service, unit in MONITORING_SERVICES.items()
-        },
+        "packages": packages,
+        "use_packages": {service: service in packaged and service not in too_old for service in MONITORING_SERVICES},
         "units": units,
         "unit": units.get("paxosnode") or describe_unit("", exists=False),
         "unit_config": "".join(
@@ -808,6 +858,7 @@ def main() -> None:
         "user_root": {"required": True},
         "trusted_accounts": {"type": "list", "elements": "str", "default": []},
         "programs": {"type": "list", "elements": "str", "default": []},
+        "is_monitor": {"type": "bool", "default": False},
         "backup_dir": {"type": "path", "default": ""},
     }
     module = AnsibleModule(options, supports_check_mode=True)

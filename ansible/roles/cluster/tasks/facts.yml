@@ -13,7 +13,12 @@
     node_account: "{{ hostvars[inventory_hostname].paxosnode_user | default('') }}"
     user_root: "{{ cluster_user_root }}"
     trusted_accounts: "{{ cluster_trusted_accounts }}"
-    programs: ["{{ prometheus_binary | default('') }}", "{{ node_exporter_binary | default('') }}", "{{ grafana_binary | default('') }}"]
+    programs:
+      - "{{ prometheus_binary | default('') }}"
+      - "{{ prometheus_alertmanager_binary | default('') }}"
+      - "{{ node_exporter_binary | default('') }}"
+      - "{{ grafana_binary | default('') }}"
+    is_monitor: "{{ inventory_hostname in groups['monitoring'] | default([]) }}"
   register: cluster_machine
   timeout: 20 # a host may accept the connection, and then hang on its file server
   ignore_unreachable: true
