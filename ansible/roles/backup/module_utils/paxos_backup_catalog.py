@@ -1,0 +1,1 @@
+../files/backup_job/catalog.py
