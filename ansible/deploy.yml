@@ -18,7 +18,7 @@
     prepare_monitoring: true
     preflight_may_create: "{{ scale_members is not defined }}"
     preflight_may_be_partial: >-
-      {{ not (scale_members is defined or paxosnode_restore_from | default('') or deploy_stop_all | default(false) | bool
+      {{ not (scale_members is defined or restore_backup is defined or deploy_stop_all | default(false) | bool
               or (ansible_run_tags | list == ['verify'] and ansible_limit is not defined)) }}
 
 - name: Restart nodes whose release or configuration changed, one at a time

@@ -6,7 +6,7 @@
 - name: Run the preflight checks and build the release
   ansible.builtin.import_playbook: preflight.yml
 
-- name: Prepare hosts that run daemons
+- name: Prepare hosts without root
   hosts: paxos_available
   gather_facts: false
   become: true
@@ -18,6 +18,12 @@
         name: cluster
         tasks_from: daemonctl
       when: cluster_layout.manager == 'daemon' and ansible_run_tags | list != ['verify']
+
+    - name: Prepare for a change of the host's name
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: host_name
+      when: not cluster_machine.facts.is_root and ansible_run_tags | list != ['verify']
 
 - name: Install the software
   hosts: paxosnodes:clients:&paxos_available
@@ -41,6 +47,19 @@
     - role: paxosnode
 
 # Stop the nodes only after the release and the configuration have been validated. Otherwise they might fail to start again.
+- name: Make room for a restore
+  hosts: paxosnodes:clients:monitoring:&paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [nodes]
+  tasks:
+    - name: Stop the old cluster and set its data aside
+      ansible.builtin.include_role:
+        name: paxosnode
+        tasks_from: restore_stop
+      when: restore_backup is defined
+
 - name: Stop all nodes if that is requested, or if the cluster is down
   hosts: paxosnodes:&paxos_available
   gather_facts: false

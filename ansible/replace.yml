@@ -79,16 +79,11 @@
         state: stopped
       when: cluster_machine.facts.unit.exists
 
-    - name: Rename the old data directory
-      ansible.builtin.shell: cd {{ cluster_layout.state_dir | quote }} && mv -v data "data-until-$(date -u +%Y%m%dT%H%M%SZ)"
-      register: replace_renamed
-      changed_when: true
+    - name: Set the old data aside
+      ansible.builtin.include_role:
+        name: paxosnode
+        tasks_from: set_aside
       when: cluster_machine.facts.data.entries | reject('in', ['lost+found', 'lock']) | length > 0
-
-    - name: Report where the old data is
-      ansible.builtin.debug:
-        msg: "In {{ cluster_layout.state_dir }}: {{ replace_renamed.stdout }}"
-      when: replace_renamed is not skipped
 
 - name: Add the replacement node to the cluster
   ansible.builtin.import_playbook: scale.yml

@@ -1,33 +1,61 @@
 ---
-# Create a new cluster from a backup file on the controller. The hosts must have no data; destroy.yml removes it.
-# If the playbook is interrupted, run it again.
+# Replace the cluster's data with a backup, whether the cluster is running, dead or not deployed at all. The backup is checked
+# first, and the old data is set aside on each node. The CA, the clients' credentials and the backup timers stay as they are.
+# Without confirm=NAME, the playbook only says what it would do. If it is interrupted, run it again.
 #
-#   ansible-playbook ansible/restore.yml -e paxosnode_restore_from=FILE
+#   ansible-playbook ansible/restore.yml -e confirm=NAME                                  the newest intact backup on the hosts
+#   ansible-playbook ansible/restore.yml -e confirm=NAME -e paxosnode_restore_from=FILE   a file on the controller
 
 - name: Check the inventory
   ansible.builtin.import_playbook: check_inventory.yml
   vars:
     preflight_required_hosts: [paxosnodes]
 
-- name: Check the backup file
-  hosts: paxosnodes
+- name: Run host preflight checks
+  hosts: paxosnodes:clients:monitoring
   gather_facts: false
-  any_errors_fatal: true
+  become: true
   tags: [always]
+  vars:
+    preflight_sets_data_aside: true
   tasks:
-    - name: Require a backup file
-      ansible.builtin.fail:
-        msg: >-
-          Name a backup file on the controller: -e paxosnode_restore_from=FILE. No changes were made. To test the latest backup
-          without changing the cluster, run verify_backup.yml.
-      when: paxosnode_restore_from | default('') | length == 0
-      run_once: true
-
     - name: Check that the backup file exists
       ansible.builtin.fail:
         msg: "{{ paxosnode_restore_from | expanduser | realpath }} is not a file on the controller. No changes were made."
-      when: paxosnode_restore_from | expanduser is not file
+      when: paxosnode_restore_from | default('') | length > 0 and paxosnode_restore_from | expanduser is not file
       run_once: true
+
+    # Otherwise, the playbook would succeed without restoring anything.
+    - name: Check that the tags select the nodes
+      ansible.builtin.fail:
+        msg: A restore needs the tasks with the tag "nodes". No changes were made.
+      when: "'nodes' in ansible_skip_tags or ansible_run_tags | intersect(['all', 'nodes']) | length == 0"
+      run_once: true
+
+    - name: Run host preflight checks
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: preflight_hosts
+
+- name: Choose the backup, check it and confirm the restore
+  hosts: paxosnodes:clients:monitoring:&paxos_available
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tags: [always]
+  tasks:
+    - name: Fetch the newest backup
+      ansible.builtin.import_role:
+        name: paxosnode
+        tasks_from: restore_newest
+      when: paxosnode_restore_from | length == 0
+
+    - name: Check the backup and the confirmation
+      ansible.builtin.import_role:
+        name: paxosnode
+        tasks_from: restore_plan
 
 - name: Deploy the cluster with the backup's state
   ansible.builtin.import_playbook: deploy.yml
+  vars:
+    preflight_sets_data_aside: true

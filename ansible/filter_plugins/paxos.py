@@ -429,8 +429,8 @@ def change_problems(
         if any(change.startswith(f"{key}: ") for change in changes):
             return [
                 f"the nodes' data was written with different settings, which cannot change ({summary}); "
-                f"undo the change "
-                f"in the inventory, or remove the cluster with destroy.yml"
+                "undo the change in the inventory. The only other way is a new cluster: take a backup, delete the "
+                "cluster and its data with destroy.yml, and then run restore.yml or deploy.yml"
             ]
     if any(change.startswith(INITIAL_KEYS) for change in changes):
         return [
@@ -457,21 +457,41 @@ def changes_members(nodes: Mapping[str, Facts], new_config: str) -> bool:
     return bool(old) and (len(old) < len(nodes) or any(differ))
 
 
-def bootstrap_problems(machines: Mapping[str, Facts | None], nodes: list[str], cluster: str) -> list[str]:
-    """Check that bootstrapping would not replace an existing cluster. `machines` maps each host to its facts."""
-    cluster_facts = {
-        host: facts for host, facts in machines.items() if facts and configured_cluster_name(facts) == cluster
-    }
-    if any(facts and facts["data"]["has_log"] for facts in map(machines.get, nodes)):
+def bootstrap_problems(
+    machines: Mapping[str, Facts | None],
+    nodes: list[str],
+    cluster: str,
+    record: str = "",
+    inventories: Iterable[str] = (),
+) -> list[str]:
+    """Check that bootstrapping would not replace an existing cluster.
+
+    Args:
+        machines: Facts by host.
+        nodes: The hosts that would found the cluster.
+        cluster: The inventory's cluster name.
+        record: The path of the file in which the controller records a deployment.
+        inventories: The inventories in use, for the commands that the messages suggest.
+    """
+    known = {host: facts for host, facts in machines.items() if facts}
+    if any(known[host]["data"]["has_log"] for host in nodes if host in known):
         return []
-    hint = "If the data is lost, restore a backup with restore.yml. To start empty, run destroy.yml first"
-    if with_data := [host for host, facts in cluster_facts.items() if facts["data"]["has_log"]]:
-        return [
-            f"no node has data, but {_hosts_have(with_data)} data. Add the new nodes first, then remove the old. {hint}"
-        ]
-    if previously_enabled := [host for host, facts in cluster_facts.items() if _has_run(facts)]:
-        return [f"no node has data, but {_hosts_have(previously_enabled)} run before. Are the disks mounted? {hint}"]
-    return []
+    if with_data := [host for host, facts in known.items() if facts["data"]["has_log"]]:
+        finding = f"{_hosts_have(with_data)} data. Add the new nodes first, then remove the old."
+    elif have_run := [host for host, facts in known.items() if _has_run(facts)]:
+        finding = f"{_hosts_have(have_run)} run before. Are the disks mounted?"
+    elif os.path.exists(record):
+        finding = (
+            f"{os.path.normpath(record)} records that the cluster was deployed. Are the disks mounted, and are the "
+            "hosts, ansible_user, ansible_become, cluster_user_root and cluster_data_root the same as then?"
+        )
+    else:
+        return []
+    return [
+        f"no node has data, but {finding} If the data is lost, restore a backup: "
+        f"{playbook_command('restore.yml', inventories)}. To give up the old cluster and start empty, first run: "
+        f"{playbook_command('destroy.yml', inventories)} -e confirm={cluster}"
+    ]
 
 
 def ownership_problems(machines: Mapping[str, Inspection], cluster: str, authorities: Collection[str]) -> list[str]:
@@ -539,7 +559,15 @@ def start_problems(
     missing = [host for host in empty if host not in {*allowed, replaced} and ids[host] in members]
     if set(empty) - {*allowed, replaced} and any(facts["data"]["restoring"] for facts in nodes.values()):
         return ["a restore was interrupted; run restore.yml again with the same backup"]
-    if with_data and len(missing) == 1:
+    if with_data and len(missing) > 1 and 2 * len(missing) >= len(members):
+        # New nodes could not join without a quorum, and would leave empty directories where the disks belong.
+        problems.append(
+            f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Are their disks mounted? If they "
+            f"are lost, so is the quorum. Either go back to a backup with {playbook_command('restore.yml', inventories)}, "
+            'or first follow "Recover from quorum loss" in docs/operations.md, and then run: '
+            f"{playbook_command('scale.yml', inventories)} -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
+        )
+    elif with_data and len(missing) == 1:
         problems.append(
             f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Is its disk mounted? If "
             f"it is lost, run: "
@@ -554,18 +582,13 @@ def start_problems(
     return problems
 
 
-def restore_problems(nodes: Mapping[str, Facts], digest: str) -> list[str]:
-    """Check that the nodes have no data, apart from an interrupted restore of the backup with this digest."""
-    if problems := _stranded_problems(nodes):
-        return problems
-    others = [host for host, facts in nodes.items() if facts["data"]["restoring"] != digest]
-    if not (with_data := [host for host in others if nodes[host]["data"]["has_log"]]):
-        return _leftover_problems(nodes, others)
-    is_complete = all(facts["data"]["has_log"] for facts in nodes.values())
+def stranded_hosts(nodes: Mapping[str, Facts]) -> list[str]:
+    """Return the nodes that run without their files, and whose memory may therefore be the last copy of the data."""
     return [
-        f"A backup can only be restored into a new cluster, but {_hosts_have(with_data)} data. "
-        + ("If an interrupted restore created it, run deploy.yml to finish. " if is_complete else "")
-        + "If you no longer need that data, remove it with destroy.yml"
+        host
+        for host, facts in nodes.items()
+        # A node that keeps failing to start from such a directory is only "activating", and has nothing in its memory.
+        if facts["unit"]["active"] == "active" and (facts["data"]["is_marked_lost"] or not facts["data"]["has_log"])
     ]
 
 
@@ -601,7 +624,7 @@ def unreachable_reason(text: str) -> str:
 
 
 def _has_run(facts: Facts) -> bool:
-    return bool(facts["unit"]["enabled"] == "enabled" or facts["has_daemon_log"])
+    return bool(facts["unit"]["enabled"] == "enabled" or facts["has_daemon_log"] or facts["data"]["set_aside"])
 
 
 def _id_problems(nodes: list[str], hosts: Mapping[str, Mapping[str, Any]]) -> list[str]:
@@ -812,12 +835,7 @@ def _is_deployed(facts: Facts) -> bool:
 
 def _stranded_problems(nodes: Mapping[str, Facts], replaced: str = "", inventories: Iterable[str] = ()) -> list[str]:
     """Refuse to go on while a node runs without its files. A playbook could restart it, and so erase its memory."""
-    stranded = [
-        host
-        for host, facts in nodes.items()
-        # A node that keeps failing to start from such a directory is only "activating", and has nothing in its memory.
-        if facts["unit"]["active"] == "active" and (facts["data"]["is_marked_lost"] or not facts["data"]["has_log"])
-    ]
+    stranded = stranded_hosts(nodes)
     if set(stranded) <= {replaced}:  # replace.yml checks that the other nodes have a quorum before it stops this one.
         return []
     advice = "Then follow PaxosDataFilesLost in docs/runbooks.md"
@@ -884,8 +902,7 @@ def _current_configs(nodes: Mapping[str, Facts]) -> list[dict[str, Any]]:
 
 def _leftover_problems(nodes: Mapping[str, Facts], empty: Iterable[str]) -> list[str]:
     return [
-        f"{host}: its data directory holds {_join_names(entries)} but no node log; remove those files if you do not "
-        "need them"
+        f"{host}: its data directory holds {_join_names(entries)} but no node log; move those files away"
         for host in empty
         if (entries := _unexpected_entries(nodes[host]["data"]["entries"]))
     ]
@@ -982,7 +999,7 @@ class FilterModule:
             "playbook_command": playbook_command,
             "console_scripts": console_scripts,
             "change_problems": change_problems,
-            "restore_problems": restore_problems,
+            "stranded_hosts": stranded_hosts,
             "space_problems": space_problems,
             "space_advice": space_advice,
             "start_problems": start_problems,

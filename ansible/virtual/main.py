@@ -14,6 +14,8 @@ from virtual.host import check_prerequisites, exclusive_lock, install_packages, 
 from virtual.image import MIRROR, SECURITY_MIRROR, SUITE, ensure_image, remove_images
 from virtual.plan import DEFAULT_SUBNET, RUN_DIR, STATE_DIR, SUBNET_VARIABLE, Lab, LabError
 
+ANSIBLE_DIR = Path(__file__).resolve().parents[1]
+
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return the exit status."""
@@ -55,7 +57,7 @@ def _up(options: argparse.Namespace, report: Callable[[str], None]) -> None:
         for machine in lab.machines:
             machines.wait_for_ssh(machine)
             report(f"{machine.name} is up at {machine.address}")
-    print(f"\nThe lab is up. Next, in {Path(__file__).resolve().parents[2]}:")
+    print(f"\nThe lab is up. Next, in {ANSIBLE_DIR.parent}:")
     if lab.subnet != DEFAULT_SUBNET:
         print(f"  export {SUBNET_VARIABLE}={lab.subnet}")
     print("  ansible-playbook -i ansible/inventories/virtual deploy.yml")
@@ -70,6 +72,9 @@ def _down(options: argparse.Namespace, report: Callable[[str], None]) -> None:
         network.remove_network(lab)
         remove_tree(lab.state_dir)
         remove_tree(lab.run_dir)
+        # The data is gone, so the next deployment may create a cluster. The path is that of inventories/virtual.
+        for record in (ANSIBLE_DIR / f".secrets/virtual-{lab.subnet.removesuffix('.0/24')}").glob("deployed-*.json"):
+            record.unlink()
         if not any(path.is_dir() for path in RUN_DIR.iterdir()):
             network.restore_forwarding()
         leftovers = _find_leftovers(lab)

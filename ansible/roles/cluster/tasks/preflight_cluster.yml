@@ -6,10 +6,13 @@
     cluster_found: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, ['cluster_machine', 'facts']))) }}"
   run_once: true
 
-- name: Identify the backup to restore
-  ansible.builtin.set_fact:
-    cluster_backup_digest: "{{ paxosnode_restore_from | file_digest }}"
-  when: paxosnode_restore_from | default('') | length > 0
+# Only restore.yml checks a backup, and asks before it replaces data.
+- name: Refuse a backup outside of restore.yml
+  ansible.builtin.fail:
+    msg: >-
+      paxosnode_restore_from is set, but only restore.yml restores a backup. No changes were made. Remove the variable, or run:
+      {{ 'restore.yml' | playbook_command(ansible_inventory_sources) }} -e paxosnode_restore_from={{ paxosnode_restore_from | quote }}
+  when: paxosnode_restore_from | default('') | length > 0 and not cluster_is_restoring
   run_once: true
 
 - name: Reject unsafe cluster changes
@@ -23,10 +26,10 @@
     cluster_with_data: "{{ cluster_found | dict2items | selectattr('value.data.has_log') }}"
     cluster_configs: "{{ dict(cluster_with_data | map(attribute='key') | zip(cluster_with_data | map(attribute='value.config'))) }}"
     cluster_problems: >-
-      {{ cluster_config_content | change_problems(cluster_configs, deploy_stop_all | default(false) | bool, cluster_new_ids)
-         + (cluster_found | restore_problems(cluster_backup_digest) if cluster_backup_digest is defined
+      {{ cluster_config_content | change_problems(cluster_configs, cluster_is_restoring or deploy_stop_all | default(false) | bool, cluster_new_ids)
+         + ([] if cluster_is_restoring
             else cluster_found | start_problems(paxosnode_init_hosts | default([]), cluster_ids, replace_node | default(''), ansible_inventory_sources)
-                 + cluster_machines | bootstrap_problems(ansible_play_hosts, cluster_name | string)) }}
+                 + cluster_machines | bootstrap_problems(ansible_play_hosts, cluster_name | string, cluster_deployment_record, ansible_inventory_sources)) }}
     cluster_ids: "{{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id') }}"
   when: cluster_problems | length > 0
   run_once: true

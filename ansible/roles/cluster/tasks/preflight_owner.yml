@@ -20,10 +20,10 @@
   when: cluster_obsolete_hosts | length > 0
   run_once: true
 
-- name: Compare the cluster's name and CA with those on the hosts
+- name: Compare the cluster's name, its CA and the nodes' IDs with those on the hosts
   ansible.builtin.fail:
     msg: |-
-      These hosts do not belong to the inventory's cluster. No changes were made.
+      These hosts are not what the inventory says. No changes were made.
       {% for problem in cluster_problems %}
       - {{ problem }}
       {% endfor %}
@@ -31,6 +31,13 @@
     cluster_results: "{{ dict(ansible_play_hosts | zip(ansible_play_hosts | map('extract', hostvars, 'cluster_machine'))) }}"
     cluster_accepted: >-
       {{ cluster_authorities + (confirm_ca | default('') | string).split(',') + (['none'] if cluster_security == 'plaintext' else []) }}
-    cluster_problems: "{{ cluster_results | ownership_problems(cluster_name | string, cluster_accepted) }}"
+    # destroy.yml and restore.yml use no node's data, so any node of the cluster may have written it.
+    cluster_expected_ids: >-
+      {{ cluster_inventory_nodes | items2dict(key_name='host', value_name='id')
+         if preflight_strict | default(true) | bool and not preflight_sets_data_aside | default(false) | bool else {} }}
+    cluster_problems: >-
+      {{ cluster_results | ownership_problems(cluster_name | string, cluster_accepted)
+         + hostvars | collect_facts(ansible_play_hosts)
+           | identity_problems(cluster_name | string, cluster_expected_ids, [replace_node | default('')]) }}
   when: cluster_problems | length > 0
   run_once: true

@@ -19,6 +19,8 @@ cluster_controller_config: "{{ cluster_secrets_dir }}/client/cluster.yml"
 # The facts of the hosts that the playbook may change, by host.
 cluster_machines: "{{ hostvars | collect_facts(groups['paxos_available'] | default(ansible_play_hosts)) }}"
 cluster_only_verifies: "{{ ansible_run_tags | list == ['verify'] }}"
+# restore.yml sets restore_backup, in roles/paxosnode/tasks/restore_plan.yml.
+cluster_is_restoring: "{{ restore_backup is defined }}"
 cluster_deploys_monitoring: >-
   {{ prepare_monitoring | default(false) and 'monitoring' not in ansible_skip_tags and ansible_run_tags | intersect(['all', 'monitoring']) | length > 0 }}
 # The reachable hosts on which a tunnel can end. The monitoring host comes first, and those that a test disrupts come last.

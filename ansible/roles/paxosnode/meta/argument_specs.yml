@@ -41,4 +41,4 @@ argument_specs:
         description: Hosts that may join an existing cluster with an empty data directory. Set it only on the command line.
       paxosnode_restore_from:
         type: str
-        description: Backup file on the controller to initialize a new cluster from. Set it only on the command line.
+        description: The backup or export on the controller that restore.yml restores, instead of the newest backup on the hosts. Set it only on the command line.

@@ -14,7 +14,7 @@
     file: preflight.yml
     apply:
       tags: [clients, nodes]
-  when: cluster_machine.facts.data.has_log and cluster_machine.facts.unit.release != cluster_home
+  when: paxosnode_keeps_data and cluster_machine.facts.unit.release != cluster_home
   tags: [clients] # must run before the release's command-line tools are activated
 
 - name: Write the node's systemd unit, configuration and certificates
@@ -36,3 +36,7 @@
       - path: "{{ cluster_layout.unit_dir }}/{{ cluster_unit }}"
         content: "{{ lookup('ansible.builtin.template', 'paxosnode.service.j2') }}"
         validate: "{{ 'systemd-analyze verify %s' if cluster_machine.facts.is_root else '' }}"
+
+- name: Try the restore before any data is set aside
+  ansible.builtin.include_tasks: restore_trial.yml
+  when: cluster_is_restoring and (restore_backup.replaced_hosts + restore_backup.stranded_hosts) | length > 0 and not ansible_check_mode

@@ -1,36 +1,24 @@
 ---
-# Create the node's data directory from paxosnode_restore_from. The node verifies the state hash at startup.
+# Create the node's data directory from restore_backup. The node verifies the state hash at startup.
 
 - name: Restore the backup
   vars:
-    paxosnode_copy: "{{ cluster_node_data | dirname }}/{{ paxosnode_restore_from | basename }}"
+    paxosnode_restore_config: "{{ cluster_node_config }}"
   block:
-    # The marker lets a rerun recognize its own data. The preflight checks allow no other leftovers.
+    # The marker lets a rerun recognize its own data, and keeps deploy.yml from starting only some of the nodes.
     - name: Mark the restore as unfinished
       paxos_files:
-        files: [{path: "{{ paxosnode_restore_marker }}", content: "{{ cluster_backup_digest }}"}]
+        files: [{path: "{{ paxosnode_restore_marker }}", content: "{{ restore_backup.digest }}"}]
 
-    - name: Copy the backup to the host
-      ansible.builtin.copy:
-        src: "{{ paxosnode_restore_from | expanduser | realpath }}"
-        dest: "{{ paxosnode_copy }}"
-        owner: "{{ paxosnode_user }}"
-        mode: "0600"
-      diff: false # the backup contains application data and password hashes
-
-    - name: Create the data directory from the backup
-      ansible.builtin.command:
-        argv: >-
-          {{ paxosnode_as_user + [cluster_home ~ '/bin/paxosctl', '--config', cluster_node_config, 'restore', paxosnode_copy, paxosnode_id | string] }}
-      register: paxosnode_restored
-      changed_when: true
+    - name: Restore the backup
+      ansible.builtin.import_tasks: restore_data.yml
 
     - name: Show the warnings of the restore
       ansible.builtin.debug:
-        msg: "{{ paxosnode_restored.stderr }}"
+        msg: "{{ paxosnode_restored.stderr | replace(paxosnode_restore_copy, 'the backup') }}"
       when: paxosnode_restored.stderr | length > 0
+      run_once: true
   always:
     - name: Remove the backup from the host
-      ansible.builtin.file:
-        path: "{{ paxosnode_copy }}"
-        state: absent
+      paxos_files:
+        files: "{{ [paxosnode_restore_copy] | absent_files }}"

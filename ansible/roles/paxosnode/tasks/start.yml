@@ -3,18 +3,18 @@
 
 - name: Initialize the node from a backup
   ansible.builtin.include_tasks: restore.yml
-  when: paxosnode_restore_from | length > 0 and not cluster_machine.facts.data.has_log and not ansible_check_mode
+  when: cluster_is_restoring and not paxosnode_keeps_data and not ansible_check_mode
 
 - name: Mark the restore as finished
   paxos_files:
     files: "{{ [paxosnode_restore_marker] | absent_files }}"
-  when: paxosnode_restore_from | length > 0 or (cluster_machine.facts.data.restoring | length > 0 and not cluster_plan.is_partial)
+  when: cluster_is_restoring or (cluster_machine.facts.data.restoring | length > 0 and not cluster_plan.is_partial)
 
 - name: Initialize the data directory of a new node
   ansible.builtin.command:
     argv: "{{ paxosnode_as_user + [cluster_home ~ '/bin/paxosctl', '--config', cluster_node_config, 'member', 'init', paxosnode_id | string] }}"
     creates: "{{ cluster_node_data }}/node.db"
-  when: not cluster_machine.facts.data.has_log
+  when: not cluster_machine.facts.data.has_log and not cluster_is_restoring
 
 - name: Start and enable the node
   paxos_service:
@@ -33,9 +33,19 @@
   when:
     # After a failed scale.yml run, the configuration files may list a membership that the cluster has not committed.
     - scale_members is defined or cluster_found | changes_members(cluster_config_content)
-    - paxosnode_restore_from | length == 0
+    - not cluster_is_restoring
     - not ansible_check_mode
 
 - name: Wait for the node to become ready
   ansible.builtin.import_tasks: wait.yml
   when: not ansible_check_mode
+
+# Without this record, hosts that have lost everything would look like new ones, and get an empty cluster.
+- name: Record the deployment on the controller
+  paxos_files:
+    files: [{path: "{{ cluster_deployment_record }}", content: "{{ {'cluster': cluster_name | string} | to_json }}\n"}]
+  delegate_to: localhost
+  vars:
+    ansible_connection: paxos_controller
+  when: cluster_deployment_record is not exists
+  run_once: true

@@ -18,3 +18,12 @@ paxosnode_api_url: "{{ paxosnode_http | replace('http:', 'https:', 1) if cluster
 paxosnode_cert: "{{ cluster_node_certs ~ '/node-' ~ paxosnode_id ~ '.crt' if cluster_security == 'tls' else '' }}"
 paxosnode_key: "{{ paxosnode_cert | regex_replace('crt$', 'key') }}"
 paxosnode_restore_marker: "{{ cluster_layout.state_dir }}/restoring"
+# paxosctl recognizes an export by its suffix.
+paxosnode_restore_copy: "{{ cluster_layout.state_dir }}/restoring{{ '.jsonl' if restore_backup.path.endswith('.jsonl') else '.copy' }}"
+paxosnode_searches: "{{ ansible_play_hosts | map('extract', hostvars, 'backup_found') }}"
+# Ansible deletes its temporary directory when it exits.
+paxosnode_fetch_dir: >-
+  {{ backup_fetch_dir | expanduser | realpath if backup_fetch_dir else lookup('ansible.builtin.config', 'DEFAULT_LOCAL_TMP') ~ '/backups' }}
+paxosnode_timestamp: "{{ now(utc=true, fmt='%Y%m%dT%H%M%SZ') }}"
+# Whether the node starts from the data that its host had when it was inspected.
+paxosnode_keeps_data: "{{ cluster_machine.facts.data.has_log and inventory_hostname not in restore_backup.replaced_hosts | default([]) }}"

@@ -1,0 +1,45 @@
+---
+# Copy the newest intact backup on any of the play's hosts to the controller, and set paxosnode_fetched to the result.
+
+- name: Look for backups
+  ansible.builtin.import_role:
+    name: backup
+    tasks_from: find
+
+- name: Choose the newest backup
+  ansible.builtin.set_fact:
+    paxosnode_newest: "{{ paxosnode_searches | newest_backup }}"
+    paxosnode_damaged: "{{ paxosnode_searches | selectattr('damaged') | items2dict(key_name='host', value_name='damaged') }}"
+  run_once: true
+
+- name: Require a backup
+  ansible.builtin.fail:
+    msg: >-
+      None of {{ ansible_play_hosts | join(', ') }} has an intact backup of cluster {{ cluster_name }}. No changes were made.
+      {% for host, paths in paxosnode_damaged.items() %}On {{ host }}, these are damaged: {{ paths | join(', ') }}. {% endfor %}
+      Name the hosts' directory with -e backup_dir=DIRECTORY, or a file on the controller with -e paxosnode_restore_from=FILE.
+      {{ 'The controller has copies in %s.' | format(paxosnode_fetch_dir) if paxosnode_fetch_dir is directory else '' }}
+  when: paxosnode_newest | length == 0
+  run_once: true
+
+- name: Create the controller's backup directory
+  ansible.builtin.file:
+    path: "{{ paxosnode_fetch_dir }}"
+    state: directory
+    mode: "0700"
+  changed_when: false
+  check_mode: false
+  delegate_to: localhost
+  run_once: true
+  vars:
+    ansible_connection: paxos_controller
+
+- name: Fetch the backup
+  ansible.builtin.fetch:
+    src: "{{ paxosnode_newest.path }}"
+    dest: "{{ paxosnode_fetch_dir }}/"
+    flat: true
+  register: paxosnode_fetched
+  changed_when: false
+  check_mode: false
+  when: inventory_hostname == paxosnode_newest.host
