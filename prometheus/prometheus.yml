@@ -38,9 +38,15 @@ scrape_configs:
       - {regex: exported_node, action: labeldrop}
 
   # Benchmarks that run with --metrics-port. These targets are down between runs, which triggers no alert.
-  # A benchmark has only a user's credentials, which do not identify a server, so these targets are not authenticated.
-  # The job therefore keeps only the names that benchmarks export, and no alert uses them.
+  # A benchmark serves only Prometheus. It has only a user's credentials, which do not identify a server, so its own
+  # certificate is self-signed. The job therefore keeps only the names that benchmarks export, and no alert uses them.
   - job_name: bankclient
+    # For a plaintext cluster, remove scheme and tls_config.
+    scheme: https
+    tls_config:
+      insecure_skip_verify: true
+      cert_file: certs/prometheus.crt
+      key_file: certs/prometheus.key
     follow_redirects: false
     honor_timestamps: false
     sample_limit: 500 # a failover test with every scenario has about 350

@@ -184,8 +184,9 @@ def adapt_prometheus_config(text: str, directory: str, use_tls: bool) -> dict[st
     for job in config["scrape_configs"]:
         for discovery in job.get("file_sd_configs", []):
             discovery["files"] = list(map(resolve, discovery["files"]))
-        if job["job_name"] == "paxosnode" and not use_tls:
-            del job["scheme"], job["tls_config"]
+        if not use_tls:
+            job.pop("scheme", None)
+            job.pop("tls_config", None)
         tls = job.get("tls_config", {})
         tls.update({key: resolve(value) for key, value in tls.items() if key.endswith("_file")})
     return config

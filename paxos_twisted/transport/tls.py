@@ -272,6 +272,14 @@ class _ServerProtocol(TlsProtocol):
         self.loseWriteConnection()
 
 
+class CertifiedServerProtocol(_ServerProtocol):
+    """An inbound connection whose factory accepts only certificates that need no further authentication."""
+
+    def _verify_peer(self) -> None:
+        super()._verify_peer()
+        self._is_authenticated = self.principal is not None
+
+
 class TlsServerFactory(WrappingFactory[Any]):
     """Server factory that requires TLS for the framed protocol of peers and clients.
 
@@ -319,14 +327,14 @@ class OptionalTlsServerFactory(TlsServerFactory):
     allows_plaintext = True
 
     def encode_rejection(self, reason: str) -> bytes:
-        return _encode_http_rejection(reason)
+        return encode_http_rejection(reason)
 
 
 class AlpnServerFactory(TlsServerFactory):
     """Server factory for HTTP that requires TLS, and selects the first of `protocols` that the client offers."""
 
     def __init__(self, factory: Any, identity: Identity, protocols: Sequence[str]) -> None:
-        super().__init__(factory, identity, _encode_http_rejection("this port requires TLS; use https://"))
+        super().__init__(factory, identity, encode_http_rejection("this port requires TLS; use https://"))
         self._alpn_protocols = protocols
 
     def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> ssl.SSLObject:
@@ -340,10 +348,11 @@ class AlpnServerFactory(TlsServerFactory):
         return session
 
     def encode_rejection(self, reason: str) -> bytes:
-        return _encode_http_rejection(reason)
+        return encode_http_rejection(reason)
 
 
-def _encode_http_rejection(reason: str) -> bytes:
+def encode_http_rejection(reason: str) -> bytes:
+    """Encode an HTTP response with status 403."""
     body = f"{reason}\n".encode()
     return b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
 

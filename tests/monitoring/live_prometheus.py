@@ -12,10 +12,12 @@ __all__ = ["PrometheusClient", "running_prometheus", "wait_until"]
 
 
 @contextmanager
-def running_prometheus(directory: Path, targets: str, **extra_targets: str) -> Iterator[PrometheusClient]:
+def running_prometheus(
+    directory: Path, targets: str, cert_dir: Path | None = None, **extra_targets: str
+) -> Iterator[PrometheusClient]:
     """Run Prometheus with the given node targets. `extra_targets` adds target files by name."""
     try:
-        with run_prometheus(directory, {"paxosnode": targets, **extra_targets}) as api:
+        with run_prometheus(directory, {"paxosnode": targets, **extra_targets}, cert_dir=cert_dir) as api:
             yield api
     except MissingProgramError as error:
         pytest.skip(str(error))

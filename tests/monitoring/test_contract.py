@@ -14,6 +14,7 @@ from urllib.parse import quote
 import pytest
 
 from grafana.queries import NO_EXPORTER, NO_TEST
+from paxos_twisted.config.certificates import ensure_certificates
 from paxos_twisted_lab.local.cluster import LocalCluster
 from paxos_twisted_lab.local.ports import allocate_ports
 from prometheus.recording import CAUSE, DEGRADED, HEALTH, HEALTHY, LEADER, NODE_UP, NODES_UP, READY
@@ -67,7 +68,9 @@ def crash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CrashRun]:
     (port,) = allocate_ports(1)
     clients = f'- targets: ["127.0.0.1:{port}"]\n  labels: {{cluster: {NAME}}}\n'
     directory = tmp_path_factory.mktemp("prometheus")
-    with running_prometheus(directory, render_node_targets(cluster.config), bankclient=clients) as prometheus, cluster:
+    ensure_certificates(cluster.config, ["prometheus"])
+    nodes = render_node_targets(cluster.config)
+    with running_prometheus(directory, nodes, cluster.config.cert_dir, bankclient=clients) as prometheus, cluster:
         cluster.start()
         cluster.wait_ready()
         start = time.time()

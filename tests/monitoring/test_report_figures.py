@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from paxos_twisted.admin.consistency_check import Verdict
+from paxos_twisted.security.ca import issue_certificates
 from paxos_twisted_lab.experiment import Experiment, run_script
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS, run_crash_test
 from paxos_twisted_lab.host_load import HostLoad
@@ -49,9 +50,11 @@ def test_terminal_report_and_dashboard_agree(tmp_path: Path, monkeypatch: pytest
     state = runner.RunState(Report("run", "Test", []), RelayClient(Service(["sh", "-c"], sys.executable, address)))
     state.dashboard_url = "http://grafana.test/d/paxos-failover?var-cluster=lab"
     targets = f'- targets: ["{address}"]\n  labels: {{cluster: lab}}\n'
-    command = [sys.executable, "-m", "paxos_twisted_lab.machines.relay", address, address]
+    certs = tmp_path / "certs"
+    issue_certificates(certs, "lab", {}, ["prometheus"])
+    command = [sys.executable, "-m", "paxos_twisted_lab.machines.relay", address, address, str(certs / "ca.crt")]
     with (
-        running_prometheus(tmp_path / "prometheus", "[]", bankclient=targets) as prometheus,
+        running_prometheus(tmp_path / "prometheus", "[]", certs, bankclient=targets) as prometheus,
         subprocess.Popen(command) as relay,
     ):
         try:

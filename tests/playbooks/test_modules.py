@@ -180,6 +180,9 @@ def test_prometheus_configuration_follows_the_cluster(use_tls: bool) -> None:
     assert config["rule_files"] + job["file_sd_configs"][0]["files"] == ["/p/rules/*.yml", "/p/targets/paxosnode*.yml"]
     expected = ("https", "/p/certs/ca.crt") if use_tls else (None, None)
     assert (job.get("scheme"), job.get("tls_config", {}).get("ca_file")) == expected
+    (benchmarks,) = (job for job in config["scrape_configs"] if job["job_name"] == "bankclient")
+    expected = ("https", "/p/certs/prometheus.key") if use_tls else (None, None)
+    assert (benchmarks.get("scheme"), benchmarks.get("tls_config", {}).get("key_file")) == expected
 
 
 def test_prometheus_without_targets_still_has_an_owner(tmp_path: Path) -> None:

@@ -23,6 +23,7 @@ from paxos_twisted.common.address import Address
 from paxos_twisted.common.output_file import STANDARD_STREAM, take_standard_output
 from paxos_twisted.common.process import GC_THRESHOLD, tune_garbage_collection
 from paxos_twisted.common.stdio import EXIT_INTERRUPTED
+from paxos_twisted.security.identity import Identity
 from paxos_twisted_client.adapters.twisted import close_pool, connect_pool, make_reactor_io
 from paxos_twisted_client.cli.bench import Bench, BenchPlan, Trigger
 from paxos_twisted_client.cli.cli_options import ClientSettings
@@ -99,7 +100,7 @@ def run_bench(app_cli: AppCli, settings: ClientSettings, **params: Any) -> None:
         ]
         bench = Bench(reactor, pools, plan, app_cli=app_cli, history=history, triggers=triggers, notify=notify)
         exporter = _start_exporter(
-            reactor, bench, params["metrics_port"], target.bench_metrics_port, params["metrics_file"]
+            reactor, bench, params["metrics_port"], target.bench_metrics_port, params["metrics_file"], settings.identity
         )
         interrupted = _stop_on_signal(reactor, bench)
         if exporter is not None:
@@ -188,7 +189,7 @@ def _make_address_resolver(
 
 
 def _start_exporter(
-    reactor: Any, bench: Bench, port: int | None, default_port: int | None, file: Path | None
+    reactor: Any, bench: Bench, port: int | None, default_port: int | None, file: Path | None, identity: Identity | None
 ) -> "MetricsExporter | None":
     """Export the benchmark's metrics. A port in use is an error only if it was requested on the command line."""
     if not (port or default_port or file):
@@ -201,14 +202,14 @@ def _start_exporter(
 
     metrics = BenchMetrics(bench.app_cli.application, bench.clients, bench.app_cli.is_rejected)
     try:
-        exporter = MetricsExporter(reactor, metrics.registry, port or default_port, file)
+        exporter = MetricsExporter(reactor, metrics.registry, port or default_port, file, identity)
         bench.observers.append(metrics.on_done)
         return exporter
     except CannotListenError as error:
         reason = describe_network_error(error)
         if port is None:
             click.echo(f"warning: not exporting metrics on port {default_port}: {reason}", err=True)
-            return _start_exporter(reactor, bench, None, None, file)
+            return _start_exporter(reactor, bench, None, None, file, identity)
         text = f"--metrics-port {port}: {reason}"
     except OSError as error:
         text = f"--metrics-file {file}: {error.strerror}"

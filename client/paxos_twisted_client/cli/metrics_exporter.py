@@ -15,6 +15,9 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request as HttpRequest
 from twisted.web.server import Site
 
+from paxos_twisted.security.identity import Identity
+from paxos_twisted_client.cli.metrics_tls import PrometheusOnlyFactory
+
 FILE_PERIOD_S: Final = 1.0
 """The interval between writes of the metrics file, matching the scrape interval."""
 
@@ -24,19 +27,35 @@ SCRAPE_TIMEOUT_S: Final = 2.0
 FLUSH_DELAY_S: Final = 0.01
 """Time for the reactor to send the response to a scrape before the process exits."""
 
+HTTP_TIMEOUT_S: Final = 120
+"""Time after which an idle connection is closed."""
 
-def _listen(reactor: Any, port: int, site: Any) -> Any:
+
+class _BodilessRequest(HttpRequest):
+    def handleContentChunk(self, data: bytes) -> None:
+        """Discard the body, which Twisted would store without a limit."""
+
+
+def make_metrics_factory(reactor: Any, resource: Resource, identity: Identity | None) -> Any:
+    """Create a factory that serves `resource` to Prometheus, or to anyone if a plaintext cluster has no `identity`."""
+    site = Site(resource, requestFactory=_BodilessRequest, timeout=HTTP_TIMEOUT_S, reactor=reactor)
+    return site if identity is None else PrometheusOnlyFactory(site, identity)
+
+
+def _listen(reactor: Any, port: int, factory: Any) -> Any:
     """Listen on all interfaces, using dual-stack IPv6 if it is available."""
     try:
-        return reactor.listenTCP(port, site, interface="::")
+        return reactor.listenTCP(port, factory, interface="::")
     except CannotListenError:
-        return reactor.listenTCP(port, site)
+        return reactor.listenTCP(port, factory)
 
 
 class MetricsExporter:
     """An exporter that publishes a running benchmark's metrics."""
 
-    def __init__(self, reactor: Any, registry: CollectorRegistry, port: int | None, file: Path | None) -> None:
+    def __init__(
+        self, reactor: Any, registry: CollectorRegistry, port: int | None, file: Path | None, identity: Identity | None
+    ) -> None:
         """Start exporting.
 
         Args:
@@ -44,6 +63,7 @@ class MetricsExporter:
             registry: The metrics to export.
             port: The port on which to serve `/metrics` on all interfaces, or None.
             file: The file to rewrite once per second, or None.
+            identity: The client's credentials, or None if the cluster is plaintext.
 
         Raises:
             CannotListenError: The port is in use.
@@ -57,7 +77,7 @@ class MetricsExporter:
         self._resource = _MetricsResource(registry)
         root = Resource()
         root.putChild(b"metrics", self._resource)
-        self._port = None if port is None else _listen(reactor, port, Site(root, reactor=reactor))
+        self._port = None if port is None else _listen(reactor, port, make_metrics_factory(reactor, root, identity))
         if file is not None:
             self.write()
             self._loop = LoopingCall(self._refresh)

@@ -1,14 +1,16 @@
-"""Metrics relay for failover tests: `python -m paxos_twisted_lab.machines.relay HOST:PORT CHANNEL`.
+"""Metrics relay for failover tests: `python -m paxos_twisted_lab.machines.relay HOST:PORT CHANNEL [CA_FILE]`.
 
 The test's clients run on the Ansible controller, which Prometheus often cannot reach (NAT, a laptop's firewall). They
 therefore push their metrics over a `paxos_twisted_lab.machines.channel` to this relay, which serves them on a client
-host's benchmark port. It runs as the SSH user.
+host's benchmark port. It runs as the SSH user. Like a benchmark, it serves only Prometheus, unless the cluster is
+plaintext and thus has no CA_FILE.
 """
 
 import os
 import sys
+from pathlib import Path
 from threading import Thread
-from typing import Any, Final
+from typing import Any
 
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from twisted.internet import task
@@ -16,13 +18,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.threads import blockingCallFromThread
 from twisted.web.resource import Resource
-from twisted.web.server import Request, Site
 
 from paxos_twisted.common.address import parse_address
+from paxos_twisted.security.identity import Identity
 from paxos_twisted.transport.errors import describe_network_error
+from paxos_twisted_client.cli.metrics_exporter import make_metrics_factory
 from paxos_twisted_lab.machines.channel import accept_controllers, read_requests, send_reply
-
-HTTP_TIMEOUT_S: Final = 120
 
 
 class MetricsRelay(Resource):
@@ -44,18 +45,13 @@ class MetricsRelay(Resource):
         return self._scrapes
 
 
-class _BodilessRequest(Request):
-    def handleContentChunk(self, data: bytes) -> None:
-        """Discard the body, which Twisted would store without a limit."""
-
-
-def main(reactor: Any, listen: str, channel: str) -> "Deferred[None]":
+def main(reactor: Any, listen: str, channel: str, ca_file: str = "") -> "Deferred[None]":
     """Serve on `listen` until the relay is idle."""
     address = parse_address(listen)
     relay = MetricsRelay()  # type: ignore[no-untyped-call]
-    site = Site(relay, requestFactory=_BodilessRequest, timeout=HTTP_TIMEOUT_S)  # type: ignore[no-untyped-call]
+    factory = make_metrics_factory(reactor, relay, Identity(Path(ca_file)) if ca_file else None)
     try:
-        reactor.listenTCP(address.port, site, interface=address.host)
+        reactor.listenTCP(address.port, factory, interface=address.host)
     except CannotListenError as error:
         sys.exit(f"cannot listen on {address}: {describe_network_error(error)}")
     idle: Deferred[None] = Deferred()

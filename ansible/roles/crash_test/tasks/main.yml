@@ -47,6 +47,7 @@
                 - paxos_twisted_lab.machines.relay
                 - "{{ cluster_host.address | host_port(cluster_host.bench_port) }}"
                 - "{{ crash_test_services.relay.channel }}"
+                - "{{ cluster_client_certs ~ '/ca.crt' if cluster_security == 'tls' else '' }}"
               system_settings: {User: "{{ crash_test_login.uid }}", NoNewPrivileges: "yes", ProtectSystem: strict, ProtectHome: read-only}
           changed_when: false
 
