@@ -563,7 +563,8 @@ def start_problems(
         # New nodes could not join without a quorum, and would leave empty directories where the disks belong.
         problems.append(
             f"{_hosts_have(missing)} no data, but {_hosts_have(with_data)} data. Are their disks mounted? If they "
-            f"are lost, so is the quorum. Either go back to a backup with {playbook_command('restore.yml', inventories)}, "
+            "are lost, so is the quorum. "
+            f"Either go back to a backup with {playbook_command('restore.yml', inventories)}, "
             'or first follow "Recover from quorum loss" in docs/operations.md, and then run: '
             f"{playbook_command('scale.yml', inventories)} -e '{json.dumps({'paxosnode_init_hosts': missing})}'"
         )

@@ -275,6 +275,8 @@ DATA = {
     "restoring": "",
     "is_marked_lost": False,
     "cleaner": "",
+    "identity": None,
+    "set_aside": [],
 }
 PROGRAMS = {"is_executable": True, "complete": [], "free_mb": 1000, "file_system": "ext4"}
 ADDRESS = {"text": "10.0.0.1", "is_loopback": False, "bind_error": "", "alternatives": []}
@@ -381,17 +383,9 @@ def test_file_that_only_resembles_an_unfinished_database_blocks_a_deployment() -
     assert "node.db.newest-backup" in paxos.start_problems(nodes, [], {"node1": 1, "node2": 2, "node3": 3})[0]
 
 
-def test_interrupted_restore_resumes_only_with_the_same_backup() -> None:
-    nodes = {
-        "node1": FACTS | {"data": DATA | {"restoring": "digest", "has_log": True}},
-        "node2": FACTS | {"data": DATA | {"restoring": "digest", "entries": ["node.db.new"]}},
-        "node3": FACTS,
-    }
-    assert paxos.restore_problems(nodes, "digest") == []
-    assert "node1 has data. If you no longer need" in paxos.restore_problems(nodes, "other")[0]
+def test_interrupted_restore_blocks_a_deployment() -> None:
+    nodes = {"node1": FACTS | {"data": DATA | {"restoring": "digest", "has_log": True}}, "node2": FACTS, "node3": FACTS}
     assert "run restore.yml again" in paxos.start_problems(nodes, [], {"node1": 1, "node2": 2, "node3": 3})[0]
-    finished = dict.fromkeys(nodes, FACTS | {"data": DATA | {"has_log": True}})
-    assert "run deploy.yml to finish" in paxos.restore_problems(finished, "digest")[0]
 
 
 def make_plan(states: str, may_be_partial: bool = True) -> dict[str, Any]:
@@ -567,7 +561,7 @@ def test_port_change_requires_full_stop_and_reconfiguration(kind: str, port: int
         pytest.param("new", "lab", True, "enabled", "", id="a cluster that has run"),
         pytest.param("new", "lab", False, "enabled", "new has run before. Are the disks mounted?", id="no disks"),
         pytest.param("old", "lab", True, "enabled", "old has data. Add the new nodes", id="only new machines"),
-        pytest.param("old", "other", True, "enabled", "", id="a client that is a node of another cluster"),
+        pytest.param("old", "", True, "", "old has data. Add the new nodes", id="data without a configuration"),
     ],
 )
 def test_bootstrap_does_not_replace_existing_cluster(

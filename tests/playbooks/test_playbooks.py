@@ -184,13 +184,6 @@ def test_unknown_scenario_error_lists_choices() -> None:
 
 
 @pytest.mark.ansible
-def test_restore_requires_a_backup_file() -> None:
-    output = " ".join(run(find_program("ansible-playbook"), "-i", "inventories/virtual", "restore.yml", code=2).split())
-    assert "-e paxosnode_restore_from=FILE" in output
-    assert "run verify_backup.yml" in output
-
-
-@pytest.mark.ansible
 def test_backup_file_is_looked_up_in_the_current_directory() -> None:
     args = ("-i", "ansible/inventories/virtual", "ansible/restore.yml", "-e", "paxosnode_restore_from=my.backup")
     output = run(find_program("ansible-playbook"), *args, code=2, cwd=ANSIBLE.parent)

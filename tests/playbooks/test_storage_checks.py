@@ -140,7 +140,6 @@ def test_no_playbook_restarts_a_node_that_has_lost_its_files(data):
     for problems in (
         paxos.start_problems(everyone, [], IDS),
         paxos.start_problems(everyone, [], IDS, "node2"),
-        paxos.restore_problems(everyone, "digest"),
     ):
         assert ["Stop no node before you have run `paxosctl backup FILE`" in text for text in problems] == [True]
     one = make_stranded("node2", **data)

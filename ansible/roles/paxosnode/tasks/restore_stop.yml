@@ -8,7 +8,9 @@
   block:
     - name: Back up the nodes' memory
       ansible.builtin.command:
-        argv: ["{{ cluster_home }}/bin/paxosctl", --config, "{{ cluster_node_config }}", --output=json, backup, --stale, "{{ paxosnode_memory_file }}"]
+        argv: >-
+          {{ paxosnode_as_user
+             + [cluster_home ~ '/bin/paxosctl', '--config', cluster_node_config, '--output=json', 'backup', '--stale', paxosnode_memory_file] }}
       register: paxosnode_memory
       changed_when: true
       failed_when: false
