@@ -1,6 +1,7 @@
 """`paxosctl cert`: list, issue and renew TLS certificates."""
 
 import datetime as dt
+from typing import Final
 
 import click
 from rich import box
@@ -10,7 +11,11 @@ from rich.table import Column, Table
 from paxos_twisted.cli.command_line import EXIT_CODES_HELP, GlobalOptions, fail, pass_options, print_json
 from paxos_twisted.common.time_format import format_time
 from paxos_twisted.config.certificates import ensure_certificates
+from paxos_twisted.config.config import Config
 from paxos_twisted.security.identity import CA_NAME, IdentityError, locate_credentials
+
+ANSIBLE_MARK: Final = b"written by ansible/deploy.yml"
+"""Part of the first line of every configuration that the playbooks write."""
 
 
 @click.group("cert", epilog=EXIT_CODES_HELP)
@@ -18,7 +23,8 @@ def cert_group() -> None:
     """List, issue and renew TLS certificates.
 
     Certificates are stored in the `certs` directory next to the configuration. Issuing them requires its ca.key.
-    Nodes reload changed files within seconds, without a restart.
+    Nodes reload changed files within seconds, without a restart. For a cluster that was deployed with Ansible, use
+    cluster_services and renew.yml instead.
     """
 
 
@@ -59,6 +65,12 @@ def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool = Fa
 
     config = options.config()
     ca_file = locate_credentials(config.cert_dir) / f"{CA_NAME}.crt"
+    if _is_managed_by_ansible(config) and not ca_file.with_suffix(".key").exists():
+        fail(
+            "this cluster was deployed with Ansible, and only the playbooks use its CA key. To get a certificate for "
+            "a user or a service, add its name to cluster_services in the inventory, and run deploy.yml. To renew the "
+            "certificates, run renew.yml. See docs/security.md#certificates-for-services"
+        )
     if new_ca and ca_file.exists():
         fail(f"{ca_file} already exists. Omit --new-ca, or see docs/security.md#replace-the-ca")
     try:
@@ -73,6 +85,10 @@ def _issue(options: GlobalOptions, users: tuple[str, ...], *, reissue: bool = Fa
     if not changes:
         click.echo("nothing to do", err=True)
     _print_certificates(options)
+
+
+def _is_managed_by_ansible(config: Config) -> bool:
+    return config.path.is_file() and ANSIBLE_MARK in config.path.read_bytes().partition(b"\n")[0]
 
 
 def _print_certificates(options: GlobalOptions) -> None:

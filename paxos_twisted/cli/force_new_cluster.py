@@ -6,12 +6,12 @@ import secrets
 import sqlite3
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from itertools import product
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import click
 
@@ -26,17 +26,17 @@ from paxos_twisted.admin.admin_client import (
 from paxos_twisted.apps.registry import APPLICATIONS
 from paxos_twisted.cli.command_line import GlobalOptions, fail, pass_options, print_json, select_nodes
 from paxos_twisted.cli.point_in_time import format_instant
-from paxos_twisted.cli.revocations import Revocation, apply_revocation, apply_revocation_file, find_user_changes
+from paxos_twisted.cli.revocations import Revocation, apply_revocation, apply_revocation_file, find_revocations
 from paxos_twisted.common.incarnation import derive_incarnation, extract_start_ms
 from paxos_twisted.common.types import NO_ROUND, NO_SLOT, NodeId, Slot
 from paxos_twisted.config.config import Config
 from paxos_twisted.consensus.engine import DecidedRun, Engine, LogCorruptError, StoredState
 from paxos_twisted.consensus.exported_state import make_recovery_state
 from paxos_twisted.consensus.node_metadata import NodeMetadata
-from paxos_twisted.consensus.records import DecisionRecord, LogRecord, ViewLogRecord, payload_size
+from paxos_twisted.consensus.records import DecisionRecord, LogRecord, payload_size
 from paxos_twisted.consensus.registry import ENGINES
 from paxos_twisted.consensus.runs import RangeSet
-from paxos_twisted.protocol.command import MemberInfo, UserChange
+from paxos_twisted.protocol.command import MemberInfo
 from paxos_twisted.replica.apply_queue import ApplyQueue
 from paxos_twisted.replica.config import RecoveredState
 from paxos_twisted.replica.integrity.replay_check import ReplayVerifier
@@ -258,7 +258,7 @@ def _replay_as_decided(
         is_ordered=engine_spec.is_totally_ordered,
         state_quota_mib=shared.state_quota_mib,
     )
-    unapplied = {change.nonce: (slot, change) for slot, change in _find_revocations(recovered.records)}
+    unapplied = {change.nonce: (slot, change) for slot, change in find_revocations(recovered.records)}
     for nonce in unapplied:
         state.users.pending_changes[nonce] = partial(unapplied.pop, nonce)  # The outcome is passed as the default.
     # Mismatches are only reported, because this is the last resort if the previous code is lost.
@@ -306,16 +306,6 @@ def _replay_as_decided(
         recovered.findings,
         list(filter(None, kept_revocations)),
     )
-
-
-def _find_revocations(records: Iterable[LogRecord]) -> Iterator[tuple[int, UserChange]]:
-    """Yield the commands in a log that revoke credentials, each with its slot."""
-    for record in records:
-        run: Any = record.record if isinstance(record, ViewLogRecord) else record
-        if payload_size(run):
-            for index, change in find_user_changes(run.values, run.count):
-                if change.kind in ("revoke", "delete"):
-                    yield run.slot + index, change
 
 
 def _find_first_lost_slot(recovered: RecoveryResult) -> Slot | None:

@@ -1,23 +1,32 @@
 """Revocations in a recovered state.
 
 A recovery goes back in time, but a leaked key stays leaked. Each one therefore applies the revocations that it finds
-outside its state: in the rest of an archive, in the unusable part of a log, and in the CA's list of revoked nodes.
+outside its state: in the rest of an archive, in the unusable part of a log, and in the CA's files.
 """
 
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Annotated, Final
+from pathlib import Path
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta
 
 from paxos_twisted.cli.command_line import fail
+from paxos_twisted.common.incarnation import extract_start_ms
 from paxos_twisted.common.limits import REVOKED_ISSUE_TIMES_MAX
 from paxos_twisted.common.principal import NODE, OPERATOR
 from paxos_twisted.config.config import Config
+from paxos_twisted.consensus.records import LogRecord, ViewLogRecord, payload_size
 from paxos_twisted.protocol.command import UserChange, split_run
-from paxos_twisted.security.identity import REVOCATION_FILE, IdentityError, read_issue_times, read_revoked_nodes
+from paxos_twisted.security.identity import (
+    REVOCATION_FILE,
+    IdentityError,
+    read_cutoffs,
+    read_issue_times,
+    read_revoked_nodes,
+)
 from paxos_twisted.statemachine.replicated_state import TOKENS_TABLE_ID, USERS_TABLE_ID, ReplicatedState
 from paxos_twisted.statemachine.users import User, UserTable
 from paxos_twisted.storage.backup import collect_rows
@@ -88,6 +97,16 @@ def find_user_changes(body: bytes, count: int) -> Iterator[tuple[int, UserChange
                 yield index, _decode_user_change(command)
 
 
+def find_revocations(records: Iterable[LogRecord]) -> Iterator[tuple[int, UserChange]]:
+    """Yield the commands in a log that revoke credentials, each with its slot."""
+    for record in records:
+        run: Any = record.record if isinstance(record, ViewLogRecord) else record
+        if payload_size(run):
+            for index, change in find_user_changes(run.values, run.count):
+                if change.kind in ("revoke", "delete"):
+                    yield run.slot + index, change
+
+
 def carry_over_revocations(state: ReplicatedState, later: UserTable) -> list[str]:
     """Remove from `state` every credential that a later user table rejects, and return a notice for each user.
 
@@ -109,6 +128,24 @@ def carry_over_revocations(state: ReplicatedState, later: UserTable) -> list[str
         kept = later.table.get(user_id, user).permissions or ()
         if regained := [permission for permission in user.permissions or () if permission not in kept]:
             notices.append(f"{user.name} lost permissions, and now has them again: {', '.join(regained)}")
+    return list(filter(None, notices))
+
+
+def apply_cutoffs(state: ReplicatedState, file: Path, incarnation: str) -> list[str]:
+    """Apply the revocations in a ca.cutoffs to a state of the given incarnation, and return a notice for each.
+
+    The nodes reject the certificates because of that file alone, but passwords, tokens and users are in the state.
+    """
+    try:
+        cutoffs = read_cutoffs(file)
+    except IdentityError as error:
+        fail(str(error))
+    notices = [
+        apply_revocation(state, name, Revocation(cutoff.until_ms, cutoff.postdated_ms), is_deleted=cutoff.is_deleted)
+        for name, cutoff in sorted(cutoffs.items())
+        # An earlier cluster's deletion must not hit a user whom this one has added under the same name.
+        if cutoff.until_ms >= extract_start_ms(incarnation)
+    ]
     return list(filter(None, notices))
 
 

@@ -6,6 +6,7 @@ The certificate directory, from which `paxos_twisted.security.identity` loads cr
     certs/ca.key             0600    the signing key; never copy it to another host
     certs/ca.dates                   the issue time of every certificate, for revocation
     certs/ca.revoked                 nodes whose certificates are revoked
+    certs/ca.cutoffs                 the revocations of earlier clusters with this CA
     certs/node-1.crt, .key   0600    one pair per node
     certs/operator.crt, .key 0600    the administrator's credentials
 
@@ -29,7 +30,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxos_twisted.common.portability import sync_file
-from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER
+from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, Principal
+from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, is_revoked
 from paxos_twisted.security.identity import (
     CA_NAME,
     ISSUE_LOG_FILE,
@@ -39,6 +41,7 @@ from paxos_twisted.security.identity import (
     check_user_name,
     load_credentials,
     parse_trust_anchors,
+    read_cutoffs,
 )
 
 VALIDITY_DAYS: Final = 365
@@ -84,7 +87,7 @@ def issue_certificates(
     may_create_ca: bool = True,
     days: int = VALIDITY_DAYS,
 ) -> list[str]:
-    """Issue missing certificates and renew those that expire soon or lack a host name.
+    """Issue missing certificates and renew those that expire soon, lack a host name or are revoked by ca.cutoffs.
 
     Args:
         directory: The certificate directory.
@@ -123,12 +126,14 @@ def issue_certificates(
         subjects[user] = USER, user, []
     anchors = parse_trust_anchors(cert_file, cert_file.read_bytes())
     issuers = [x509.load_pem_x509_certificate(anchor.pem) for anchor in anchors]
+    cutoffs = read_cutoffs(directory / CUTOFF_FILE)
     to_issue = []
-    for name, (_, _, hosts) in subjects.items():
+    for name, (kind, principal_name, hosts) in subjects.items():
         # Our own programs accept a certificate that lacks a host name. A directory that has no CA key, and thus gets
         # its certificates from elsewhere, must not become unusable for that reason.
         required_hosts = hosts if key_file.exists() else []
-        if force or _needs_issuing(directory / f"{name}.crt", issuers, required_hosts):
+        file = directory / f"{name}.crt"
+        if force or _needs_issuing(file, issuers, required_hosts) or _is_cut_off(file, kind, principal_name, cutoffs):
             to_issue.append(name)
     if not to_issue:
         return issued_names
@@ -196,6 +201,10 @@ def _needs_issuing(file: Path, issuers: list[x509.Certificate], hosts: list[str]
     if not set(map(_make_host_name, hosts)).issubset(_list_alternative_names(chain[0])):
         return True
     return chain[0].not_valid_after_utc - dt.datetime.now(dt.UTC) < dt.timedelta(days=RENEWAL_THRESHOLD_DAYS)
+
+
+def _is_cut_off(file: Path, kind: str, name: str, cutoffs: Mapping[str, Cutoff]) -> bool:
+    return is_revoked(Principal("", kind, name, _read_chain(file)[0].serial_number >> SERIAL_RANDOM_BITS), cutoffs)
 
 
 def _list_alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:

@@ -18,9 +18,9 @@ import os
 import re
 import stat
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -29,6 +29,7 @@ from paxos_twisted.common.lazy_module import LazyModule
 from paxos_twisted.common.principal import NODE, OPERATOR, RENEW_HINT, USER, AuthenticationError, Principal
 from paxos_twisted.common.sanitize import escape_control_chars
 from paxos_twisted.common.time_format import format_time
+from paxos_twisted.security.cutoffs import CUTOFF_FILE, Cutoff, is_revoked, parse_cutoffs
 
 if TYPE_CHECKING:
     import ssl
@@ -144,6 +145,8 @@ class Credentials:
     """Context for inbound connections, whose clients need not have a certificate. A token user has none."""
     etcd_context: SSLContext | None = None
     """Like `server_context`, but for the etcd port, which alone uses ALPN and accepts TLS 1.2."""
+    cutoffs: Mapping[str, Cutoff] = field(default_factory=dict)
+    """The revocations that the CA has kept from earlier clusters."""
 
     @property
     def expiry_warning(self) -> str:
@@ -247,6 +250,22 @@ def read_revoked_nodes(directory: Path) -> frozenset[str]:
     if entry_pattern.sub("", text).strip():
         raise IdentityError(f"{file} is malformed: each line must name a node, such as {NODE}-4")
     return frozenset(entry_pattern.findall(text))
+
+
+def read_cutoffs(file: Path) -> dict[str, Cutoff]:
+    """Return the entries of a `CUTOFF_FILE`, which need not exist.
+
+    Raises:
+        IdentityError: The file exists but is unreadable or malformed.
+    """
+    try:
+        return parse_cutoffs(file.read_bytes())
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        raise IdentityError(f"{file} cannot be read: {error.strerror}") from error
+    except ValueError as error:
+        raise IdentityError(f"{file} {error}") from error
 
 
 def describe_tls_error(reason: str, *, is_established: bool) -> str:
@@ -398,6 +417,8 @@ class Identity:
         # The replicated state may not know of the revocation, for example after a restore from an older backup.
         if principal.kind == NODE and principal.name in own.revoked:
             raise AuthenticationError(f"the certificate of {principal} has been revoked")
+        if is_revoked(principal, own.cutoffs):
+            raise AuthenticationError(f"the certificate of {principal} has been revoked; {RENEW_HINT}")
         return principal
 
     def verify_node(self, certificate: Certificate, node: int | None) -> Principal:
@@ -548,10 +569,11 @@ def load_credentials(file: Path) -> Credentials:
     ca_pem = b"".join(anchor.pem for anchor in anchors)
     client_context = _make_context(ssl.PROTOCOL_TLS_CLIENT, ca_pem)
     revoked = read_revoked_nodes(file.parent)
+    cutoffs = read_cutoffs(file.with_name(CUTOFF_FILE))
     if is_token_user:
         _check_unchanged(file, file_stats)
         anonymous = ANONYMOUS._replace(cluster=anchors[0].trust_domain)
-        return Credentials(file, anonymous, math.inf, client_context, anchors, revoked, token)
+        return Credentials(file, anonymous, math.inf, client_context, anchors, revoked, token, cutoffs=cutoffs)
     server_context = _make_server_context(ca_pem)
     etcd_context = make_etcd_context(ca_pem)
     etcd_context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
@@ -574,13 +596,22 @@ def load_credentials(file: Path) -> Credentials:
         raise IdentityError(f"{file} identifies neither a node nor a user of a cluster")
     _check_unchanged(file, file_stats)
     return Credentials(
-        file, principal, certificate.expires_s, client_context, anchors, revoked, token, server_context, etcd_context
+        file,
+        principal,
+        certificate.expires_s,
+        client_context,
+        anchors,
+        revoked,
+        token,
+        server_context,
+        etcd_context,
+        cutoffs,
     )
 
 
 def _check_unchanged(file: Path, file_stats: list[tuple[int, ...] | None]) -> None:
     """Check that all contexts have loaded the same files."""
-    if _stat_files(file)[:3] != file_stats[:3]:  # The revocation file is read only once.
+    if _stat_files(file)[:3] != file_stats[:3]:  # The revocation files are read only once.
         raise IdentityError(f"{file}, its key or its CA changed while being loaded; try again")
 
 
@@ -634,7 +665,7 @@ def _run_self_handshake(client_context: ssl.SSLContext, server_context: ssl.SSLC
 def _stat_files(file: Path) -> list[tuple[int, ...] | None]:
     """Return file metadata that changes whenever the credentials or their permissions do."""
     file_stats: list[tuple[int, ...] | None] = []
-    for path in file, file.with_suffix(".key"), file.with_name(f"{CA_NAME}.crt"), file.with_name(REVOCATION_FILE):
+    for path in file, file.with_suffix(".key"), *map(file.with_name, (f"{CA_NAME}.crt", REVOCATION_FILE, CUTOFF_FILE)):
         try:
             stat_result = path.stat()
             file_stats.append((stat_result.st_ctime_ns, stat_result.st_ino, stat_result.st_mode))
