@@ -1,5 +1,6 @@
 ---
 # Renew all certificates without downtime or restarts. The playbook waits until every node has loaded its new certificate.
+# Those of cluster_services are renewed in cluster_cert_dir, from where you copy them to the services.
 #
 #   ansible-playbook ansible/renew.yml
 
@@ -18,6 +19,8 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: preflight_hosts
+      vars:
+        preflight_starts_nodes: false
 
 - name: Run cluster preflight checks
   hosts: paxosnodes
@@ -50,6 +53,13 @@
         tasks_from: check_load
         apply: {become: true}
       when: cluster_test_load_enabled | default(false) | bool
+
+    # A renewal usually follows a revocation, which from then on survives even the loss of all data.
+    - name: Save the revocations
+      ansible.builtin.include_role:
+        name: cluster
+        tasks_from: save_revocations
+        apply: {become: true}
 
     - name: Reissue all certificates
       ansible.builtin.include_role:
@@ -104,3 +114,11 @@
       ansible.builtin.include_role:
         name: cluster
         tasks_from: stop_load
+      vars:
+        # A node whose disk is full is not ready, but it has loaded its certificate like the others.
+        cluster_skipped_ids: "{{ cluster_inventory_nodes | selectattr('host', 'in', cluster_machines | full_disk_hosts) | map(attribute='id') }}"
+
+    - name: Say where the services' certificates are
+      ansible.builtin.include_role:
+        name: bankclient
+        tasks_from: renewed

@@ -230,6 +230,8 @@ def machine_problems(
     has_python_archive: bool = False,
     allow_network_storage: bool = False,
     allow_temporary_storage: bool = False,
+    *,
+    starts_nodes: bool = True,
 ) -> list[str]:
     """Check that the hosts have the capabilities and the free ports that their groups need.
 
@@ -240,6 +242,7 @@ def machine_problems(
         has_python_archive: Whether a newer Python can be installed.
         allow_network_storage: Whether a node's log may be on a network file system.
         allow_temporary_storage: Whether a new node's log may be in a directory that the host cleans.
+        starts_nodes: Whether the playbook may start nodes and waits until they are ready, which a full disk prevents.
     """
     problems = []
     shared_dirs: dict[str, str] = {}
@@ -259,7 +262,7 @@ def machine_problems(
             if not (facts["config"] or facts["client_config"]):  # Later, the cluster's own benchmark may be listening.
                 texts += port_problems(facts, [hosts[host].get("bench_port")])
         if host in groups.get("paxosnodes", []):
-            texts += _node_problems(facts, allow_network_storage, allow_temporary_storage)
+            texts += _node_problems(facts, allow_network_storage, allow_temporary_storage, starts_nodes)
             texts += bind_problems(facts)
             if facts["address"]["is_loopback"] and len(hosts) > 1 and facts["address"]["text"] != "localhost":
                 texts.append(
@@ -269,6 +272,11 @@ def machine_problems(
             texts += port_problems(facts, [hosts[host].get(kind) for kind in ("port", "http_port", "etcd_port")])
         problems += [f"{host}: {text}" for text in texts]
     return problems
+
+
+def full_disk_hosts(machines: Mapping[str, Facts]) -> list[str]:
+    """Return the hosts that have too little space for a node's data."""
+    return [host for host, facts in machines.items() if facts["data"]["free_mb"] < FREE_MB_MIN]
 
 
 def storage_warnings(machines: Mapping[str, Facts], nodes: Collection[str]) -> list[str]:
@@ -848,9 +856,11 @@ def _stranded_problems(nodes: Mapping[str, Facts], replaced: str = "", inventori
     ]
 
 
-def _node_problems(facts: Facts, allow_network_storage: bool, allow_temporary_storage: bool) -> list[str]:
+def _node_problems(
+    facts: Facts, allow_network_storage: bool, allow_temporary_storage: bool, starts_nodes: bool
+) -> list[str]:
     problems, data, directory = [], facts["data"], _get_data_dir(facts)
-    if data["free_mb"] < FREE_MB_MIN:
+    if starts_nodes and data["free_mb"] < FREE_MB_MIN:
         problems.append(
             f"has {data['free_mb']} MB left at {data['mount']}, but a node needs {FREE_MB_MIN} or more; "
             f"free some disk space"
@@ -987,6 +997,7 @@ class FilterModule:
             "inventory_problems": inventory_problems,
             "inventory_warnings": inventory_warnings,
             "machine_problems": machine_problems,
+            "full_disk_hosts": full_disk_hosts,
             "storage_warnings": storage_warnings,
             "plan_deployment": plan_deployment,
             "readiness_problems": readiness_problems,

@@ -106,7 +106,7 @@ def certificate_rollbacks(
 
     Args:
         machines: Facts by host.
-        files: The text of the controller's certificates and of its ca.revoked, by file name.
+        files: The text of the controller's certificates and revocations, by file name.
         authorities: The fingerprints of the controller's CAs. Hosts with another CA are not compared.
     """
     found: list[Rollback] = []
@@ -117,6 +117,10 @@ def certificate_rollbacks(
             if name == "ca.revoked":
                 if missing := sorted(_parse_revocations(text) - _parse_revocations(files.get(name, ""))):
                     _add(found, "revocations", host, f"ca.revoked lists {', '.join(missing)}, but yours does not")
+                continue
+            if name == "ca.cutoffs":
+                if missing := _list_later_cutoffs(text, files.get(name, "")):
+                    _add(found, "revocations", host, f"ca.cutoffs has later revocations of {', '.join(missing)}")
                 continue
             theirs = _read_issue_time(text)
             ours = _read_issue_time(files.get(name, ""))
@@ -138,6 +142,13 @@ def _add(found: list[Rollback], kind: str, host: str, text: str) -> None:
 
 def _parse_revocations(text: str) -> set[str]:
     return set(re.findall(r"node-\d+", text))
+
+
+def _list_later_cutoffs(theirs: str, ours: str) -> list[str]:
+    """Return the names that have a later cutoff in `theirs`. See paxos_twisted/security/cutoffs.py for the format."""
+    line = re.compile(r"([a-z0-9._-]+)\s+(?:revoked|deleted)\s+(\d+)")
+    known_ms = dict(sorted((name, int(ms)) for name, ms in line.findall(ours)))
+    return sorted({name for name, ms in line.findall(theirs) if int(ms) > known_ms.get(name, -1)})
 
 
 def _read_issue_time(pem: str) -> float:

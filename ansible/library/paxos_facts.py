@@ -306,7 +306,7 @@ def read_authorities(directory: str) -> list[str]:
 
 def read_certificates(directories: list[str]) -> list[tuple[str, str]]:
     """Return the names and texts of the certificates and revocation lists that the roles have installed."""
-    names = ("node-*.crt", "operator.crt", "prometheus.crt", "ca.revoked")
+    names = ("node-*.crt", "operator.crt", "prometheus.crt", "ca.revoked", "ca.cutoffs")
     patterns = [f"{glob.escape(directory)}/certs/{name}" for directory in directories for name in names]
     return [(os.path.basename(path), read(path)) for pattern in patterns for path in sorted(glob.glob(pattern))]
 

@@ -32,6 +32,10 @@
         content: |
           export PAXOS_CONFIG={{ cluster_client_config }}
 
+- name: Add the services as users
+  ansible.builtin.include_tasks: services.yml
+  when: cluster_secrets.services | default([]) | length > 0 and not ansible_check_mode
+
 - name: Send a read request
   ansible.builtin.command:
     argv: >-

@@ -5,15 +5,17 @@ merge. If it replaced a working key, the nodes would keep running and could neve
 
 The playbooks therefore install nothing from the directory itself. This action decrypts it into a private copy, issues
 certificates there, and loads every identity with the node's own code. Only then does it save the new files, encrypted
-like the others. The copy keeps only the requested identities, and is deleted when the playbook ends in any way.
+like the others. The copy keeps only the keys of `nodes` and `users`, and is deleted when the playbook ends in any way.
 
 Options:
 
     directory      The certificate directory.
-    cluster        The cluster's name. With this option, missing and expiring certificates are issued.
+    copy           The `path` of an earlier result, which is brought up to date for the hosts that still use it.
+    cluster        The cluster's name. With this option, missing, expiring and revoked certificates are issued.
     nodes          A list of the nodes, each with its `id` and the host `names` for its certificate.
-    users          The users who need a certificate.
-    renew          Whether to reissue all certificates.
+    users          The built-in users who need a certificate.
+    services       The value of cluster_services.
+    renew          Whether to reissue all of these certificates.
     may_create_ca  Whether to create the CA if the directory has none. The default is false.
     password_file  A file, anywhere on the controller, in which to generate a password unless it exists.
 
@@ -22,6 +24,9 @@ The result has these keys:
     path       The private copy.
     encrypted  The names of the files that are encrypted in `directory`.
     replaced   The names of the certificates in `directory` that have been replaced, or in check mode would be.
+    issued     The nodes and users that have got a new certificate.
+    services   The services, each with its `name` and its `permissions`, which may be null.
+    unlisted   The other users that have a certificate in `directory`. Their files are left alone.
 """
 
 import os
@@ -29,102 +34,38 @@ import secrets
 import subprocess
 import sys
 import tempfile
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from ansible.constants import DEFAULT_LOCAL_TMP
-from ansible.errors import AnsibleActionFail, AnsibleError
-from ansible.parsing.vault import VaultLib, is_encrypted, parse_vaulttext_envelope
+from ansible.errors import AnsibleActionFail
 from ansible.plugins.action import ActionBase
 
 # The code must come from this checkout, even if the controller's environment has another version.
 sys.path.insert(0, str(Path(__file__).resolve().parents[4]))
+sys.path.append(str(Path(__file__).resolve().parents[3]))
+
+from controller.secret_store import AUTHORITY_FILES, SecretStore
+from controller.services import BUILT_IN_USERS, parse_services
 
 from paxos_twisted.common.principal import NODE, USER
 from paxos_twisted.security.ca import MissingAuthorityError, issue_certificates, write_atomically
-from paxos_twisted.security.identity import REVOCATION_FILE, IdentityError, load_credentials
+from paxos_twisted.security.cutoffs import CUTOFF_FILE, is_revoked
+from paxos_twisted.security.identity import REVOCATION_FILE, IdentityError, load_credentials, read_issue_times
 
 OPTIONS = {
     "directory": {"type": "path", "required": True},
+    "copy": {"type": "path"},
     "cluster": {"type": "str"},
     "nodes": {"type": "list", "elements": "dict", "default": []},
     "users": {"type": "list", "elements": "str", "default": []},
+    "services": {"type": "list", "elements": "raw", "default": []},
     "renew": {"type": "bool", "default": False},
     "may_create_ca": {"type": "bool", "default": False},
     "password_file": {"type": "path"},
 }
 
-FILE_PATTERNS = ("ca.*", "*.crt", "*.key")
 PASSWORD_BYTES = 16
-
-
-@dataclass(frozen=True)
-class Encryption:
-    """How a file was encrypted."""
-
-    secret: Any
-    vault_id: str
-
-
-class SecretStore:
-    """A certificate directory in which any file may be encrypted."""
-
-    def __init__(self, directory: Path, vault: VaultLib) -> None:
-        self.directory = directory
-        self.contents: dict[str, bytes] = {}
-        self.encryptions: dict[str, Encryption] = {}
-        self.locked: list[str] = []
-        """The files for which there is no password. A team may keep that of the CA key from some operators."""
-        self._vault = vault
-        for path in sorted({path for pattern in FILE_PATTERNS for path in directory.glob(pattern)}):
-            self.contents[path.name] = self._read(path)
-
-    def _read(self, path: Path) -> bytes:
-        data = path.read_bytes()
-        if not is_encrypted(data):
-            return data
-        try:
-            plaintext, _, secret = self._vault.decrypt_and_get_vault_id(data)
-        except AnsibleError:
-            self.locked.append(path.name)  # That is an error only if something needs the file.
-            return data
-        self.encryptions[path.name] = Encryption(secret, vault_id=parse_vaulttext_envelope(data)[3])
-        return bytes(plaintext)
-
-    def write(self, path: Path, data: bytes, *, is_secret: bool) -> None:
-        """Write a file. It is encrypted if its predecessor was, and a secret also if the other keys are."""
-        encryption = self.encryptions.get(path.name)
-        if is_secret and not encryption:
-            encryption = self._find_encryption_of_keys()
-        if encryption:
-            data = self._vault.encrypt(data, encryption.secret, encryption.vault_id)
-            self.encryptions[path.name] = encryption
-        path.parent.mkdir(parents=True, exist_ok=True)
-        write_atomically(path.resolve(), data, 0o600 if is_secret else 0o644)
-
-    def _find_encryption_of_keys(self) -> Encryption | None:
-        # The CA key may have a password that few operators know. If the nodes' keys inherited it at a renewal, the
-        # others could no longer deploy. It therefore serves as the model only if there is no other key.
-        names = [name for name in self.contents if name.endswith(".key") and name != "ca.key"] or ["ca.key"]
-        return next((self.encryptions[name] for name in names if name in self.encryptions), None)
-
-    def save_changes(self, copy: Path) -> None:
-        """Write the files that differ in `copy`.
-
-        Raises:
-            IdentityError: One of them could not be decrypted, and thus cannot be encrypted as before.
-        """
-        names = self.list_changes(copy)
-        if locked := sorted(set(names).intersection(self.locked)):
-            raise IdentityError(f"{self.directory / locked[0]} must be rewritten")
-        # The certificates come last. After an interruption, the next run then issues a missing one again.
-        for name in sorted(names, key=lambda name: name.endswith(".crt")):
-            self.write(self.directory / name, (copy / name).read_bytes(), is_secret=name.endswith(".key"))
-
-    def list_changes(self, copy: Path) -> list[str]:
-        """Return the names of the files that differ in `copy`."""
-        return [path.name for path in copy.iterdir() if path.read_bytes() != self.contents.get(path.name)]
 
 
 def check_identity(directory: Path, kind: str, name: str) -> Path:
@@ -138,19 +79,26 @@ def check_identity(directory: Path, kind: str, name: str) -> Path:
     if (credentials.principal.kind, credentials.principal.name) != (kind, name):
         raise IdentityError(f"{file} identifies {credentials.principal}, not {kind} {name}")
     if kind == NODE and name in credentials.revoked:
-        raise IdentityError(f"{directory / REVOCATION_FILE} revokes node {name}, which is still in the inventory")
+        raise IdentityError(
+            f"{directory / REVOCATION_FILE} revokes node {name}, which is still in the inventory. A revoked ID cannot "
+            "be used again with the same CA, so choose another paxosnode_id"
+        )
+    if is_revoked(credentials.principal, credentials.cutoffs):
+        raise IdentityError(
+            f"{directory / CUTOFF_FILE} revokes {file}. Run renew.yml. If that has failed in the same way, the "
+            "revocation is dated ahead of this machine's clock; correct the clock, or wait"
+        )
     return file
 
 
 def describe_problem(error: Exception, store: SecretStore, copy: Path) -> str:
     """Explain an error in the private copy in terms of the operator's own files."""
     problem = str(error).replace(str(copy), str(store.directory))
-    if any(f"{store.directory / name} " in problem for name in store.locked):
-        problem = (
-            f"{store.directory}/ has files that Ansible Vault cannot decrypt ({', '.join(store.locked)}); "
-            "pass the right password with --ask-vault-pass or --vault-password-file"
-        )
-    elif isinstance(error, MissingAuthorityError):
+    try:
+        store.require_unlocked(store.locked if any(f"/{name} " in problem for name in store.locked) else ())
+    except IdentityError as cause:
+        problem = str(cause)
+    if isinstance(error, MissingAuthorityError):
         problem += ". Restore that directory. Only deploy.yml creates a CA, when it runs on all nodes"
     return f"The controller's secrets are unusable: {problem}. No host was changed."
 
@@ -168,6 +116,13 @@ def make_private_directory() -> Path:
     return Path(directory)
 
 
+def fill_copy(copy: Path, store: SecretStore, users: list[str]) -> None:
+    """Copy the files of the CA, the nodes and these users. Any other certificate would be reissued with them."""
+    for name, data in store.contents.items():
+        if name in AUTHORITY_FILES or name.startswith(f"{NODE}-") or Path(name).stem in users:
+            write_atomically(copy / name, data, 0o600)
+
+
 class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
     """Ansible's entry point for action plugins."""
 
@@ -177,47 +132,67 @@ class ActionModule(ActionBase):  # type: ignore[misc]  # Ansible is untyped.
         """Make the private copy, and create the secrets that are missing."""
         super().run(tmp, task_vars)
         _, options = self.validate_argument_spec(OPTIONS)
-        directory = Path(options["directory"])
-        copy = make_private_directory()
+        try:
+            services = parse_services(options["services"] or [])
+        except ValueError as error:
+            raise AnsibleActionFail(f"cluster_services is invalid: {error}. No host was changed.") from None
+        service_names = [service["name"] for service in services]
+        copy = Path(options["copy"]) if options["copy"] else make_private_directory()
         # No public attribute holds the vault passwords. pyproject.toml pins the minor version of Ansible.
-        store = SecretStore(directory, self._loader._vault)
+        store = SecretStore(Path(options["directory"]), self._loader._vault)
+        existing = set(store.contents)
         identities = [(NODE, str(node["id"])) for node in options["nodes"]]
         identities += [(USER, user) for user in options["users"]]
         needed_keys = set()
         try:
-            for name, data in store.contents.items():
-                write_atomically(copy / name, data, 0o600)
-            issued = self._issue(copy, options) if options["cluster"] else []
+            fill_copy(copy, store, [*options["users"], *service_names])
+            issued = self._issue(copy, options, service_names) if options["cluster"] else []
             needed_keys = {check_identity(copy, kind, name).with_suffix(".key") for kind, name in identities}
-            is_changed = self._save(store, copy, options["password_file"])
+            for name in service_names if options["cluster"] else ():
+                if f"{name}.key" not in store.locked:  # Only the service's own team may know that password.
+                    check_identity(copy, USER, name)
+            is_changed = self._save(store, copy, options)
         except (IdentityError, OSError) as error:
             raise AnsibleActionFail(describe_problem(error, store, copy)) from None
         finally:
             for key in set(copy.glob("*.key")) - needed_keys:
                 key.unlink()
+        others = {Path(name).stem for name in existing if name.endswith(".crt") and not name.startswith(f"{NODE}-")}
         return {
             "changed": is_changed,
             "path": str(copy),
             "encrypted": sorted([*store.encryptions, *store.locked]),
-            "replaced": [f"{name}.crt" for name in issued if f"{name}.crt" in store.contents],
+            "replaced": [f"{name}.crt" for name in issued if f"{name}.crt" in existing],
+            "issued": issued,
+            "services": services,
+            "unlisted": sorted(
+                name for name in others - {*BUILT_IN_USERS, *service_names} if read_issue_times(copy, name)
+            ),
         }
 
-    def _issue(self, copy: Path, options: dict[str, Any]) -> list[str]:
+    def _issue(self, copy: Path, options: dict[str, Any], services: list[str]) -> list[str]:
         nodes = {int(node["id"]): node["names"] for node in options["nodes"]}
         return issue_certificates(
             copy,
             options["cluster"],
             nodes,
-            options["users"],
+            [*options["users"], *services],
             force=options["renew"],
             may_create_ca=options["may_create_ca"],
         )
 
-    def _save(self, store: SecretStore, copy: Path, password_file: str | None) -> bool:
-        """Save the new secrets, except in check mode, and return whether there are any."""
-        needs_password = password_file is not None and not os.path.exists(password_file)
-        if not self._task.check_mode:
-            store.save_changes(copy)
-            if password_file and needs_password:
-                store.write(Path(password_file), f"{secrets.token_hex(PASSWORD_BYTES)}\n".encode(), is_secret=True)
-        return needs_password or bool(store.list_changes(copy))
+    def _save(self, store: SecretStore, copy: Path, options: dict[str, Any]) -> bool:
+        """Save the new secrets, except in check mode, and return whether anything changes."""
+        files = {
+            store.directory / path.name: data
+            for path in copy.iterdir()
+            if (data := path.read_bytes()) != store.contents.get(path.name)
+        }
+        passwords = {}
+        if options["password_file"] and not os.path.exists(options["password_file"]):
+            passwords[Path(options["password_file"])] = f"{secrets.token_hex(PASSWORD_BYTES)}\n".encode()
+        store.save(files, passwords, is_dry_run=self._task.check_mode)
+        # A playbook that only reads the secrets must leave the directory as it is.
+        may_write = (options["cluster"] or passwords) and os.access(store.directory, os.W_OK)
+        markers = store.mark_encryption(is_dry_run=self._task.check_mode) if may_write else []
+        return bool(files or passwords or markers)

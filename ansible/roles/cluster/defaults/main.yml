@@ -17,6 +17,7 @@ cluster_tunnel_port: "{{ 15000 | random(start=10000, step=20, seed=cluster_name 
 cluster_monitoring_loopback: false
 cluster_security: tls
 cluster_cert_dir: "{{ cluster_repository }}/ansible/.secrets/{{ inventory_dir | basename }}-{{ cluster_name }}"
+cluster_services: []
 cluster_source: "{{ cluster_repository }}"
 cluster_extra_wheels: []
 cluster_build_dir: "{{ cluster_repository }}/ansible/.build"

@@ -102,6 +102,12 @@ argument_specs:
         description: >-
           Directory on the controller that holds the certificates and private keys, including the CA key. The first
           deployment creates it. Back it up and keep it private. Its files may be encrypted with Ansible Vault.
+      cluster_services:
+        type: list
+        elements: raw
+        description: >-
+          The services, or people, that get a user and a certificate. Each entry has a `name` and a list of `permissions`. An
+          entry that is only a name leaves the permissions to paxosctl. Removing an entry deletes nothing.
       cluster_source:
         type: path
         description: Source tree to build the release from. The default is the repository that contains this role.

@@ -12,7 +12,8 @@
       Update your sources and {{ cluster_secrets_dir }}.
       To go back on purpose, add -e confirm_older={{ cluster_rollbacks | map(attribute='kind') | unique | join(',') }}
   vars:
-    cluster_public_files: "{{ query('ansible.builtin.fileglob', cluster_secrets_dir ~ '/*.crt', cluster_secrets_dir ~ '/ca.revoked') }}"
+    cluster_public_files: >-
+      {{ query('ansible.builtin.fileglob', *([cluster_secrets_dir] | product(['*.crt'] + cluster_revocation_files) | map('path_join'))) }}
     # Unlike a filter, the lookup decrypts.
     cluster_public_texts: "{{ dict(cluster_public_files | map('basename') | zip(query('ansible.builtin.file', *cluster_public_files))) }}"
     cluster_rollbacks: >-

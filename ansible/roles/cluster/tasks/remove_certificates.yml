@@ -1,9 +1,10 @@
 ---
-- name: Remove the cluster's certificates
-  ansible.builtin.file:
-    path: "{{ cluster_secrets_dir }}"
-    state: absent
-  delegate_to: localhost
-  vars:
-    ansible_connection: paxos_controller
+# Delete the secrets that the playbooks have created, unless cluster_keeps_secrets is set. The result is in cluster_retired_secrets.
+
+- name: Tidy the controller's secrets
+  paxos_retire_secrets:
+    directory: "{{ cluster_secrets_dir }}"
+    remove: "{{ not cluster_keeps_secrets | default(false) }}"
+    services: "{{ cluster_services }}"
+  register: cluster_retired_secrets
   run_once: true

@@ -1,6 +1,6 @@
 ---
 # Set cluster_secrets.path to a decrypted and checked copy of cluster_cert_dir, from which the roles install certificates.
-# Existing certificates are kept unless they expire soon or lack a name of their node.
+# Existing certificates are kept unless they expire soon, lack a name of their node or are listed in ca.cutoffs.
 #
 # A new CA would lock out every user of an existing cluster. One is therefore created only by a deployment, and only after
 # preflight_cluster.yml has found that no node trusts another one.
@@ -8,9 +8,11 @@
 - name: Check the certificates, and issue those that are missing or expiring
   paxos_secrets:
     directory: "{{ cluster_secrets_dir }}"
+    copy: "{{ cluster_secrets.path | default(omit) }}"
     cluster: "{{ omit if cluster_only_verifies else cluster_name | string }}"
     nodes: "{{ cluster_inventory_nodes | certificate_subjects(cluster_inventory_hosts, cluster_tls_extra_names | default([])) }}"
     users: "{{ ['operator'] + (['prometheus'] if cluster_needs_prometheus | default(cluster_deploys_monitoring or cluster_has_prometheus) else []) }}"
+    services: "{{ cluster_services }}"
     renew: "{{ cluster_renew_all | default(false) }}"
     may_create_ca: "{{ cluster_has_checked_nodes and not (cluster_is_maintenance | default(false) or cluster_renew_all | default(false)) }}"
   vars:

@@ -74,9 +74,10 @@ cluster_etcd_urls: >-
      if cluster_application == 'etcd' else [] }}
 cluster_authority: "{{ cluster_secrets_dir }}/ca.crt"
 cluster_authorities: "{{ lookup('ansible.builtin.file', cluster_authority) | certificate_fingerprints if cluster_authority is exists else [] }}"
-# The CA certificate and the revocation list, if there is one.
-cluster_trust: "{{ ['ca.crt'] + (['ca.revoked'] if (cluster_secrets_dir ~ '/ca.revoked') is exists else []) }}"
-cluster_obsolete_trust: "{{ ['ca.revoked'] | difference(cluster_trust) }}"
+cluster_revocation_files: [ca.revoked, ca.cutoffs]
+# The CA certificate, and those files of revocations that exist.
+cluster_trust: "{{ ['ca.crt'] + [cluster_secrets_dir] | product(cluster_revocation_files) | map('path_join') | select('exists') | map('basename') }}"
+cluster_obsolete_trust: "{{ cluster_revocation_files | reject('in', cluster_trust) }}"
 # IDs of the nodes that join an existing cluster with an empty data directory.
 cluster_new_ids: >-
   {{ cluster_inventory_nodes | selectattr('host', 'in', paxosnode_init_hosts | default([]) + [replace_node | default('')]) | map(attribute='id') }}
