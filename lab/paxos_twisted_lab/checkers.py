@@ -131,7 +131,8 @@ def check_limits(
 ) -> list[CheckResult]:
     """Check outage durations and the number of leader changes against the limits that are not None.
 
-    `derivation` explains the value of `worst_ms`, which is also the default for `healing_ms`.
+    `derivation` explains the value of `worst_ms`, which is also the default for `healing_ms`. An outage without a limit
+    yields a skipped check, so that the other checks cannot make the timing "ok".
     """
     leader_changes = sum(impact.leader_changed for impact in scenario.faults)
     heal_gaps_ms = [impact.heal_gap_ms for impact in scenario.faults if impact.heal_gap_ms]
@@ -147,7 +148,11 @@ def check_limits(
         ("outage at healing", max(heal_gaps_ms, default=0), healing_ms, " ms", ""),
         ("leader changes", leader_changes, changes, "", ""),
     )
-    return [
+    unchecked = []
+    if scenario.faults and worst_ms is None:
+        text = f"{scenario.worst_ms:.0f} ms, not checked, because this fault has no limit"
+        unchecked.append(CheckResult("longest outage", Verdict.SKIPPED, text, is_timing=True))
+    return unchecked + [
         CheckResult(
             name,
             Verdict.OK if round(value) <= limit else Verdict.OVER_LIMIT,

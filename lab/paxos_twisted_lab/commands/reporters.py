@@ -24,7 +24,7 @@ from paxos_twisted.observability.traces.trace_templates import describe_event
 from paxos_twisted_client.cli.latency_table import LatencyTable
 from paxos_twisted_lab import faults
 from paxos_twisted_lab.experiment import Experiment, Reporter
-from paxos_twisted_lab.report.model import VERDICT_MESSAGES, FaultImpact, ScenarioResult
+from paxos_twisted_lab.report.model import FaultImpact, ScenarioResult, format_verdict
 from paxos_twisted_lab.report.timeline import BLOCKS, Timeline, find_first_reply_ms, make_timeline, render_bars
 
 WIDTH: Final = 100
@@ -148,7 +148,7 @@ def render_summary(scenario: ScenarioResult, *, is_brief: bool = False, is_inter
             parts += [Text(f"Load of {scenario.load_text}", "dim"), Text()]
     symbol = VERDICT_SYMBOLS[scenario.verdict]
     style = VERDICT_STYLES[scenario.verdict]
-    message = VERDICT_MESSAGES[scenario.verdict]
+    message = format_verdict(scenario.verdict, [scenario])
     if is_interrupted:
         symbol = "!"
         style = "yellow"

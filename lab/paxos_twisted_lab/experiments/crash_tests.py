@@ -8,7 +8,13 @@ from paxos_twisted_lab.backend import RemoteClientRunner, UnsupportedFaultError
 from paxos_twisted_lab.checkers import check_all_completed, check_chosen_once, check_one_slot_each
 from paxos_twisted_lab.experiment import Experiment
 from paxos_twisted_lab.load import RELIABLE_LINK, ClientLink
-from paxos_twisted_lab.outage_limits import OutageLimit, crash_limit, silence_limit
+from paxos_twisted_lab.outage_limits import (
+    OutageLimit,
+    crash_limit,
+    full_disk_limit,
+    silence_limit,
+    silent_follower_limit,
+)
 
 FAULT_AFTER_REPLIES: Final = 400
 """Number of replies after which a fault is injected. Using a count makes this independent of host speed."""
@@ -40,7 +46,8 @@ class ScenarioSpec(NamedTuple):
     outage_limit: Callable[[Settings, int], OutageLimit] | None = None
     """A function of the settings and the cluster size that returns the outage limit, or None for no limit.
 
-    An inbound partition has no limit: the leader keeps sending heartbeats, so clients depend on their own timeouts.
+    No limit follows from the settings if the outage depends on TCP's retransmissions, the links or the time that a
+    process takes to start. The report then says that the outage was not checked.
     """
     hold_s: float = HOLD_S
     """Time for which the fault stays active after the clients have recovered."""
@@ -49,6 +56,8 @@ class ScenarioSpec(NamedTuple):
     load: Mapping[str, Any] = {"clients": 4, "think_s": 0.013}
     remote_clients: int = 0
     """Number of nodes' hosts that run one client each."""
+    engine_limits: Mapping[str, Callable[[Settings, int], OutageLimit]] = {}
+    """Replacements for `outage_limit`, by engine."""
 
 
 SINGLE_CLIENT_LOAD: Final = {"clients": 1, "requests": REQUESTS_PER_CLIENT}
@@ -68,7 +77,7 @@ SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
         after_replies=250,
         load=SINGLE_CLIENT_LOAD,
     ),
-    "follower-killed": ScenarioSpec("A follower's process is killed", "kill-follower"),
+    "follower-killed": ScenarioSpec("A follower's process is killed", "kill-follower", outage_limit=crash_limit),
     "leader-paused": ScenarioSpec(
         "The leader's process is paused, then resumed", "pause-leader", (1, 1), silence_limit
     ),
@@ -76,12 +85,17 @@ SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
         "The leader is partitioned in both directions", "partition-leader", (1, 1), silence_limit
     ),
     "leader-partitioned-inbound": ScenarioSpec(
-        "The leader's inbound traffic is dropped", "partition-leader-inbound", (1, 1)
+        "The leader's inbound traffic is dropped", "partition-leader-inbound", (1, 1), silence_limit
     ),
     "leader-partitioned-outbound": ScenarioSpec(
         "The leader's outbound traffic is dropped", "partition-leader-outbound", (1, 1), silence_limit
     ),
-    "follower-partitioned": ScenarioSpec("A follower is partitioned in both directions", "partition-follower"),
+    "follower-partitioned": ScenarioSpec(
+        "A follower is partitioned in both directions",
+        "partition-follower",
+        outage_limit=silent_follower_limit,
+        engine_limits={"primary-backup": silence_limit},  # A primary waits for its backups until it suspects them.
+    ),
     "packet-loss": ScenarioSpec("All nodes lose 5% of packets", "packet-loss", (0, 1), hold_s=3.0),
     "slow-links": ScenarioSpec("Every message between nodes takes 20 to 30 ms", "slow-links", hold_s=3.0),
     "limited-bandwidth": ScenarioSpec(
@@ -90,10 +104,10 @@ SCENARIOS: Final[Mapping[str, ScenarioSpec]] = {
         hold_s=5.0,
         load={"clients": 16, "think_s": 0.005},
     ),
-    "disk-full": ScenarioSpec("The leader's disk is full", "disk-full-leader", (1, 1)),
+    "disk-full": ScenarioSpec("The leader's disk is full", "disk-full-leader", (1, 1), full_disk_limit),
     "all-killed": ScenarioSpec("All processes are killed at the same time", "kill-all", None),
     "leaders-killed-in-a-row": ScenarioSpec(
-        "The leader is killed, and then its successor", "kill-leader", (2, 2), fault_count=2
+        "The leader is killed, and then its successor", "kill-leader", (2, 2), crash_limit, fault_count=2
     ),
     "power-loss": ScenarioSpec("The leader's host loses power", "power-loss", (1, 1), silence_limit),
 }
@@ -143,15 +157,27 @@ async def run_crash_test(experiment: Experiment, spec: ScenarioSpec) -> None:
     if spec.fault == "kill-leader" and config.shared.engine == "multipaxos":
         logged = load.completed - load.reads
         experiment.add_checks([check_chosen_once(experiment.initial_statuses, statuses, logged, load.read_retries)])
-    if spec.outage_limit is not None:
-        limit = spec.outage_limit(config.settings, len(config.members))
-        experiment.expect(worst_ms=limit.total_ms, derivation=limit.derivation)
-    else:
-        experiment.expect(healing_ms=silence_limit(config.settings, len(config.members)).total_ms)
+    _expect_outages(experiment, spec)
     if spec.leader_changes is not None:
         min_changes, max_changes = spec.leader_changes
         # With monarchical election, the node with the highest ID reclaims leadership when it returns.
         experiment.expect_leader_changes(statuses, min_changes, max_changes + (config.profile == "lab"))
+
+
+def _expect_outages(experiment: Experiment, spec: ScenarioSpec) -> None:
+    """Check the outages at the fault and at healing."""
+    config = experiment.backend.config
+    # A returning node may take over, as with monarchical election, even if its loss caused no election.
+    healing_ms = silence_limit(config.settings, len(config.members)).total_ms
+    make_limit = spec.engine_limits.get(config.shared.engine, spec.outage_limit)
+    if make_limit is None:
+        experiment.expect(healing_ms=healing_ms)
+        return
+    limit = make_limit(config.settings, len(config.members))
+    has_failover = spec.leader_changes is not None and spec.leader_changes[0] > 0
+    experiment.expect(
+        worst_ms=limit.total_ms, derivation=limit.derivation, healing_ms=None if has_failover else healing_ms
+    )
 
 
 async def _run_remote_load(experiment: Experiment, count: int) -> None:

@@ -163,7 +163,7 @@ def add_dashboard_links(results: Report, dashboard_url: str) -> None:
 
 def print_summary(scenario: ScenarioResult) -> None:
     """Print a summary line, followed by each check that did not pass and, if a limit was exceeded, the load."""
-    parts = [f"skipped: {scenario.skip_reason}" if scenario.skip_reason else f"safety {scenario.safety}"]
+    parts = [f"skipped: {scenario.skip_reason}" if scenario.skip_reason else f"safety {scenario.safety_text}"]
     if scenario.timing is not None:
         parts.append(f"timing {scenario.timing_text}")
     if scenario.gap_ms is not None:
@@ -174,7 +174,7 @@ def print_summary(scenario: ScenarioResult) -> None:
     lines = [f"{VERDICT_SYMBOLS[scenario.verdict]} {scenario.name:<29}{'; '.join(parts)}"]
     failed = [check for check in scenario.checks if check.verdict is not Verdict.OK]
     lines += [f"    {VERDICT_SYMBOLS[check.verdict]} {check.name}: {check.text}" for check in failed]
-    if failed and scenario.load_text:
+    if scenario.load_text and any(check.verdict is not Verdict.SKIPPED for check in failed):
         lines.append(f"    load of {scenario.load_text}")
     print("\n".join(map(escape_control_chars, lines)), flush=True)
 
@@ -281,8 +281,8 @@ def report(work_dir: Path, report_dir: Path, names: Sequence[str], *, strict: bo
     print(f"Report: {report_dir / 'index.html'}")
     if results.dashboard_url:
         print(f"Dashboard: {results.dashboard_url}")
-    if all(scenario.verdict is Verdict.SKIPPED for scenario in results.scenarios):
-        print("Every scenario was skipped, so nothing was tested.")
+    if results.verdict is Verdict.SKIPPED:
+        print(results.message)
         sys.exit(EXIT_CODES[Verdict.UNKNOWN])
     verdict = Verdict.VIOLATION if strict and results.verdict is Verdict.OVER_LIMIT else results.verdict
     sys.exit(EXIT_CODES.get(verdict, 0))

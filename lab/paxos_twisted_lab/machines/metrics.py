@@ -8,7 +8,7 @@ from paxos_twisted.admin.consistency_check import Verdict
 from paxos_twisted.checker.failover.breakdown import PHASES
 from paxos_twisted.observability.metrics.metric_types import Collector, MetricGroup, NodeLabels, gauge
 from paxos_twisted_lab.experiments.crash_tests import SCENARIOS
-from paxos_twisted_lab.report.model import OVER_LIMIT_TEXTS, SATURATED_SUFFIX, ScenarioResult
+from paxos_twisted_lab.report.model import OVER_LIMIT_TEXTS, PARTLY_CHECKED, SATURATED_SUFFIX, ScenarioResult
 
 RUNNING, FAULT_ACTIVE = 1, 2
 """Values of `paxos_scenario_state`."""
@@ -16,7 +16,7 @@ RUNNING, FAULT_ACTIVE = 1, 2
 _OVER_LIMIT_VARIANTS: Final = [text + suffix for text in OVER_LIMIT_TEXTS.values() for suffix in ("", SATURATED_SUFFIX)]
 
 VERDICT_CODES: Final = {
-    text: code for code, text in enumerate(dict.fromkeys([*map(str, Verdict), *_OVER_LIMIT_VARIANTS]))
+    text: code for code, text in enumerate(dict.fromkeys([*map(str, Verdict), *_OVER_LIMIT_VARIANTS, PARTLY_CHECKED]))
 }
 """The value of the verdict metrics for each verdict, as the report words it."""
 
@@ -67,7 +67,7 @@ class ResultMetrics(_RenderedGroup):
         key = make_key(run, scenario.name)
         self.start[key], self.end[key] = scenario.period_s
         for values, value in (
-            (self.safety, VERDICT_CODES[scenario.safety]),
+            (self.safety, VERDICT_CODES[scenario.safety_text]),
             (self.timing, VERDICT_CODES.get(scenario.timing_text)),
             (self.outage, None if scenario.gap_ms is None else scenario.gap_ms / 1000),
             (self.limit, None if scenario.limit_ms is None else scenario.limit_ms / 1000),

@@ -17,7 +17,6 @@ from paxos_twisted_lab.report.model import (
     PHASE_COLORS,
     SKIPPED,
     UNKNOWN,
-    VERDICT_MESSAGES,
     VIOLATION,
     Report,
 )
@@ -50,7 +49,6 @@ def render_html(report: Report) -> str:
         skipped=sum(scenario.verdict == SKIPPED for scenario in report.scenarios),
         classes=VERDICT_CLASSES,
         symbols=VERDICT_SYMBOLS,
-        messages=VERDICT_MESSAGES,
         longer_wait_note=LONGER_WAIT_NOTE,
         max_gap_note=MAX_GAP_NOTE,
         phases=PHASES,

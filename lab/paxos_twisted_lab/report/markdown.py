@@ -3,12 +3,12 @@
 from paxos_twisted.admin.consistency_check import VERDICT_SYMBOLS
 from paxos_twisted.checker.failover.breakdown import PHASE_LABELS, PHASES, FailoverBreakdown
 from paxos_twisted.common.sanitize import escape_control_chars
-from paxos_twisted_lab.report.model import LONGER_WAIT_NOTE, MAX_GAP_NOTE, VERDICT_MESSAGES, Report, ScenarioResult
+from paxos_twisted_lab.report.model import LONGER_WAIT_NOTE, MAX_GAP_NOTE, Report, ScenarioResult
 
 
 def render_markdown(report: Report) -> str:
     """Render the complete Markdown document."""
-    lines = [f"# {report.title}", "", f"**{VERDICT_MESSAGES[report.verdict]}**", ""]
+    lines = [f"# {report.title}", "", f"**{report.message}**", ""]
     if report.dashboard_url:
         lines += [f"[The whole test on the failover dashboard]({report.dashboard_url})", ""]
     columns = ["scenario", "safety", "timing", "outage", "limit", "in timeouts", "leader changes"]
@@ -17,7 +17,7 @@ def render_markdown(report: Report) -> str:
     for scenario in report.scenarios:
         cells = [
             f"[{scenario.name}](#{scenario.name})",
-            f"{VERDICT_SYMBOLS[scenario.safety]} {scenario.safety}",
+            f"{VERDICT_SYMBOLS[scenario.safety]} {scenario.safety_text}",
             "" if scenario.timing is None else f"{VERDICT_SYMBOLS[scenario.timing]} {scenario.timing_text}",
             _render_outage(scenario),
             "" if scenario.limit_ms is None else f"{scenario.limit_ms:.0f} ms",

@@ -1,7 +1,7 @@
 """The data model of experiment reports."""
 
 import statistics
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
@@ -25,6 +25,15 @@ VERDICT_MESSAGES = {
     VIOLATION: "A property was VIOLATED.",
     UNKNOWN: "Some checks were inconclusive.",
     OVER_LIMIT: "No requests were lost or duplicated, but a timing limit was exceeded.",
+    SKIPPED: "Every scenario was skipped, so nothing was tested.",
+}
+
+PARTLY_CHECKED = "partly checked"
+"""The wording of a verdict whose checks passed, except for some that were skipped."""
+
+PARTLY_CHECKED_MESSAGES = {
+    OK: "No check failed, but some safety checks were skipped.",
+    OVER_LIMIT: "A timing limit was exceeded, and some safety checks were skipped.",
 }
 
 OVER_LIMIT_TEXTS = {
@@ -203,19 +212,27 @@ class ScenarioResult:
     @property
     def safety(self) -> Verdict:
         """The verdict of the checks that hold on a host of any speed."""
-        return SKIPPED if self.skip_reason else overall_verdict(check for check in self.checks if not check.is_timing)
+        return _combine(self._select_checks(is_timing=False))
+
+    @property
+    def safety_text(self) -> str:
+        """The safety verdict in words."""
+        return _describe(self._select_checks(is_timing=False))
+
+    def _select_checks(self, *, is_timing: bool) -> list[CheckResult]:
+        return [] if self.skip_reason else [check for check in self.checks if check.is_timing == is_timing]
 
     @property
     def timing(self) -> Verdict | None:
         """The verdict of the checks that a busy host can fail, or None if there are none."""
-        checks = [check for check in self.checks if check.is_timing]
-        return overall_verdict(checks) if checks else None
+        checks = self._select_checks(is_timing=True)
+        return _combine(checks) if checks else None
 
     @property
     def timing_text(self) -> str:
         """The timing verdict in words, which name the limit that was exceeded and mention a saturated host."""
         if self.timing is not OVER_LIMIT:
-            return str(self.timing or "")
+            return "" if self.timing is None else _describe(self._select_checks(is_timing=True))
         failed = {check.name for check in self.checks if check.verdict is OVER_LIMIT}
         text = next((text for name, text in OVER_LIMIT_TEXTS.items() if name in failed), str(OVER_LIMIT))
         return text + SATURATED_SUFFIX * any(host.is_saturated for host in self.hosts)
@@ -278,8 +295,14 @@ class Report:
 
     @property
     def verdict(self) -> Verdict:
-        """The worst verdict of any scenario, or `UNKNOWN` if there are none."""
-        return worst_verdict(scenario.verdict for scenario in self.scenarios) if self.scenarios else UNKNOWN
+        """The worst verdict of any scenario, `SKIPPED` if none ran, or `UNKNOWN` if there are none."""
+        verdicts = {scenario.verdict for scenario in self.scenarios} or {UNKNOWN}
+        return SKIPPED if verdicts == {SKIPPED} else worst_verdict(verdicts)
+
+    @property
+    def message(self) -> str:
+        """The verdict as a sentence."""
+        return format_verdict(self.verdict, self.scenarios)
 
     @property
     def is_leaderless(self) -> bool:
@@ -292,7 +315,8 @@ class Report:
         for scenario in self.scenarios:
             excluded = ("checks", "faults", "plot_data", "breakdowns", "client_breakdowns", "recording")
             entry = {item.name: getattr(scenario, item.name) for item in fields(scenario) if item.name not in excluded}
-            entry["safety"], entry["timing"] = scenario.safety, scenario.timing
+            entry["safety"] = scenario.safety_text
+            entry["timing"] = scenario.timing_text if scenario.timing is SKIPPED else scenario.timing
             entry["hosts"] = [{**asdict(host), "is_saturated": host.is_saturated} for host in scenario.hosts]
             entry["recording"] = scenario.recording_name
             entry["checks"] = msgspec.to_builtins(scenario.checks)
@@ -304,6 +328,25 @@ class Report:
             scenarios.append(entry)
         header: Mapping[str, Any] = {"run": self.name, "verdict": self.verdict, "environment": self.environment}
         return {**header, "settings": self.settings, "dashboard_url": self.dashboard_url, "scenarios": scenarios}
+
+
+def format_verdict(verdict: Verdict, scenarios: Iterable[ScenarioResult]) -> str:
+    """Return the sentence for the scenarios' combined verdict. It claims no property whose check was skipped."""
+    has_skipped = any(scenario.safety is not OK and not scenario.skip_reason for scenario in scenarios)
+    if has_skipped and verdict in PARTLY_CHECKED_MESSAGES:
+        return PARTLY_CHECKED_MESSAGES[verdict]
+    return VERDICT_MESSAGES[verdict]
+
+
+def _combine(checks: Sequence[CheckResult]) -> Verdict:
+    """Return the worst verdict of the checks. It is `OK` only if all of them ran, and otherwise `SKIPPED`."""
+    verdict = overall_verdict(checks)
+    return SKIPPED if verdict is OK and {check.verdict for check in checks} != {OK} else verdict
+
+
+def _describe(checks: Sequence[CheckResult]) -> str:
+    verdict = _combine(checks)
+    return PARTLY_CHECKED if verdict is SKIPPED and any(check.verdict is OK for check in checks) else str(verdict)
 
 
 def breakdown_to_json(failover: FailoverBreakdown) -> dict[str, Any]:

@@ -98,6 +98,7 @@ def test_crash_test_causes_one_leader_change(tmp_path: Path, name: str) -> None:
         tmp_path, partial(run_crash_test, spec=SCENARIOS[name]._replace(after_replies=40, hold_s=0.2))
     )
     assert report.leader_changes == 1
+    assert report.gap_ms <= report.limit_ms
     assert report.seconds < QUIESCENCE_TIMEOUT_S, "the experiment timed out waiting for quiescence"
     assert [sum(breakdown.phases_ms.values()) for breakdown in report.breakdowns] == [pytest.approx(report.gap_ms)]
     assert report.gap_ms == report.clients[-1]["gap_ms"]
@@ -114,6 +115,23 @@ def test_crash_test_outage_is_a_wait_of_a_client(tmp_path: Path, engine: str, na
     assert 0 < report.gap_ms <= report.clients[-1]["gap_ms"]
     assert {breakdown.gap_ms for breakdown in report.breakdowns} <= {impact.gap_ms for impact in report.faults}
     assert bool(report.breakdowns) or name != "all-killed"
+    assert (report.timing_text == "ok") == (report.limit_ms is not None)
+    assert (report.limit_ms is not None) == (name != "all-killed" and engine != "epaxos")
+
+
+@pytest.mark.parametrize(("engine", "timer"), [("multipaxos", "thrifty flush"), ("primary-backup", "failure detector")])
+@pytest.mark.stage("checks")
+def test_limit_for_a_silent_follower_depends_on_the_engine(tmp_path: Path, engine: str, timer: str) -> None:
+    spec = SCENARIOS["follower-partitioned"]._replace(after_replies=20, hold_s=0.2)
+    report = run_simulated(tmp_path, partial(run_crash_test, spec=spec), engine=engine)
+    assert timer in next(check.text for check in report.checks if check.name == "longest outage")
+
+
+@pytest.mark.stage("checks")
+def test_outage_without_a_limit_is_not_reported_as_ok(tmp_path: Path) -> None:
+    spec = SCENARIOS["slow-links"]._replace(after_replies=20, hold_s=0.2)
+    report = run_simulated(tmp_path, partial(run_crash_test, spec=spec))
+    assert (report.safety_text, report.timing_text) == ("ok", "partly checked")
 
 
 @pytest.mark.parametrize("spec", [ScenarioSpec("One client", load=SINGLE_CLIENT_LOAD), SCENARIOS["lossy-clients"]])
