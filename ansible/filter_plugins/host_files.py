@@ -46,7 +46,7 @@ def text_syntax_problems(text: str, path: str) -> list[str]:
         if path.endswith(".json"):
             json.loads(text)
         else:
-            yaml.compose(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+            yaml.compose(text.encode(), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except json.JSONDecodeError as error:
         return [f"{path} is not valid JSON, at line {error.lineno}"]
     except yaml.YAMLError as error:
