@@ -74,4 +74,4 @@ scrape_configs:
         refresh_interval: 10s
     metric_relabel_configs:
       # Benchmarks and backups report through the textfile collector.
-      - {source_labels: [__name__], regex: '(node|bankclient)_\w+|paxos_backup_(verified_)?timestamp_seconds', action: keep}
+      - {source_labels: [__name__], regex: '(node|bankclient)_\w+|paxos_backup_(timestamp|verified_timestamp|due_timestamp|interval)_seconds', action: keep}
