@@ -145,8 +145,9 @@ def run_prometheus(
     shutil.copytree(HERE / "rules", directory / "rules")
     settings = yaml.safe_load((HERE / "prometheus.yml").read_text("utf-8"))
     if cert_dir is None:
-        (job,) = (job for job in settings["scrape_configs"] if job["job_name"] == "paxosnode")
-        del job["scheme"], job["tls_config"]
+        for job in settings["scrape_configs"]:
+            job.pop("scheme", None)
+            job.pop("tls_config", None)
     else:
         (directory / "certs").symlink_to(cert_dir)
     (directory / "prometheus.yml").write_text(yaml.safe_dump(settings), encoding="utf-8")
