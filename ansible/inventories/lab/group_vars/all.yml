@@ -16,6 +16,9 @@ cluster_read_mode: log
 # file: install grafana_package_file. existing: add the dashboards to your own Grafana. none: only write the provisioning files.
 # grafana_install_method: none
 
+# Send warnings and critical alerts to this URL. If it holds a secret, encrypt it with ansible-vault encrypt_string.
+# prometheus_alert_webhook: https://alerts.example.org/hook
+
 # If the hosts already run these services, add the cluster to them instead. See the README of each role.
 # prometheus_install_method: existing
 # node_exporter_install_method: existing

@@ -10,6 +10,10 @@ cluster_cert_dir: "{{ playbook_dir }}/.secrets/virtual-{{ lab_network }}"
 # Install Grafana if the monitor can download it. Otherwise, print a notice and continue without it.
 grafana_install_method: auto
 
+# Only this machine can reach the lab, so its monitoring needs neither a tunnel nor a login.
+prometheus_listen_address: 0.0.0.0
+grafana_anonymous: true
+
 # Commands that failover_test.yml uses to power a host off and on.
 crash_test_power_off_command: "{{ lab_command + ['power-cut', '{}'] if lab_can_cut_power | bool else [] }}"
 crash_test_power_on_command: "{{ lab_command + ['boot', '{}'] }}"

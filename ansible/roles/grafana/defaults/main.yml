@@ -11,8 +11,9 @@ grafana_repo_key: "{{ grafana_repo }}/gpg.key"
 grafana_listen_address: >-
   {{ '127.0.0.1' if cluster_monitoring_loopback | bool else cluster_host.address if cluster_host.address is match('[0-9.]+$') else '0.0.0.0' }}
 grafana_port: "{{ cluster_host.grafana_port }}"
+grafana_root_url: "{{ cluster_grafana_url | default(grafana_browser_url, true) }}"
 grafana_admin_password_file: "{{ cluster_secrets_dir }}/grafana-admin-password"
-grafana_anonymous: true
+grafana_anonymous: false
 grafana_config_dir: >-
   {{ cluster_layout.monitoring_dir ~ '/grafana'
      if grafana_install_method == 'standalone' or (grafana_install_method != 'existing' and not cluster_machine.facts.use_packages.grafana)

@@ -21,7 +21,7 @@ argument_specs:
         description: Path of a .deb on the controller, for the file method.
       grafana_version:
         type: str
-        description: Version to install from the repository. Wildcards are allowed.
+        description: Version to install from the repository, and to keep during upgrades. Wildcards are allowed. A newer installed version stays.
       grafana_repo:
         type: str
         description: URL of Grafana's apt repository or a mirror.
@@ -34,6 +34,9 @@ argument_specs:
       grafana_port:
         type: int
         description: Port that Grafana listens on.
+      grafana_root_url:
+        type: str
+        description: URL at which browsers reach Grafana. Shared links start with it.
       grafana_admin_password_file:
         type: path
         description: File on the controller that holds the admin password. It is generated if missing.

@@ -9,12 +9,40 @@
 - name: Inspect the host
   ansible.builtin.import_tasks: inspect.yml
 
-- name: Remove the provisioning files and dashboards
-  ansible.builtin.file:
-    path: "{{ item }}"
-    state: absent
-  loop: "{{ grafana_provisioning_files.values() | list + [grafana_config_dir ~ '/paxos'] }}"
-  when: grafana_state.foreign_files | length == 0
+- name: Find out whether Grafana drops the data source together with its file
+  ansible.builtin.command:
+    argv: [grep, -qx, "prune: true", "{{ grafana_provisioning_files.datasource }}"]
+  register: grafana_pruning
+  check_mode: false
+  changed_when: false
+  failed_when: false # The status is 1 without that line, and 2 without the file.
+
+# Releases up to 0.6.0 did not write that line, and the web interface cannot delete a provisioned data source.
+- name: Remove the provisioning files, or replace one with a request to delete the data source
+  paxos_files:
+    files: >-
+      {{ (grafana_own_files | reject('equalto', grafana_deletion.path) | absent_files + [grafana_deletion])
+         if grafana_needs_deletion else grafana_own_files | absent_files }}
+  vars:
+    grafana_own_files: "{{ grafana_provisioning_files.values() | reject('in', grafana_state.foreign_files) }}"
+    grafana_needs_deletion: >-
+      {{ grafana_pruning.rc == 1 and grafana_deletion.path in grafana_own_files
+         and (grafana_state.managed or grafana_state.foreign_installation | length > 0) }}
+    grafana_deletion:
+      path: "{{ grafana_provisioning_files.datasource }}"
+      content: |
+        # Written by ansible/deploy.yml, and replaced by destroy.yml. Delete this file once Grafana has restarted.
+        apiVersion: 1
+        deleteDatasources:
+          - name: Paxos Prometheus
+
+# destroy.yml reports the files that are kept.
+- name: Remove the dashboards
+  paxos_remove:
+    directories:
+      - path: "{{ grafana_config_dir }}/paxos"
+        files: "{{ [grafana_dashboard_source, grafana_own_dashboards] | map('list_files', '**/*.json') | flatten }}"
+  register: grafana_removal
 
 - name: Finish the changes to an existing Grafana server
   ansible.builtin.import_tasks: existing.yml
@@ -44,5 +72,6 @@
       loop:
         - "{{ grafana_override_file }}"
         - "{{ grafana_environment_file }}"
+        - "{{ grafana_pin_file }}"
         - /etc/apt/sources.list.d/paxos-grafana.sources
         - /etc/apt/keyrings/paxos-grafana.asc

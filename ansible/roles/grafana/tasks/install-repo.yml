@@ -25,9 +25,30 @@
         components: main
         signed_by: "{{ grafana_repo_key }}"
 
+# A priority below 1000 never causes a downgrade.
+- name: Keep upgrades within the chosen version of Grafana
+  paxos_files:
+    files:
+      - path: "{{ grafana_pin_file }}"
+        content: |
+          # Written by ansible/deploy.yml.
+          Package: grafana
+          Pin: version {{ grafana_version }}
+          Pin-Priority: 990
+
+# A newer Grafana has migrated its database, which an older one may not be able to read.
+- name: Compare the installed Grafana with the chosen version
+  ansible.builtin.command:
+    argv: [sh, -c, "{{ grafana_version_test }}", sh, "{{ grafana_version | string | regex_replace('[.]?[*?[].*', '') }}"]
+  register: grafana_comparison
+  changed_when: false
+  failed_when: grafana_comparison.rc not in [0, 1]
+  when: grafana_state.installed
+
 - name: Install the Grafana package
   paxos_apt:
     name: grafana={{ grafana_version }}
     install_recommends: false
     update_cache: true
+  when: not grafana_state.installed or grafana_comparison.rc != 0
   notify: Restart Grafana

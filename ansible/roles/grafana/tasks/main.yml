@@ -53,8 +53,7 @@
 - name: Record the Grafana URL and password file
   ansible.builtin.set_fact:
     grafana_deployed:
-      url: "{{ 'http://' ~ grafana_host | host_port(grafana_port) if grafana_is_ours or grafana_install_method == 'existing' else '' }}"
+      url: "{{ grafana_server_url if grafana_is_ours or grafana_install_method == 'existing' else '' }}"
       password_file: "{{ grafana_admin_password_file if grafana_is_ours else '' }}"
-  vars:
-    grafana_host: "{{ cluster_host.address if grafana_listens_everywhere else grafana_listen_address }}"
+      is_open: "{{ grafana_visit.status | default(0) == 200 }}"
   tags: [verify]

@@ -1,4 +1,16 @@
 ---
+# A deployment that was killed may have written the settings without restarting the server.
+- name: Check whether the running Grafana still admits visitors without a login
+  ansible.builtin.uri:
+    url: "{{ grafana_api_url }}/search?limit=1"
+    use_proxy: false
+    follow_redirects: none
+  register: grafana_earlier_visit
+  changed_when: grafana_earlier_visit.status == 200
+  failed_when: false
+  when: not grafana_anonymous | bool
+  notify: Restart Grafana
+
 - name: Apply the changes
   ansible.builtin.meta: flush_handlers
 
@@ -29,7 +41,8 @@
     status_code: [200, 401, 403]
   register: grafana_login
 
-# Grafana reads GF_SECURITY_ADMIN_PASSWORD only when it creates its database.
+# Grafana reads GF_SECURITY_ADMIN_PASSWORD only when it creates its database. This command exits with 0 after most
+# errors, so verify.yml checks the result.
 - name: Reset the Grafana admin password
   ansible.builtin.command:
     cmd: >-
@@ -41,6 +54,7 @@
     chdir: "{{ grafana_home }}"
     stdin: "{{ grafana_admin_password }}"
   environment: "{{ grafana_standalone_environment if grafana_is_standalone else {} }}"
+  register: grafana_reset
   when: grafana_login.status != 200
   changed_when: true
   no_log: true
