@@ -76,7 +76,7 @@ NO_SUDO = "cannot use sudo; pass --ask-become-pass, or set ansible_become: false
 
 UNKNOWN_SUDO_PROMPT = (
     "Ansible did not recognize sudo's password prompt; if the host has sudo-rs, as Ubuntu has since 25.10, "
-    "set ansible_become_exe: sudo.ws"
+    "use ansible-core 2.21 or later, which needs Python 3.12 on this machine, or set ansible_become_exe: sudo.ws"
 )
 
 TRUE_WORDS = ("true", "yes", "1")

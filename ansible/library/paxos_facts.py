@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""An Ansible module that inspects a host and decides where a cluster's files go. It must run on Python 3.8.
+"""An Ansible module that inspects a host and decides where a cluster's files go. It must run on Python 3.9.
 
 `ansible_become` alone selects between a deployment with root and one without. A separate variable could contradict it,
 and falling back when sudo fails would turn a forgotten password into a second cluster. This module derives all paths

@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""An Ansible module that brings a list of files into their desired state. It must run on Python 3.8.
+"""An Ansible module that brings a list of files into their desired state. It must run on Python 3.9.
 
 Ansible's `copy` takes two round trips per file, which would dominate a deployment that changes nothing. Skipping the
 files by a stored checksum of their inputs would miss changes made on the host, so this module compares every file.

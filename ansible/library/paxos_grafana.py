@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""An Ansible module that queries Grafana without revealing its password to an impostor. It must run on Python 3.8."""
+"""An Ansible module that queries Grafana without revealing its password to an impostor. It must run on Python 3.9."""
 
 from __future__ import annotations
 

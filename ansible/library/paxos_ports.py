@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""An Ansible module that tests the TCP connections between hosts. It must run on Python 3.8."""
+"""An Ansible module that tests the TCP connections between hosts. It must run on Python 3.9."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""An Ansible module that controls services through systemctl or daemonctl. It must run on Python 3.8."""
+"""An Ansible module that controls services through systemctl or daemonctl. It must run on Python 3.9."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Checks that no other user of the host controls a path.
 
 The Ansible modules import this file, and every deployed service runs a copy of it before it starts. It must therefore
-run on Python 3.8, with only the standard library.
+run on Python 3.9, with only the standard library.
 
 That copy is installed apart from the release. A check inside the node would come too late if another user had planted
 the release itself, and would not cover Prometheus or Grafana. The paths are taken from each unit's arguments and

@@ -431,4 +431,4 @@ def test_programs_for_the_hosts_use_no_syntax_newer_than_python_3_8() -> None:
         *MODULE_UTILS.glob("*.py"),
         ANSIBLE / "roles/cluster/files/daemonctl",
     ]:
-        ast.parse(path.read_text(), feature_version=(3, 8))
+        ast.parse(path.read_text(), feature_version=(3, 9))

@@ -86,7 +86,7 @@ argument_specs:
         description: First of up to 20 ports that the printed SSH tunnel uses on the controller. The default derives from the name and base port.
       cluster_monitoring_loopback:
         type: bool
-        description: Whether Prometheus and Grafana listen only on 127.0.0.1, behind the printed SSH tunnel. Users of their host can still connect.
+        description: Whether Grafana, like Prometheus, listens only on 127.0.0.1. The printed SSH tunnel then encrypts its logins.
       cluster_security:
         type: str
         choices: [tls, plaintext]
